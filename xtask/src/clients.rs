@@ -107,7 +107,7 @@ const PAGE: &[&str] = &[
 ];
 
 /// Those that take longer than they are worth with each change.
-const MORE: [Client; 4] = [
+const MORE: [Client; 5] = [
     Client { name: "caddy", source: Source::Conda("caddy=2.11.2"), tests: &[THROUGH_COREDNS] },
     Client { name: "coredns", source: Source::Conda("coredns=1.8.4"), tests: &[THROUGH_COREDNS] },
     Client {
@@ -130,11 +130,18 @@ const MORE: [Client; 4] = [
             "typing-extensions==4.15.0",
             "urllib3==2.5.0",
             "wcwidth==0.9.6",
+            "python-etcd==0.4.5",
+            "dnspython==2.7.0",
             "ydiff==1.4.2",
         ]),
         tests: &[WITH_PATRONI],
     },
     Client { name: "postgresql", source: Source::Debian("postgres"), tests: &[WITH_PATRONI] },
+    Client {
+        name: "etcd",
+        source: Source::Conda("etcd"),
+        tests: &["patroni::the_same_failover_is_timed_with_etcd"],
+    },
 ];
 
 const THROUGH_COREDNS: &str = "balancers::caddy_finds_its_servers_through_coredns";

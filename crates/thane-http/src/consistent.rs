@@ -35,6 +35,7 @@ async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
 }
 
 /// The answer if the voters have not decided. Clients of Consul know its beginning, and try again.
+#[expect(clippy::needless_pass_by_value, reason = "it is given to `map_err`")]
 fn undecided(error: ConsistentError) -> ApiError {
     match error.refusal() {
         Some(Why::NoSession(id)) => ApiError::internal(format!("invalid session \"{id}\"")),

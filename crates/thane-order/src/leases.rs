@@ -79,7 +79,7 @@ mod tests {
         from: Instant,
         lasts: Duration,
     ) -> Option<(Duration, Vec<Command>)> {
-        (0..)
+        (0..u32::MAX)
             .map(|it| it * Duration::from_millis(100))
             .take_while(|it| *it <= lasts)
             .map(|at| (at, leases.due(store, from + at)))

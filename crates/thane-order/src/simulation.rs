@@ -364,6 +364,7 @@ fn planted_bugs_are_caught() {
         (Bug::NoFlush, "is lost"),
         (Bug::TwoVotes, ""),
         (Bug::RepeatsCount, "is there twice"),
+        (Bug::LocksTwice, "has the lock"),
         (Bug::InVoters(PlantedBug::AnswersAnyone), ""),
         (Bug::InVoters(PlantedBug::LeavesChangesHalfDone), "half done"),
         (Bug::InVoters(PlantedBug::ReadsWithoutQuorum), "fit no order"),
@@ -387,7 +388,9 @@ fn fences_rise_after_all_voters_went_back_to_a_backup() {
         for name in ["second", "third"] {
             fences.push(fence(&world, name).await.expect("the lock is free"));
         }
-        VOTERS.iter().for_each(|it| world.crash(it));
+        for it in VOTERS {
+            world.crash(it);
+        }
         for (voter, backup) in VOTERS.iter().zip(backups) {
             world.disk(voter).restore(backup);
             world.start(voter);

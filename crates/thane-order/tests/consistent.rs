@@ -1,5 +1,6 @@
 //! Locks, leaders and consistent keys among real nodes.
 
+#![allow(clippy::many_single_char_names, reason = "members are called a, b and so on")]
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 #[allow(dead_code, unreachable_pub, reason = "tests share it")]

@@ -139,6 +139,8 @@ async fn locks(program: &Path, clients: usize, time: Duration) -> Result<()> {
     let ours = {
         let herd = start(program, VOTERS, 5, &folders)?;
         let leader = Link::wait_for(herd.place().ip(0)).await?.leader().await?;
+        let took = locks::handover(&ips(&herd), Duration::from_secs(3)).await?;
+        println!("    a holder with a lease of 3 s vanishes: another has the lock after {took:.2?}");
         locks::rates::<locks::Locks>(&ips(&herd), herd.place().ip(leader), clients, time).await?
     };
     let place = Place::loopback(6);

@@ -41,21 +41,20 @@ pub(super) async fn use_register(
         let called = now();
         let draw = rng.below(5);
         let answered = timeout(PATIENCE, operate(there, draw, value)).await;
-        let (action, is_known) = match answered {
-            Ok(Ok(action)) => (action, true),
-            Ok(Err(_)) | Err(_) => {
-                // The last request may still be answered on this connection.
-                link = None;
-                match draw {
-                    0 | 1 => (Action::Write(Some(value)), false),
-                    2 => (Action::Write(None), false),
-                    3 => {
-                        let new = Some(value);
-                        (Action::CompareAndSet { expected: None, new, is_done: None }, false)
-                    }
-                    // A read without an answer says nothing.
-                    _ => continue,
+        let (action, is_known) = if let Ok(Ok(action)) = answered {
+            (action, true)
+        } else {
+            // The last request may still be answered on this connection.
+            link = None;
+            match draw {
+                0 | 1 => (Action::Write(Some(value)), false),
+                2 => (Action::Write(None), false),
+                3 => {
+                    let new = Some(value);
+                    (Action::CompareAndSet { expected: None, new, is_done: None }, false)
                 }
+                // A read without an answer says nothing.
+                _ => continue,
             }
         };
         history.push(Operation { called, returned: is_known.then(now), action });

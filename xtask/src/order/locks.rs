@@ -9,9 +9,9 @@ use anyhow::{Result, ensure};
 use std::{
     net::Ipv4Addr,
     sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
-use thane_wire::rpc::{ChangeSession, ConsistentEdit, WriteConsistentKeys};
+use thane_wire::rpc::{ChangeSession, ConsistentEdit, TakeLock, WriteConsistentKeys};
 
 /// Longer than a measurement, so that no session has to be renewed.
 const LEASE: Duration = Duration::from_secs(600);
@@ -29,16 +29,22 @@ pub(super) struct Locks {
     session: String,
 }
 
-impl Client for Locks {
-    async fn connect(to: Ipv4Addr) -> Result<Self> {
+impl Locks {
+    async fn open(to: Ipv4Addr, lease: Duration) -> Result<Self> {
         let mut link = Link::to(to).await?;
         let open = ChangeSession {
             change: "open".to_owned(),
-            lease_ms: LEASE.as_millis() as u64,
+            lease_ms: lease.as_millis() as u64,
             ..ChangeSession::default()
         };
         let session = link.call(&open).await?;
         Ok(Self { link, key: next(), session })
+    }
+}
+
+impl Client for Locks {
+    async fn connect(to: Ipv4Addr) -> Result<Self> {
+        Self::open(to, LEASE).await
     }
 
     async fn put(&mut self, _number: u64, _message: &[u8]) -> Result<()> {
@@ -80,4 +86,20 @@ pub(super) async fn rates<C: Client>(
     time: Duration,
 ) -> Result<[Rate; 2]> {
     Ok([load::<C>(ips, clients, 0, time).await?, load::<C>(&[leader], 1, 0, time).await?])
+}
+
+/// The time until another client has a lock whose holder has vanished right after it began its lease.
+pub(super) async fn handover(ips: &[Ipv4Addr], lease: Duration) -> Result<Duration> {
+    let (mut heir, mut holder) = (Locks::connect(ips[0]).await?, Locks::open(ips[1], lease).await?);
+    let take = |client: &Locks| TakeLock {
+        name: "handover".to_owned(),
+        session: client.session.clone(),
+        value: Vec::new(),
+        wait_ns: (lease * 3).as_nanos() as u64,
+    };
+    ensure!(holder.link.call(&take(&holder)).await?.fence > 0, "the lock is not free");
+    drop(holder);
+    let since = Instant::now();
+    ensure!(heir.link.call(&take(&heir)).await?.fence > 0, "the lock has outlived its lease");
+    Ok(since.elapsed())
 }

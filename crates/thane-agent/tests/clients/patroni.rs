@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Sender};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -70,13 +71,19 @@ struct Machine<'a> {
 }
 
 impl<'a> Machine<'a> {
-    fn start(name: &'static str, host: &str, consul: &str, programs: &'a Programs, folder: &Folder) -> Self {
+    fn start(
+        name: &'static str,
+        host: &str,
+        (store, address): (&str, &str),
+        programs: &'a Programs,
+        folder: &Folder,
+    ) -> Self {
         let data = folder.path().join(name);
         let settings = json!({
             "scope": "demo",
             "name": name,
             "log": {"level": "ERROR"},
-            "consul": {"host": consul},
+            store: {"host": address},
             "restapi": {"listen": format!("{host}:8008"), "connect_address": format!("{host}:8008")},
             "bootstrap": {
                 "dcs": {
@@ -186,11 +193,33 @@ fn no_committed_row_is_lost_with_the_machine_of_the_primary() {
     let Some(programs) = Programs::installed() else { return };
     let folder = Folder::new("patroni");
     let agent = agent_with_locks(91, &folder);
-    let hosts = [92, 93, 94].map(own_host);
+    let took = fail_over(&programs, &folder, ("consul", &agent.http()), [92, 93, 94]);
+    println!("with Thane another server takes writes after {took:.1?}");
+}
+
+/// The yardstick for the test above.
+#[test]
+#[ignore = "`cargo xtask clients --all` runs it"]
+fn the_same_failover_is_timed_with_etcd() {
+    let (Some(programs), Some(etcd)) = (Programs::installed(), installed("etcd")) else { return };
+    let (folder, host) = (Folder::new("patroni-etcd"), own_host(95));
+    let mut command = Command::new(etcd.join("bin/etcd"));
+    command.args(
+        ["--listen-client-urls", "--advertise-client-urls"].map(|flag| format!("{flag}=http://{host}:2379")),
+    );
+    command.arg(format!("--listen-peer-urls=http://{host}:2380")).current_dir(folder.path());
+    let _etcd = Reaped(command.stderr(Stdio::null()).spawn().unwrap());
+    let took = fail_over(&programs, &folder, ("etcd3", &format!("{host}:2379")), [96, 97, 98]);
+    println!("with etcd another server takes writes after {took:.1?}");
+}
+
+/// Returns the time from the loss of the primary to the next commit.
+fn fail_over(programs: &Programs, folder: &Folder, store: (&str, &str), hosts: [u8; 3]) -> Duration {
+    let hosts = hosts.map(own_host);
     let mut machines: Vec<_> = ["pg1", "pg2", "pg3"]
         .into_iter()
         .zip(&hosts)
-        .map(|(name, host)| Machine::start(name, host, &agent.http(), &programs, &folder))
+        .map(|(name, host)| Machine::start(name, host, store, programs, folder))
         .collect();
     let leader = || roles(&hosts).remove("leader").ok_or_else(|| "there is none".to_owned());
     wait_for("a leader", leader);
@@ -210,6 +239,9 @@ fn no_committed_row_is_lost_with_the_machine_of_the_primary() {
     let primary = leader().unwrap();
     let lost = machines.iter_mut().find(|machine| machine.name == primary).unwrap();
     lost.lose_power();
+    let since = Instant::now();
+    wait_for("a commit", || database.run("CREATE TABLE IF NOT EXISTS later ()"));
+    let took = since.elapsed();
     wait_for("another leader", || {
         let leader = leader()?;
         if leader == primary { Err(leader) } else { Ok(()) }
@@ -227,4 +259,5 @@ fn no_committed_row_is_lost_with_the_machine_of_the_primary() {
         table.lines().any(|line| line.contains(&format!("| {name} ")) && line.contains(role))
     };
     assert!(is_listed(&leader().unwrap(), "Leader") && !is_listed(&primary, "Leader"), "{table}");
+    took
 }

@@ -73,7 +73,7 @@ fn store() -> ConsistentStore {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|it| format!("{it:02x}")).collect()
+    bytes.iter().map(|it| format!("{it:02x}")).collect::<Vec<_>>().concat()
 }
 
 fn bytes(hex: &str) -> Bytes {

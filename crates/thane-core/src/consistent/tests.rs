@@ -154,7 +154,7 @@ fn what_exceeds_a_limit_is_refused_and_locks_can_still_be_given_up() {
     assert_eq!(replica.step(put("a", &format!("{long}x"), None)), Err(Why::Invalid));
     let many = vec![Step::GetTree("".into()); STEPS_MAX + 1];
     assert!(matches!(replica.run(&Command::Transact(many)).outcome, Outcome::Refused(_)));
-    let filled = (0..).take_while(|it| replica.step(put(&it.to_string(), &long, None)).is_ok()).count();
+    let filled = (0..1000).take_while(|it| replica.step(put(&it.to_string(), &long, None)).is_ok()).count();
     assert_eq!(filled, BYTES_MAX / (VALUE_BYTES_MAX + limits::PAIR_COST + 3));
     assert_eq!(replica.step(put("one more", &long, None)), Err(Why::Full));
     assert!(replica.step(release("lock", A)).is_ok());

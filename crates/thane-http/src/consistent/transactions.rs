@@ -166,7 +166,7 @@ fn refused(errors: Vec<Value>, is_read: bool) -> Result<Response, ApiError> {
 
 /// Consul answers a transaction that only reads with some more fields.
 fn document(results: Value, errors: Value, is_read: bool) -> Value {
-    let mut document = json!({ "Results": results, "Errors": errors });
+    let mut document = Value::from_iter([("Results", results), ("Errors", errors)]);
     if is_read {
         document["Index"] = 0.into();
         document["LastContact"] = 0.into();

@@ -46,6 +46,8 @@ pub(super) enum Bug {
     ForgetsThePast,
     /// A voter starts although its disk lacks the snapshot that replaces purged entries.
     KeepsHalfAState,
+    /// A lock is given without regard to its holder.
+    LocksTwice,
     /// A fail point in the voters' own code.
     InVoters(PlantedBug),
 }

@@ -11,7 +11,7 @@ use thane_sim::check::linearizability::{Action, Operation};
 use tokio::time::timeout;
 
 use super::VOTERS;
-use super::hosts::World;
+use super::hosts::{Bug, World};
 
 /// How long a command is retried, and how long its outcome is awaited.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -197,8 +197,11 @@ async fn hold(client: &mut Client, rng: &mut SimRng) -> Option<(u64, u64, u64)> 
     let session = Session { lease_ms: LEASE.as_millis() as u64, on_end: OnEnd::Delete, ..Session::default() };
     client.decide(&Command::Open { id, session }).await?;
     let acquire = Step::Acquire { key: LOCK.into(), value: "".into(), flags: 0, session: id };
-    let Outcome::Done(taken) = client.decide(&Command::Transact(vec![acquire])).await? else { return None };
-    let fence = taken.first()?.holder?.fence;
+    let forget_holder =
+        (client.world.bug == Bug::LocksTwice).then(|| Step::Delete { key: LOCK.into(), expects: None });
+    let steps = forget_holder.into_iter().chain([acquire]).collect();
+    let Outcome::Done(taken) = client.decide(&Command::Transact(steps)).await? else { return None };
+    let fence = taken.last()?.holder?.fence;
     let since = client.world.now();
     for _ in 0..rng.below(4) {
         tokio::time::sleep(LEASE / 3).await;

@@ -36,6 +36,7 @@ pub enum Action {
 
 impl Action {
     /// The next state, or `None` if the answer does not fit this state.
+    #[expect(clippy::option_option, reason = "a register without a value is a state too")]
     fn apply(self, state: Option<u64>) -> Option<Option<u64>> {
         match self {
             Self::Write(value) => Some(value),
@@ -94,17 +95,14 @@ pub fn is_linearizable(mut history: Vec<Operation>) -> bool {
                 with.add(at);
                 seen.insert((with.clone(), next)).then_some((at, with, next))
             });
-        match next {
-            Some((at, with, next)) => {
-                explained += usize::from(history[at].returned.is_some());
-                path.push((at, std::mem::replace(&mut done, with), std::mem::replace(&mut state, next)));
-                from = 0;
-            }
-            None => {
-                let Some((at, before, former)) = path.pop() else { return false };
-                explained -= usize::from(history[at].returned.is_some());
-                (done, state, from) = (before, former, at + 1);
-            }
+        if let Some((at, with, next)) = next {
+            explained += usize::from(history[at].returned.is_some());
+            path.push((at, std::mem::replace(&mut done, with), std::mem::replace(&mut state, next)));
+            from = 0;
+        } else {
+            let Some((at, before, former)) = path.pop() else { return false };
+            explained -= usize::from(history[at].returned.is_some());
+            (done, state, from) = (before, former, at + 1);
         }
     }
 }

@@ -89,7 +89,7 @@ async fn renew(
     (lease, mut renewed): (Duration, Instant),
     is_lost: watch::Sender<bool>,
 ) {
-    let safe = lease - lease / RENEWALS;
+    let safe = lease.saturating_sub(lease / RENEWALS);
     let mut next = renewed + lease / RENEWALS;
     loop {
         tokio::time::sleep_until(next.min(renewed + safe)).await;
