@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::io::{BufRead as _, BufReader, Read as _};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -27,9 +28,13 @@ struct Sample(Child);
 
 impl Sample {
     fn start() -> Self {
-        // Cargo becomes the program that it runs, so that signals reach that.
+        // For the workspace, as the tests are built. With the features of this package alone, the core would be built anew.
         let mut command = Command::new(env!("CARGO"));
-        command.args(["run", "--quiet", "--package=thane", "--example=readme"]);
+        assert!(
+            command.args(["build", "--quiet", "--workspace", "--example=readme"]).status().unwrap().success()
+        );
+        let mut command =
+            Command::new(Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples/readme"));
         Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
     }
 
