@@ -7,6 +7,7 @@
 //! What fails is kept as a file in `corpus/NAME/`, where every test run gives it to its target from then on.
 
 mod agent;
+mod cells;
 mod core;
 mod cursor;
 mod definitions;
@@ -100,6 +101,12 @@ pub const TARGETS: &[Target] = &[
     },
     Target { name: "scenario", about: "scenarios of the simulator", bytes_max: 4096, run: files::scenario },
     Target { name: "serf", about: "Serf's messages", bytes_max: 2048, run: wire::serf },
+    Target {
+        name: "cells",
+        about: "two cells whose streams arrive damaged",
+        bytes_max: 512,
+        run: cells::cells,
+    },
     Target {
         name: "services",
         about: "the services of three members, which mishear each other",

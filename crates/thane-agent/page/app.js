@@ -4,7 +4,7 @@ import { Model } from './model.js';
 import { ask } from './stream.js';
 
 /** What the address can say, and what holds if it does not. */
-const USUAL = { view: 'map', show: '', find: '', prefix: '' };
+const USUAL = { view: 'map', show: '', find: '', prefix: '', cell: '' };
 
 /** As `URLSearchParams` writes it, but for what people can read as it is. */
 const query = (pairs) => new URLSearchParams(pairs).toString().replaceAll('%2F', '/').replaceAll('%3D', '=');
@@ -25,6 +25,8 @@ export class App {
     this.find = USUAL.find;
     /** The beginning of the keys that are listed. */
     this.prefix = USUAL.prefix;
+    /** The other cell whose members are listed. */
+    this.cell = USUAL.cell;
     /** @type {number|null} an earlier time that is looked at */
     this.at = null;
     /** @type {any} what the agent says of the member or key that is shown, beyond the stream; null if it knows nothing */
@@ -55,7 +57,8 @@ export class App {
       view == null ? {} : { ...USUAL, view: view || USUAL.view },
       Object.fromEntries(new URLSearchParams(changes)),
     );
-    const rest = Object.entries({ show: this.show, find: this.find, prefix: this.prefix }).filter(([, value]) => value);
+    const { show, find, prefix, cell } = this;
+    const rest = Object.entries({ show, find, prefix, cell }).filter(([, value]) => value);
     history.replaceState(null, '', `#/${this.view}${rest.length ? `?${query(rest)}` : ''}`);
     this.inquire();
     this.changed();

@@ -1,6 +1,7 @@
 // Puts the page together, and draws it when there is something new.
 
 import { App } from './app.js';
+import { cells } from './cells.js';
 import { each, h, say } from './dom.js';
 import { happened } from './happened.js';
 import { map } from './map.js';
@@ -31,6 +32,7 @@ const views = {
   services: services(app),
   topics: topics(app),
   store: store(app),
+  cells: cells(app),
 };
 const sides = { now: both(wrong(app), happened(app)), why: why(app) };
 
@@ -100,7 +102,7 @@ function navigation() {
   const numbers = { members: members.size, services: services.size, topics: topics.size, store: store?.keys };
   each(
     nav,
-    Object.keys(views),
+    Object.keys(views).filter((view) => view !== 'cells' || app.model.agent.cell),
     String,
     (view) => `${numbers[view]} ${app.view === view}`,
     (view) =>

@@ -8,6 +8,8 @@
 //! error for a value. They parse everything after their name themselves, since much of it may be data too: `-h`
 //! requests help only where a flag can stand.
 
+mod across;
+mod cells;
 mod checks;
 mod completion;
 mod connection;
@@ -67,6 +69,8 @@ struct Command {
 enum Run {
     /// With its flags read, and errors printed here.
     Parsed(fn(&Parsed, &mut Output) -> Result<(), Failure>),
+    /// The same, once for each cell that `-cell` or `-all-cells` names.
+    PerCell(fn(&Parsed, &mut Output) -> Result<(), Failure>),
     /// The same, but arguments that it does not understand are ignored, all of them.
     Lenient(fn(&Parsed, &mut Output) -> Result<(), Failure>),
     /// With all its arguments as they are; it prints everything itself.
@@ -83,6 +87,12 @@ const COMMANDS: &[Command] = &[
         synopsis: "Run an agent, which is a member of a cluster",
         flags: crate::agent::flags,
         run: Run::Raw(crate::agent::run),
+    },
+    Command {
+        name: "cells",
+        synopsis: "List the cells of the fleet",
+        flags: cells::flags,
+        run: Run::Parsed(cells::run),
     },
     Command {
         name: "checks",
@@ -103,6 +113,12 @@ const COMMANDS: &[Command] = &[
         run: Run::Group(
             demo::run,
             &[
+                Command {
+                    name: "cells",
+                    synopsis: "Show how clusters know of each other, and stay apart",
+                    flags: demo::cells::flags,
+                    run: Run::Parsed(demo::cells::run),
+                },
                 Command {
                     name: "kv",
                     synopsis: "Show how the store of keys and values is merged after a cut",
@@ -128,7 +144,7 @@ const COMMANDS: &[Command] = &[
         name: "doctor",
         synopsis: "Tell what is wrong with an agent or its cluster",
         flags: doctor::flags,
-        run: Run::Parsed(doctor::run),
+        run: Run::PerCell(doctor::run),
     },
     Command {
         name: "event",
@@ -152,7 +168,7 @@ const COMMANDS: &[Command] = &[
         name: "info",
         synopsis: "Show an agent's counters and settings",
         flags: info::flags,
-        run: Run::Parsed(info::run),
+        run: Run::PerCell(info::run),
     },
     Command {
         name: "join",
@@ -213,7 +229,7 @@ const COMMANDS: &[Command] = &[
         name: "publish",
         synopsis: "Send a message to a topic",
         flags: publish::flags,
-        run: Run::Parsed(publish::run),
+        run: Run::PerCell(publish::run),
     },
     Command {
         name: "query",
@@ -357,7 +373,7 @@ impl Command {
     fn subcommands(&self) -> &'static [Command] {
         match self.run {
             Run::Group(_, commands) => commands,
-            Run::Parsed(_) | Run::Lenient(_) | Run::Raw(_) => &[],
+            Run::Parsed(_) | Run::PerCell(_) | Run::Lenient(_) | Run::Raw(_) => &[],
         }
     }
 
@@ -401,7 +417,7 @@ impl Command {
     fn run(&self, arguments: &[String], raw_arguments: &[OsString]) -> Exit {
         let flags = if self.is_serfs() { (self.flags)() } else { (self.flags)().mixed() };
         let (run, parsed) = match self.run {
-            Run::Parsed(run) | Run::Group(run, _) => (run, flags.parse(arguments)),
+            Run::Parsed(run) | Run::PerCell(run) | Run::Group(run, _) => (run, flags.parse(arguments)),
             Run::Lenient(run) => {
                 let parsed = flags.parse(arguments).or_else(|_misunderstood| {
                     complain(&unused(&flags, arguments));
@@ -439,7 +455,10 @@ impl Command {
                 for_terminal(&parsed.args()[0])
             ));
         }
-        let result = run(&parsed, &mut Output::stdout());
+        let result = match self.run {
+            Run::PerCell(_) => across::each(&parsed, &mut Output::stdout(), run),
+            _ => run(&parsed, &mut Output::stdout()),
+        };
         if Format::wants_json(&parsed)
             && let Err(failure) = &result
             && let Some(line) = self.failure_as_json(failure)

@@ -2,6 +2,7 @@
 //!
 //! It blocks, because everyone who uses it waits for the answer anyway: the commands, the demonstration, the tests.
 
+mod cells;
 mod dial;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -9,23 +10,24 @@ use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream};
 use std::time::{Duration, Instant};
 
+pub(crate) use thane::MemberFilter;
 use thane_wire::DecodeError;
 pub(crate) use thane_wire::coordinate::Coordinate;
 pub(crate) use thane_wire::rpc::RpcCommand;
 pub(crate) use thane_wire::rpc::{
-    ChangeOrder, ChangeSession, CheckEntry, ConsistentEdit, ConsistentKey, CreateTopic, DeleteTopic,
-    DeregisterService, Diagnose, DistrustMemberKey, EventName, EvidenceRecord, Explain, Explanation, KeyEdit,
-    KeyEntry, KeyReply, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ListChecks, ListServices, ListSessions,
-    ListTopics, LockEntry, LockTaken, MaintainService, Member, MemberKey, MemberKeys, Message, OrderStatus,
-    OrderVoter, PageAddress, Publish, Published, Query, QueryRecord, QueryRecordKind, ReadConsistentKeys,
-    ReadKeys, ReadTopic, Record, RegisterServices, RenewMemberKey, ServiceEntry, SessionEntry, Stats,
-    TakeLock, Topic, TrustMemberKey, WaitForServices, WatchKeys, WriteConsistentKeys, WriteKeys,
+    CellEntry, ChangeOrder, ChangeSession, CheckEntry, ConsistentEdit, ConsistentKey, CreateTopic,
+    DeleteTopic, DeregisterService, Diagnose, DistrustMemberKey, EventName, EvidenceRecord, Explain,
+    Explanation, KeyEdit, KeyEntry, KeyReply, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ListCells,
+    ListChecks, ListServices, ListSessions, ListTopics, LockEntry, LockTaken, MaintainService, Member,
+    MemberKey, MemberKeys, Message, OrderStatus, OrderVoter, PageAddress, Publish, Published, Query,
+    QueryRecord, QueryRecordKind, ReadConsistentKeys, ReadKeys, ReadTopic, Record, RegisterServices,
+    RenewMemberKey, Request, ResponseBody, ServiceEntry, SessionEntry, Shared, Stats, TakeLock, Topic,
+    TrustMemberKey, WaitForServices, WatchKeys, WriteConsistentKeys, WriteKeys,
 };
-use thane_wire::rpc::{
-    Command, Incoming, Patience, Request, Response, ResponseBody, ResponseDecoder, VERSION,
-};
+use thane_wire::rpc::{Command, Incoming, Patience, Response, ResponseDecoder, VERSION};
 use thiserror::Error;
 
+pub(crate) use self::cells::Remote;
 use crate::hostport;
 
 /// How long a connection may take to come about, as in Serf's client.
@@ -83,17 +85,6 @@ pub(crate) enum RpcError {
     Unexpected,
 }
 
-/// Which members are asked for; each non-empty part is a regular expression.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct MemberFilter {
-    /// Expressions by tag.
-    pub(crate) tags: BTreeMap<String, String>,
-    /// For the status.
-    pub(crate) status: String,
-    /// For the name.
-    pub(crate) name: String,
-}
-
 /// A command about the keys of all members. Keys are in base64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyAction<'a> {
@@ -127,6 +118,8 @@ pub(crate) struct Client {
     pending: VecDeque<Record>,
     /// How long an answer may take that the agent can give at once: [`ANSWER_TIMEOUT`], less in tests.
     answer_timeout: Duration,
+    /// The cell that executes the commands, if it is not the agent itself.
+    cell: Option<String>,
 }
 
 impl Client {
@@ -144,7 +137,7 @@ impl Client {
         let prepared = stream.set_write_timeout(Some(WRITE_TIMEOUT)).and_then(|()| stream.set_nodelay(true));
         prepared.map_err(|error| ConnectError::Lost(RpcError::io(&error)))?;
         let (decoder, pending) = (ResponseDecoder::new(), VecDeque::new());
-        let mut client = Self { stream, decoder, seq: 0, pending, answer_timeout };
+        let mut client = Self { stream, decoder, seq: 0, pending, answer_timeout, cell: None };
         client.greet(&Request::Handshake { version: VERSION })?;
         if !token.is_empty() {
             client.greet(&Request::Auth { key: token.to_owned() })?;
@@ -273,10 +266,9 @@ impl Client {
     pub(crate) fn call<C: RpcCommand>(&mut self, request: &C) -> Result<C::Answer, RpcError> {
         self.seq += 1;
         // By this name, the body is left for `decode_answer`.
-        self.decoder.expect(self.seq, Command::Thane(C::NAME));
         let mut bytes = Vec::new();
         request.encode(self.seq, &mut bytes);
-        let response = self.exchange(&bytes, C::PATIENCE)?;
+        let response = self.exchange(Command::Thane(C::NAME), &bytes, C::PATIENCE)?;
         match response.body {
             _ if !response.error.is_empty() => Err(RpcError::Agent(response.error)),
             Some(ResponseBody::Thane(body)) => Ok(C::decode_answer(&body)?),
@@ -333,13 +325,21 @@ impl Client {
     /// Sends one of Serf's requests and waits for its answer.
     fn exchange_request(&mut self, request: &Request, patience: Patience) -> Result<Response, RpcError> {
         self.seq += 1;
-        self.decoder.expect(self.seq, request.command());
         let mut bytes = Vec::new();
         request.encode(self.seq, &mut bytes);
-        self.exchange(&bytes, patience)
+        self.exchange(request.command(), &bytes, patience)
     }
 
-    fn exchange(&mut self, request: &[u8], patience: Patience) -> Result<Response, RpcError> {
+    fn exchange(
+        &mut self,
+        command: Command,
+        request: &[u8],
+        patience: Patience,
+    ) -> Result<Response, RpcError> {
+        if self.cell.is_some() {
+            return self.exchange_with_cell(&command, request);
+        }
+        self.decoder.expect(self.seq, command);
         // An agent that refuses a client sends the reason and closes. That reason matters more than the failed write.
         let sent = self.stream.write_all(request);
         match self.answer(patience) {

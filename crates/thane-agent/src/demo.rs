@@ -4,6 +4,7 @@
 //! the steps, [`world`] the agents' reports so far. [`show`] displays them on a terminal that redraws itself, or as
 //! plain lines for a pipe. It uses only 127.0.0.1, and no common port, so it runs beside a real cluster.
 
+pub(crate) mod cells;
 pub(crate) mod kv;
 pub(crate) mod locks;
 mod ports;

@@ -1,6 +1,7 @@
 //! Looks for what is wrong with an agent or its cluster, as operators meet it. It judges what agents report: whoever asks
 //! them, a command or HTTP, makes [`View`]s of the answers, and a [`Report`] of the views.
 
+mod cells;
 mod checks;
 mod finding;
 mod order;

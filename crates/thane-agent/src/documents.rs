@@ -2,6 +2,7 @@
 //! has them all. Programs rely on the keys and their order.
 
 mod agent;
+mod cells;
 mod events;
 mod explain;
 mod finding;
@@ -12,6 +13,7 @@ mod query;
 mod store;
 mod topics;
 
+pub(crate) use self::cells::Fleet;
 pub(crate) use agent::{ForcedLeave, Joined, Left, RoundTrip, SentEvent, TagsChange, round_trip_ms};
 pub(crate) use events::{EventDocument, Payload};
 pub(crate) use explain::{ExplanationDocument, utc};

@@ -492,6 +492,20 @@ impl Parsed {
         }
     }
 
+    /// Whether the command has this switch, and it is on.
+    pub(crate) fn is_on(&self, name: &str) -> bool {
+        self.entries.iter().any(|entry| entry.name == name) && self.bool(name)
+    }
+
+    /// The same arguments, as if this flag had been given too.
+    pub(crate) fn with_string(&self, name: &str, value: &str) -> Self {
+        let mut parsed = self.clone();
+        for entry in parsed.entries.iter_mut().filter(|entry| entry.name == name) {
+            (entry.value, entry.is_set) = (Value::Text(value.to_owned()), true);
+        }
+        parsed
+    }
+
     /// Whether the flag was given at all, be it with its default value.
     pub(crate) fn is_set(&self, name: &str) -> bool {
         self.entry(name).is_set

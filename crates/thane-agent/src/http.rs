@@ -5,6 +5,7 @@
 //! answers the RPC ([`Backend`]), and have the JSON forms of the commands ([`crate::documents`]).
 
 mod answer;
+mod cells;
 mod events;
 mod keyring;
 mod members;
@@ -22,6 +23,7 @@ use axum::extract::DefaultBodyLimit;
 use axum::routing::{delete, get, post, put};
 use tokio::sync::Semaphore;
 
+use crate::events::kv::Store;
 use crate::metrics;
 use crate::rpc_server::Backend;
 use crate::rpc_server::pending::PendingQueries;
@@ -33,6 +35,8 @@ const STREAMS_MAX: usize = 1024;
 #[derive(Debug, Clone)]
 struct Context {
     backend: Arc<Backend>,
+    /// The store that the routes of keys mean.
+    store: Store,
     /// The queries of others that clients may answer.
     pending: Arc<PendingQueries>,
     /// A permit for each stream.
@@ -43,6 +47,7 @@ struct Context {
 pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
     let context = Context {
         backend: Arc::clone(backend),
+        store: Store::Own,
         pending: Arc::default(),
         streams: Arc::new(Semaphore::new(STREAMS_MAX)),
     };
@@ -65,9 +70,11 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         .route("/topics/{name}/messages", get(topics::read).post(topics::publish))
         .route("/member-keys", get(keyring::member_keys).post(keyring::renew_member_key))
         .route("/member-keys/{*member}", put(keyring::trust).delete(keyring::distrust))
-        .route("/kv", get(store::list).post(store::edit_all))
-        .route("/kv/{*key}", get(store::read).put(store::write).post(store::count).delete(store::remove))
-        .route("/kv-status", get(store::status))
+        .merge(store_routes(&context, Store::Own))
+        .merge(store_routes(&context, Store::Shared))
+        .route("/cells", get(cells::list))
+        .route("/cells/members", get(cells::members))
+        .route("/cells/events/{*name}", post(cells::send_event))
         .route("/order", get(order::status))
         .route("/order/voters/{*member}", put(order::add).delete(order::remove))
         .route("/order/leader/{*member}", put(order::lead))
@@ -83,4 +90,17 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         Some(metrics) => routes.merge(metrics::page(metrics)),
         None => routes,
     }
+}
+
+/// `/kv` or `/shared`.
+fn store_routes(context: &Context, store: Store) -> Router<Context> {
+    let word = store.word();
+    Router::new()
+        .route(&format!("/{word}"), get(store::list).post(store::edit_all))
+        .route(
+            &format!("/{word}/{{*key}}"),
+            get(store::read).put(store::write).post(store::count).delete(store::remove),
+        )
+        .route(&format!("/{word}-status"), get(store::status))
+        .with_state(Context { store, ..context.clone() })
 }

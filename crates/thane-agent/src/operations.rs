@@ -148,6 +148,19 @@ impl Agent {
         }
     }
 
+    /// As [`Self::join`], but a seed in another cell of the fleet will do: the node finds its own cell through it.
+    pub(crate) async fn join_seeds(&self, addresses: &[String], replay: bool) -> Result<usize, String> {
+        let cells = self.node.cells();
+        if cells.own().is_none() {
+            return self.join(addresses, replay).await;
+        }
+        match self.node.join_with(addresses, if replay { Replay::Old } else { Replay::Ignore }).await {
+            Ok(report) => Ok(report.contacted),
+            Err(_refused) if cells.has_met_other_cell().await => Ok(1),
+            Err(failure) => Err(failure.to_string()),
+        }
+    }
+
     /// Leaves the cluster. It cannot join again; [`request_shutdown`](Self::request_shutdown) is what follows.
     ///
     /// # Errors
@@ -326,7 +339,11 @@ impl Agent {
     /// Keeps the tags in their file and announces them. Tags that do not fit get into neither.
     async fn replace_tags(&self, tags: Tags) -> Result<(), String> {
         if let Some(keep) = self.keep_tags.clone() {
-            if let Err(reason) = check_tags(self.protocol, &tags, self.node.networks()) {
+            let mut announced = tags.clone();
+            if let Some(cell) = self.node.cells().own() {
+                cell.announce(&mut announced);
+            }
+            if let Err(reason) = check_tags(self.protocol, &announced, self.node.networks()) {
                 error!(target: "agent", "Failed to set tags: {reason}");
                 return Err(reason);
             }
@@ -367,8 +384,12 @@ impl Agent {
         if let Some(resets) = node.coordinate_resets {
             serf.insert("coordinate_resets".to_owned(), resets.to_string());
         }
+        let mut agent = section([("name", self.node.name().to_owned())]);
+        if let Some(cell) = self.node.cells().own() {
+            agent.extend(section([("cell", cell.name.clone()), ("fleet", cell.fleet.clone())]));
+        }
         BTreeMap::from([
-            ("agent".to_owned(), section([("name", self.node.name().to_owned())])),
+            ("agent".to_owned(), agent),
             ("runtime".to_owned(), runtime_section()),
             ("serf".to_owned(), serf),
             ("tags".to_owned(), self.node.tags().await),

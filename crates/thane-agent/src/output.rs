@@ -22,6 +22,8 @@ pub(crate) struct Output {
     stdout: io::Stdout,
     is_terminal: bool,
     colours: Colours,
+    /// If set, the output goes here instead.
+    captured: Option<Vec<u8>>,
 }
 
 impl Output {
@@ -29,7 +31,27 @@ impl Output {
     pub(crate) fn stdout() -> Self {
         let stdout = io::stdout();
         let is_terminal = stdout.is_terminal();
-        Self { stdout, is_terminal, colours: Colours::of_stdout() }
+        Self { stdout, is_terminal, colours: Colours::of_stdout(), captured: None }
+    }
+
+    /// Returns what a command would print into a pipe.
+    pub(crate) fn capture<R>(run: impl FnOnce(&mut Self) -> R) -> (R, Vec<u8>) {
+        let mut output = Self {
+            stdout: io::stdout(),
+            is_terminal: false,
+            colours: Colours::None,
+            captured: Some(Vec::new()),
+        };
+        (run(&mut output), output.captured.unwrap_or_default())
+    }
+
+    fn put(&mut self, parts: &[&[u8]]) -> io::Result<()> {
+        if let Some(captured) = &mut self.captured {
+            return captured.write_all(&parts.concat());
+        }
+        let mut stdout = self.stdout.lock();
+        parts.iter().try_for_each(|part| stdout.write_all(part))?;
+        stdout.flush()
     }
 
     /// Whether nobody reads any more, as when `| head` has seen enough. A write would notice it, but the next one may be
@@ -70,7 +92,7 @@ impl Output {
         elastic: usize,
         style: impl Fn(usize, &str) -> Option<Style>,
     ) -> io::Result<()> {
-        let Some(width) = terminal::stdout_columns() else {
+        let Some(width) = terminal::stdout_columns().filter(|_| self.captured.is_none()) else {
             return self.line(table(rows).trim());
         };
         let colours = self.colours;
@@ -107,11 +129,8 @@ impl Output {
         self.write(lines.join("\n").as_bytes())
     }
 
-    fn write(&self, text: &[u8]) -> io::Result<()> {
-        let mut stdout = self.stdout.lock();
-        stdout.write_all(text)?;
-        stdout.write_all(b"\n")?;
-        stdout.flush()
+    fn write(&mut self, text: &[u8]) -> io::Result<()> {
+        self.put(&[text, b"\n"])
     }
 
     /// Writes exactly these bytes; a terminal gets them as text.
@@ -120,13 +139,11 @@ impl Output {
     ///
     /// Standard output is closed or full.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let mut stdout = self.stdout.lock();
         if self.is_terminal {
-            stdout.write_all(for_terminal(&String::from_utf8_lossy(bytes)).as_bytes())?;
+            self.put(&[for_terminal(&String::from_utf8_lossy(bytes)).as_bytes()])
         } else {
-            stdout.write_all(bytes)?;
+            self.put(&[bytes])
         }
-        stdout.flush()
     }
 
     /// Writes `text` and then `bytes`, which need be no text, as [`Output::line`] does.
@@ -138,11 +155,7 @@ impl Output {
         if self.is_terminal {
             return self.line(&format!("{text}{}", String::from_utf8_lossy(bytes)));
         }
-        let mut stdout = self.stdout.lock();
-        stdout.write_all(text.as_bytes())?;
-        stdout.write_all(bytes)?;
-        stdout.write_all(b"\n")?;
-        stdout.flush()
+        self.put(&[text.as_bytes(), bytes, b"\n"])
     }
 }
 

@@ -7,6 +7,7 @@
 //! Everything that a client can make grow is bounded: the number of clients, the bytes of an unfinished request, the
 //! streams of a client, its unread responses and records, and the time for which it may read nothing.
 
+mod cells;
 mod client;
 mod commands;
 mod consistent;
@@ -15,7 +16,6 @@ mod examination;
 pub(crate) mod explain;
 mod history;
 mod kv;
-mod member_filter;
 mod member_keys;
 mod member_list;
 mod monitor;
@@ -124,6 +124,7 @@ impl RpcServer {
     pub(crate) async fn run(self, backend: Arc<Backend>) {
         let shared = Arc::new(Shared { backend: Arc::clone(&backend), auth: self.auth });
         let agent = &backend.agent;
+        let _for_cells = cells::serve(&backend);
         let mut clients = JoinSet::new();
         let mut seats = Seats::new(CLIENTS_MAX);
         let mut notices = NoticeLimit::default();

@@ -152,3 +152,14 @@ fn an_interrupted_demonstration_stops_its_agents() {
         UdpSocket::bind(&address).unwrap_or_else(|error| panic!("an agent still holds {address}: {error}"));
     }
 }
+
+#[test]
+fn the_stories_of_locks_and_cells_come_to_their_ends() {
+    for (story, end) in [("locks", "the storage has seen a higher one"), ("cells", "asia  missed")] {
+        let output = program().args(["demo", story]).output().unwrap();
+        assert!(
+            output.status.success() && String::from_utf8_lossy(&output.stdout).contains(end),
+            "{output:?}"
+        );
+    }
+}

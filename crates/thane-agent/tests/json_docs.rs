@@ -18,8 +18,9 @@ use support::{Answer, Reaped, program, thane, wait_for};
 const KEY: &str = "T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
 
 /// Addresses as they stand in the text, and those of this run.
-fn addresses() -> [(&'static str, String); 3] {
-    [("127.0.0.1", 1), ("127.0.0.2", 2), ("127.0.0.9", 9)].map(|(shown, last)| (shown, own_host(last)))
+fn addresses() -> [(&'static str, String); 4] {
+    [("127.0.0.1", 1), ("127.0.0.2", 2), ("127.0.0.3", 3), ("127.0.0.9", 9)]
+        .map(|(shown, last)| (shown, own_host(last)))
 }
 
 fn here(text: &str) -> String {
@@ -39,7 +40,11 @@ fn start(name: &str, address: &str, flags: &[&str]) -> Reaped {
 
 fn ask(arguments: &[String]) -> Answer {
     // The leave is for another agent, so that the one that is asked all the time stays.
-    let agent = if arguments[0] == "leave" { "127.0.0.2:7373" } else { "127.0.0.1:7373" };
+    let agent = match &*arguments[0] {
+        "leave" => "127.0.0.2:7373",
+        "cells" => "127.0.0.3:7373",
+        _ => "127.0.0.1:7373",
+    };
     let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), here(agent))]);
     thane(&arguments.iter().map(|argument| here(argument)).collect::<Vec<_>>(), &env)
 }
@@ -119,6 +124,7 @@ fn examples_are_what_the_commands_print() {
     let data = std::env::temp_dir().join(format!("thane-json-{}", std::process::id()));
     let _a =
         start("a", "127.0.0.1", &["-services", "-order-voters=a", &format!("-data-dir={}", data.display())]);
+    let _c = start("c", "127.0.0.3", &["-cell=eu"]);
     let _b = start(
         "b",
         "127.0.0.2",

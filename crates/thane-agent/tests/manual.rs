@@ -224,6 +224,14 @@ fn services_are_found_as_printed() {
 }
 
 #[test]
+fn cells_are_set_up_as_printed() {
+    let mut session = Session::new(24);
+    let examples = examples(&session, &page("docs/cells.md"));
+    session.run(&as_script(&examples));
+    assert!(session.log().contains(&format!("\nus  b  {}:7947  alive", session.host)), "{}", session.log());
+}
+
+#[test]
 fn the_live_page_is_found_as_printed() {
     let mut session = Session::new(14);
     let examples = examples(&session, &page("docs/page.md"));

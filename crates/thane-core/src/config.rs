@@ -10,6 +10,7 @@ use thane_wire::tags::{self, Tags};
 use thiserror::Error;
 
 use crate::capabilities::Capabilities;
+use crate::cell::{self, Cell};
 use crate::delegate::Delegate;
 use crate::detector::Detector;
 use crate::interner::Interner;
@@ -135,6 +136,8 @@ pub struct Config {
     pub kv: bool,
     /// Whether this node has the directory of services ([`crate::services`]). Default false.
     pub services: bool,
+    /// The cell of this node, if its cluster is one of a fleet ([`crate::cells`]). Default none.
+    pub cell: Option<Cell>,
     /// The capabilities that this node announces beyond Serf's protocols. By default all that the core has. Without
     /// one of them, members treat this node as one of Serf's.
     pub abilities: Capabilities,
@@ -211,6 +214,7 @@ impl Config {
             topics: false,
             kv: false,
             services: false,
+            cell: None,
             abilities: Capabilities::CORE,
             delegate: None,
             interner: None,
@@ -280,6 +284,7 @@ impl Config {
             "must name an address and a port that others can reach",
         );
         self.check_networks(&mut check);
+        self.check_cell(&mut check);
         let encoded = self.encode_meta(&self.tags).len();
         check(
             encoded <= limits::META_BYTES_MAX,
@@ -382,6 +387,13 @@ impl Config {
         ]
     }
 
+    fn check_cell(&self, check: &mut impl FnMut(bool, &'static str, String, &'static str)) {
+        let Some(Cell { fleet, name, .. }) = &self.cell else { return };
+        check(cell::is_name(name), "cell", format!("{name:?}"), cell::NAME_RULE);
+        check(fleet.is_empty() || cell::is_name(fleet), "fleet", format!("{fleet:?}"), cell::NAME_RULE);
+        check(self.protocol >= 3, "protocol", self.protocol.to_string(), "must be at least 3 in a cell");
+    }
+
     fn check_networks(&self, check: &mut impl FnMut(bool, &'static str, String, &'static str)) {
         check(
             self.networks.len() <= NETWORKS_MAX,
@@ -412,7 +424,11 @@ impl Config {
         if self.protocol < 3 {
             own.get("role").map(|role| role.clone().into_bytes()).unwrap_or_default()
         } else {
-            tags::encode(&announced_tags(own, &self.networks))
+            let mut announced = announced_tags(own, &self.networks);
+            if let Some(cell) = &self.cell {
+                cell.announce(&mut announced);
+            }
+            tags::encode(&announced)
         }
     }
 

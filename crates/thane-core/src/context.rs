@@ -5,6 +5,7 @@
 
 pub(crate) mod coordinates;
 mod evidence;
+pub(crate) mod fleet;
 pub(crate) mod held;
 mod members;
 pub(crate) mod near;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use thane_wire::coordinate::Coordinate;
 use thane_wire::packet::Codec;
 
+use self::fleet::Fleet;
 use self::near::Near;
 use crate::awareness::Awareness;
 use crate::broadcast_queue::BroadcastQueue;
@@ -87,6 +89,7 @@ pub(crate) struct Context {
     pub(crate) has_cluster: bool,
     /// Whether the driver has names to find others by.
     pub(crate) has_seeds: bool,
+    pub(crate) fleet: Fleet,
     /// Members that went in this input. Queries do not wait for their answers any more.
     pub(crate) gone: Vec<Arc<str>>,
     /// Membership changes that layers receive at the end of the input. `None` without layers.
@@ -164,6 +167,7 @@ impl Context {
             mixed_packets: 0,
             has_cluster: false,
             has_seeds: false,
+            fleet: Fleet::default(),
             counters: Counters::default(),
             measurements: None,
             notice_limit: NoticeLimit::default(),

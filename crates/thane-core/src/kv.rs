@@ -27,6 +27,7 @@ pub mod limits;
 mod messages;
 mod persistence;
 mod replica;
+mod shared;
 mod version_vector;
 mod view;
 mod watches;
@@ -40,7 +41,9 @@ use self::command::KvCommand;
 use self::contents::Contents;
 pub use self::entry::{Entry, Value};
 use self::identity::Identity;
+pub(crate) use self::messages::Digests;
 use self::replica::Replica;
+pub use self::shared::DIRECTORY_PREFIX;
 use self::version_vector::VersionVector;
 pub use self::view::{Update, View, Watch};
 pub use self::write::{Dot, Kind};
@@ -51,6 +54,8 @@ use crate::output::StreamId;
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 18;
+/// The number of the [shared store](Kv::shared).
+pub const SHARED_NUMBER: u8 = 20;
 
 /// Timers of this layer.
 mod timer {
@@ -114,6 +119,14 @@ impl Kv {
         self.replica.forget_news();
     }
 
+    /// Starts with the contents of another replica, and shares their memory until they change.
+    #[doc(hidden)]
+    pub fn start_from(&mut self, memory: &Memory) {
+        *self.view.change() = memory.contents.clone();
+        (self.replica.seen, self.replica.latest) = (memory.seen.clone(), memory.latest);
+        self.caught_up();
+    }
+
     /// Disables the detection of reused dots, to prove that a checker finds what is lost then.
     #[doc(hidden)]
     pub fn blind(&mut self) {
@@ -140,7 +153,7 @@ impl Kv {
 
 impl Layer for Kv {
     fn number(&self) -> u8 {
-        NUMBER
+        self.replica.scope.terms().layer
     }
 
     fn hear(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
@@ -180,6 +193,10 @@ impl Layer for Kv {
     }
 
     fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
-        self.with(cx, |replica, cx, contents| replica.talk(cx, contents, stream, what));
+        self.with(cx, |replica, cx, contents| {
+            replica.imports.begin_message(stream);
+            replica.talk(cx, contents, stream, what);
+            replica.gossip_imports(cx);
+        });
     }
 }

@@ -32,6 +32,7 @@
 //! ```
 
 mod context;
+mod fleet;
 pub mod limits;
 mod own;
 pub(crate) mod registry;
@@ -128,4 +129,8 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
 
     /// An event of a stream between this member and another one: see [`LayerContext::open`].
     fn talk(&mut self, _cx: &mut LayerContext<'_>, _stream: StreamId, _what: Talk<'_>) {}
+
+    /// A join has led to a member of another cell of the fleet.
+    #[doc(hidden)]
+    fn other_cell_met(&mut self, _cx: &mut LayerContext<'_>, _addr: SocketAddr) {}
 }

@@ -60,6 +60,7 @@
 //! | `services` | another one: a directory in which each member lists its services |
 //! | `consistent` | consistent keys, sessions and locks: a state machine that the voters of a total order replicate |
 //! | `replication`, `stop`, `interval_set` | the parts that these two share: rumor mongering, anti-entropy, a journal |
+//! | `cell`, `cells` | the cell of a member, and the layer that links cells to a fleet |
 //! | `calls` | a layer for remote procedure calls between applications |
 //! | `timers` | all future events in one ordered table, with one earliest deadline |
 //! | `event`, `output`, `notice`, `stats`, `measure` | the outputs: events, tasks for the driver, log lines, counters, measurements |
@@ -71,11 +72,14 @@ mod awareness;
 mod broadcast_queue;
 pub mod calls;
 mod capabilities;
+mod cell;
+pub mod cells;
 mod coalesce;
 mod command;
 mod config;
 pub mod consistent;
 mod context;
+mod copy_on_write;
 mod delegate;
 mod detector;
 mod digest;

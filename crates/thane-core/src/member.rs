@@ -78,7 +78,20 @@ pub struct Versions {
 }
 
 impl Versions {
-    pub(crate) fn from_bytes(b: [u8; 6]) -> Self {
+    /// The six bytes of an announcement.
+    pub fn to_bytes(self) -> [u8; 6] {
+        [
+            self.protocol_min,
+            self.protocol_max,
+            self.protocol_current,
+            self.delegate_min,
+            self.delegate_max,
+            self.delegate_current,
+        ]
+    }
+
+    /// From the six bytes of an announcement.
+    pub fn from_bytes(b: [u8; 6]) -> Self {
         Self {
             protocol_min: b[0],
             protocol_max: b[1],

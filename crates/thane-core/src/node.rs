@@ -10,6 +10,7 @@
 //! | [`anti_entropy`] | how two members exchange all that they know |
 //! | [`serf`] | Serf's view of members, its events and queries, and commands that take time |
 //! | [`packets`] | a packet's way in |
+//! | [`cell_guard`] | keeps members of other cells out |
 //! | [`streams`] | TCP exchanges from dial to close |
 //! | [`held`] | when packets cannot leave for a while |
 //! | [`layers`] | commands to the layers that ride on the node |
@@ -17,6 +18,7 @@
 //! | [`evidence`] | why members are in their states, and what was dropped |
 
 mod anti_entropy;
+mod cell_guard;
 mod detector;
 mod dissemination;
 mod evidence;
@@ -158,6 +160,7 @@ impl Node {
         };
         node.detector.announce_ourselves(&mut node.cx, Cause::Started, None);
         node.start_ticking();
+        node.cx.quarantine();
         node.settle();
         Ok(node)
     }
@@ -596,6 +599,7 @@ impl Node {
             }
         }
         self.layers.tell_changes(&mut self.cx);
+        self.run_errands();
         Dissemination::spread_news(&mut self.cx, &mut self.layers);
         self.dissemination.wake_gossip(&mut self.cx, &mut self.layers);
         self.dissemination.wake_rush(&mut self.cx);

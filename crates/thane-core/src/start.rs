@@ -4,6 +4,7 @@
 
 use crate::calls::{self, Calls};
 use crate::capabilities::Capabilities;
+use crate::cells::{self, Cells};
 use crate::config::{Config, ConfigError};
 use crate::kv::{self, Kv};
 use crate::layer::{APPLICATIONS, Layer};
@@ -50,6 +51,7 @@ fn complete(
         // A driver that reads the store or the directory of services passes them in.
         let is_known = APPLICATIONS.contains(&number)
             || number == kv::NUMBER && config.kv
+            || number == kv::SHARED_NUMBER && config.cell.is_some()
             || number == services::NUMBER && config.services;
         if !is_known || taken.has(Capabilities::layer(number)) {
             let rule = "must be from 32 to 63 and differ from those of the others";
@@ -70,6 +72,13 @@ fn complete(
     if config.services && !taken.has(Capabilities::layer(services::NUMBER)) {
         layers.push(Box::new(Services::default()));
         taken = taken | Capabilities::layer(services::NUMBER);
+    }
+    if let Some(cell) = &config.cell {
+        if !taken.has(Capabilities::layer(kv::SHARED_NUMBER)) {
+            layers.push(Box::new(Kv::shared()));
+        }
+        layers.push(Box::new(Cells::new(cell.clone())));
+        taken = taken | Capabilities::layer(kv::SHARED_NUMBER) | Capabilities::layer(cells::NUMBER);
     }
     config.abilities = config.abilities | taken;
     Ok(layers)

@@ -196,6 +196,24 @@ counters! {
     kv_identities_renewed,
     /// Times that the disk did not take what the store keeps.
     kv_disk_failures,
+    /// Members and lists of other cells that were refused.
+    cell_merges_refused,
+    /// Packets from unknown addresses whose gossip was ignored, since it may be another cell's.
+    cell_packets_quarantined,
+    /// Times that this node wrote the summary of its cell.
+    cell_summaries_written,
+    /// Comparisons of the shared store with other cells that this node began.
+    cell_comparisons,
+    /// Calls to other cells.
+    cell_calls,
+    /// Calls to other cells that got no answer.
+    cell_calls_unanswered,
+    /// Calls of other cells that this node executed.
+    cell_calls_served,
+    /// Streams of other cells that were refused: too many, or meant for another cell or fleet.
+    cell_streams_refused,
+    /// Times that a quarter of the cell failed within ten seconds.
+    cell_mass_failures,
     /// New changes of services, including those of this node.
     services_changes_taken,
     /// Changes of services that were sent in packets, each copy counted. Offers are not.

@@ -91,6 +91,9 @@ impl Table {
 
     /// Makes room for a number of members in all, which are about to be added.
     pub(crate) fn expect(&mut self, members: usize) {
+        if let [only] = &mut self.chunks[..] {
+            only.reserve_exact(members.min(CHUNK_ENTRIES).saturating_sub(only.len()));
+        }
         let chunks = &self.chunks;
         self.by_name.expect(members.min(MEMBERS_MAX), |id| name_in(chunks, id));
     }
@@ -116,6 +119,10 @@ impl Table {
         let last = self.chunks.len() - 1;
         let chunk = &mut self.chunks[last];
         self.version += 1;
+        if chunk.len() == chunk.capacity() {
+            // Doubling would go beyond a chunk, if `expect` has left an odd size.
+            chunk.reserve_exact(chunk.len().max(4).min(CHUNK_ENTRIES - chunk.len()));
+        }
         chunk.push(Some(entry));
         MemberId((last * CHUNK_ENTRIES + chunk.len() - 1) as u32)
     }

@@ -60,7 +60,7 @@ impl Lookup<'_> {
                 };
             }
             // Consul has no path there either. Its names are ours all the same.
-            Asked::OtherDatacenter => return Reply { is_ours: true, ..Reply::failure(Rcode::SERVFAIL) },
+            Asked::OtherDatacenter(_) => return Reply { is_ours: true, ..Reply::failure(Rcode::SERVFAIL) },
             Asked::Origin => {
                 let reply = self.origin(query.rtype);
                 if !reply.answers.is_empty() {

@@ -25,7 +25,7 @@ pub(crate) enum Asked {
     /// Something that cannot be.
     Nothing,
     /// Something of another datacenter.
-    OtherDatacenter,
+    OtherDatacenter(String),
     /// Something of another domain.
     Elsewhere,
 }
@@ -57,7 +57,7 @@ impl Asked {
         match &labels[at + 1..] {
             [] => {}
             [datacenter] if datacenter.eq_ignore_ascii_case(&zone.settings.datacenter) => {}
-            [_other] => return Self::OtherDatacenter,
+            [other] => return Self::OtherDatacenter(other.to_ascii_lowercase()),
             _ => return Self::Nothing,
         }
         match (&*kind, before) {
@@ -144,7 +144,7 @@ mod tests {
             ("0A000001.addr.consul", Asked::Address(IpAddr::from([10, 0, 0, 1]))),
             ("+a000001.addr.consul", Asked::Nothing),
             ("0a000001.x.addr.consul", Asked::Nothing),
-            ("web.service.dc2.consul", Asked::OtherDatacenter),
+            ("web.service.dc2.consul", Asked::OtherDatacenter("dc2".to_owned())),
             ("web.service.dc1.x.consul", Asked::Nothing),
             ("service.consul", Asked::Nothing),
             ("web.consul", Asked::Nothing),

@@ -3,6 +3,7 @@
 //! Everything that strangers can make grow is bounded: connections and how long they are idle, the bytes of a question, and the
 //! questions that wait for recursors. What the catalog knows is answered at once.
 
+mod datacenters;
 mod responder;
 
 use std::io;
@@ -10,12 +11,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane::Node;
+use thane::cells::Cells;
 use thane::services::Catalog;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+pub use self::datacenters::answer_cells;
 use self::responder::{Next, Responder};
 use crate::query::Transport;
 use crate::recursors::{read_message, write_message};
@@ -68,6 +72,23 @@ impl Server {
     /// # Errors
     /// If the settings are wrong, or nothing can listen there.
     pub async fn start(addr: SocketAddr, settings: Settings, catalog: Catalog) -> Result<Self, StartError> {
+        Self::start_with(addr, settings, catalog, None).await
+    }
+
+    /// As [`Server::start`], with the catalog of a node. Questions for other datacenters go to the cells of those names.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn start_on(addr: SocketAddr, settings: Settings, node: &Node) -> Result<Self, StartError> {
+        Self::start_with(addr, settings, node.services().catalog().clone(), Some(node.cells())).await
+    }
+
+    async fn start_with(
+        addr: SocketAddr,
+        settings: Settings,
+        catalog: Catalog,
+        cells: Option<Cells>,
+    ) -> Result<Self, StartError> {
         let zone = Zone::new(settings)?;
         let (packets, streams, addr) =
             listen(addr).await.map_err(|error| StartError::Listen { addr, error })?;
@@ -75,7 +96,7 @@ impl Server {
             return Err(StartError::OwnRecursor(*own));
         }
         let patience = zone.settings.patience;
-        let responder = Arc::new(Responder::new(catalog.clone(), zone));
+        let responder = Arc::new(Responder::new(catalog.clone(), zone, cells));
         let mut tasks = JoinSet::new();
         // Until then, questions wait in the sockets.
         let (compared, serving) = (catalog.clone(), Arc::clone(&responder));

@@ -32,7 +32,7 @@ pub(crate) fn routes() -> Router<Api> {
 }
 
 async fn datacenters(State(api): State<Api>) -> Result<Response, ApiError> {
-    blocking::json(&[&api.settings().datacenter])
+    blocking::json(&api.datacenters())
 }
 
 /// A hash of what `catalog/nodes` says of a node.

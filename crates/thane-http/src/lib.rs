@@ -13,6 +13,7 @@ mod catalog;
 mod compression;
 mod consistent;
 mod coordinates;
+mod datacenters;
 mod discovery;
 mod error;
 mod events;

@@ -52,17 +52,24 @@ impl Site {
         let mut form = Form { is_compressed: compression::is_accepted(&parts.headers), ..Form::default() };
         let method = parts.method.clone();
         let is_api = parts.uri.path().starts_with("/v1/");
+        let mut other_cell = None;
         if let Some(query) = parts.uri.query().filter(|_| is_api) {
-            match api.common_params(&Params::parse(query)) {
-                Ok(asked) => form = Form { is_compressed: form.is_compressed, ..asked },
-                Err(refused) => return refused.into_response(),
+            let params = Params::parse(query);
+            match (api.other_datacenter(parts.uri.path(), &params), Api::common_params(&params)) {
+                (Ok(cell), Ok(asked)) => {
+                    (other_cell, form) = (cell, Form { is_compressed: form.is_compressed, ..asked });
+                }
+                (Err(refused), _) | (_, Err(refused)) => return refused.into_response(),
             }
         }
         if is_api && method == Method::HEAD {
             // No route has this method, so the answer says which ones there are. axum would answer HEAD like GET.
             parts.method = Method::TRACE;
         }
-        let answered = routes.clone().call(Request::from_parts(parts, body)).await;
+        let answered = match other_cell {
+            Some(cell) => Ok(Box::pin(api.forward(&cell, &parts, body)).await.into_response()),
+            None => routes.clone().call(Request::from_parts(parts, body)).await,
+        };
         let mut response = answered.unwrap_or_else(|never: Infallible| match never {});
         if response.status() == StatusCode::METHOD_NOT_ALLOWED {
             response = wrong_method(&method, &response);
@@ -72,10 +79,7 @@ impl Site {
 }
 
 impl Api {
-    fn common_params(&self, params: &Params) -> Result<Form, ApiError> {
-        if params.get("dc").is_some_and(|it| !it.is_empty() && it != self.settings().datacenter) {
-            return Err(ApiError::internal("No path to datacenter"));
-        }
+    fn common_params(params: &Params) -> Result<Form, ApiError> {
         for name in ["ns", "partition"] {
             if params.get(name).is_some_and(|it| !matches!(it, "" | "default")) {
                 return Err(ApiError::bad_request(format!(

@@ -294,7 +294,7 @@ impl<O: Observer> World<O> {
             }
             Output::Stop(_) => *ending = Some(Ending::Stopped),
             Output::Keep {
-                layer: layer @ (topics::NUMBER | kv::NUMBER | services::NUMBER),
+                layer: layer @ (topics::NUMBER | kv::NUMBER | kv::SHARED_NUMBER | services::NUMBER),
                 record,
                 bytes,
             } => {

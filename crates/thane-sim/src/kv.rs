@@ -3,7 +3,7 @@
 use std::sync::MutexGuard;
 
 use thane_core::kv::command::{Edit, KvAnswer, KvCommand};
-use thane_core::kv::{Kv, Memory, NUMBER, View};
+use thane_core::kv::{Kv, Memory, NUMBER, SHARED_NUMBER, View};
 use thane_core::layer::Layer;
 use thane_core::{Config, Node, Time};
 
@@ -48,6 +48,14 @@ impl<O: Observer> World<O> {
 
     /// The store of a new process, unless its layers have one.
     pub(crate) fn make_store(&mut self, host: HostId, config: &Config, layers: &mut Vec<Box<dyn Layer>>) {
+        if config.cell.is_some() {
+            let mut store = Kv::shared();
+            if let Some(memory) = &self.shared_at_start {
+                store.start_from(memory);
+            }
+            self.hosts[host.index()].shared = Some(store.view());
+            layers.push(Box::new(store));
+        }
         if config.kv && layers.iter().all(|layer| layer.number() != NUMBER) {
             let it = &mut self.hosts[host.index()];
             let store: Kv = it.store_writer.map_or_else(Kv::default, Kv::writing_as);
@@ -92,17 +100,23 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// When it cannot read what an earlier one has kept.
     pub(crate) fn begin_store(&mut self, process: ProcessId, node: &mut Node, shown: Time) {
-        if !self.hosts[process.host.index()].config.kv {
-            return;
+        if node.config().kv {
+            self.begin_replica(process, node, shown, NUMBER);
         }
+        if node.config().cell.is_some() {
+            self.begin_replica(process, node, shown, SHARED_NUMBER);
+        }
+    }
+
+    fn begin_replica(&mut self, process: ProcessId, node: &mut Node, shown: Time, layer: u8) {
         let epoch: u64 = self.wall_clock(process.host).saturating_sub(milliseconds(shown));
         let it = &mut self.hosts[process.host.index()];
         let mut commands: Vec<KvCommand> = vec![KvCommand::Begin { epoch }];
         if let Some(disk) = &it.disk {
-            commands.extend([KvCommand::Restore { rows: disk.rows.all(NUMBER) }, KvCommand::Keep]);
+            commands.extend([KvCommand::Restore { rows: disk.rows.all(layer) }, KvCommand::Keep]);
         }
         for command in commands {
-            if let Err(refused) = node.command_kv(shown, command) {
+            if let Err(refused) = node.command_layer(shown, layer, &command.encode()) {
                 panic!("{}: {refused}", it.config.name);
             }
         }

@@ -41,6 +41,7 @@
 //! | `scenario` | the standard mix, drawn from a seed, and its run: faults, peace, good order |
 //! | `check`, `bounds`, `shrink`, `sweep` | what must hold, how soon, the smallest plan that breaks it, and many seeds |
 //! | `rumour` | one message and the rule that ends its gossip, in rounds: which rule misses whom, and what it costs |
+//! | `fleet` | many cells in one world, their promises and their faults |
 //! | `lab` | what `thane sim` does, but for the talking |
 
 mod addresses;
@@ -51,6 +52,7 @@ mod clock;
 mod disk;
 mod drive;
 mod estimate;
+pub mod fleet;
 mod gate;
 pub mod healing;
 mod kv;

@@ -101,7 +101,6 @@ fn state_of(members: &[(Member, Capabilities)]) -> Vec<u8> {
     let mut records = Vec::with_capacity(96 * members.len());
     for (member, abilities) in members {
         let (addr, len) = ip_bytes(member.addr.ip());
-        let versions = &member.versions;
         NodeState {
             name: &member.name,
             addr: &addr[..len],
@@ -109,14 +108,7 @@ fn state_of(members: &[(Member, Capabilities)]) -> Vec<u8> {
             meta: (!member.meta.is_empty()).then_some(&member.meta[..]),
             incarnation: member.incarnation,
             state: NodeStateKind::Alive,
-            versions: &abilities.behind([
-                versions.protocol_min,
-                versions.protocol_max,
-                versions.protocol_current,
-                versions.delegate_min,
-                versions.delegate_max,
-                versions.delegate_current,
-            ]),
+            versions: &abilities.behind(member.versions.to_bytes()),
         }
         .encode(&mut records);
     }

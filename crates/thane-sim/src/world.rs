@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use thane_core::kv::{Kv, View};
+use thane_core::kv::{Kv, Memory, View};
 use thane_core::services::Services;
 use thane_core::topics::Delivery;
 use thane_core::{CommandError, Config, Interner, Keyring, Node, OpId, Output, StreamId, Time};
@@ -288,6 +288,8 @@ pub(crate) struct Host {
     pub(crate) reader: Option<Reader>,
     /// The store of its process, if it has one.
     pub(crate) store: Option<View>,
+    /// The shared store of its last process, if that had a cell.
+    pub(crate) shared: Option<View>,
     /// The same, to set it back.
     pub(crate) kv: Option<SharedLayer<Kv>>,
     /// The directory of services of its process, if it has one.
@@ -317,6 +319,8 @@ pub struct World<O = Unobserved> {
     pub(crate) tally: Tally,
     /// Shares the announcements of members between all nodes of a large world. `None`: each node keeps its own.
     interner: Option<Interner>,
+    /// The contents with which shared stores start.
+    pub(crate) shared_at_start: Option<Memory>,
     pub(crate) observer: O,
 }
 
@@ -345,6 +349,7 @@ impl<O: Observer> World<O> {
             trace: Tracer::default(),
             tally: Tally::default(),
             interner: Some(Interner::new(seed.into())),
+            shared_at_start: None,
             observer,
         }
     }
@@ -389,6 +394,7 @@ impl<O: Observer> World<O> {
             layers: None,
             reader: None,
             store: None,
+            shared: None,
             kv: None,
             services: None,
             wall_ahead: 0,
@@ -619,7 +625,7 @@ impl<O: Observer> World<O> {
     }
 
     /// Lets the next thing happen, unless that is later than this.
-    fn step_until(&mut self, until: Time) -> bool {
+    pub(crate) fn step_until(&mut self, until: Time) -> bool {
         let Some((at, what)) = self.schedule.take(until) else { return false };
         debug_assert!(at >= self.now, "time went back from {} to {at}", self.now);
         self.now = at;

@@ -31,6 +31,10 @@ const FIRST_JOURNAL: [&[u8]; 2] =
     [include_bytes!("data/first-journal.redb"), include_bytes!("data/first-journal.journal")];
 const JOURNAL_BYTES: usize = 4096 + (4 << 20);
 
+/// The same of `thane agent -cell=eu -fleet=prod` when it first had cells, with one shared key.
+const FIRST_CELLS: [&[u8]; 2] =
+    [include_bytes!("data/first-cells.redb"), include_bytes!("data/first-cells.journal")];
+
 /// The rows of [`first_services`] when there first were some.
 const FIRST_SERVICES: &[(&[u8], &[u8])] = &[
     (b"0", b"\x01"),
@@ -222,4 +226,23 @@ async fn a_damaged_message_is_left_out_and_hinders_nothing() {
         node.shutdown().await;
     }
     fs::remove_dir_all(&folder).unwrap();
+}
+
+#[tokio::test]
+async fn the_first_shared_store_opens_for_its_own_fleet_alone() {
+    for (fleet, color) in [("prod", Some(Value::Register("blue".into()))), ("test", None)] {
+        let folder = std::env::temp_dir().join(format!("thane-first-cells-{fleet}-{}", std::process::id()));
+        let mut journal = FIRST_CELLS[1].to_vec();
+        journal.resize(JOURNAL_BYTES, 0);
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join("thane.redb"), FIRST_CELLS[0]).unwrap();
+        fs::write(folder.join("thane.journal"), journal).unwrap();
+        let builder = Node::builder().name("first").bind("127.0.0.1:0").cell("eu").fleet(fleet);
+        let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.ok();
+        assert_eq!(node.as_ref().map(|it| it.shared().get("config/color").unwrap().value), color);
+        if let Some(node) = node {
+            node.shutdown().await;
+        }
+        fs::remove_dir_all(&folder).unwrap();
+    }
 }

@@ -40,6 +40,7 @@
 //! # Ok::<(), thane_wire::DecodeError>(())
 //! ```
 
+mod cells;
 mod command;
 mod consistent;
 mod decoder;
@@ -56,6 +57,7 @@ mod services;
 mod thane;
 mod topics;
 
+pub use cells::{AskCells, CellAnswer, CellAnswers, CellEntry, ListCells, Shared};
 pub use command::Command;
 pub use consistent::{
     ChangeSession, ConsistentEdit, ConsistentKey, ListSessions, LockEntry, LockTaken, ReadConsistentKeys,

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_core::ConfigError;
+use thane_core::cells::Cell;
 use thane_core::{Config, Delegate, Key, Keyring, Network, Seed, Tags};
 use tokio::runtime::Handle;
 
@@ -84,6 +86,9 @@ pub struct Builder {
     topics: bool,
     kv: bool,
     services: bool,
+    cell: Option<String>,
+    fleet: String,
+    cell_gateway: bool,
     own_thread: bool,
     configure: Vec<Configure>,
 }
@@ -269,6 +274,25 @@ impl Builder {
         self
     }
 
+    /// Puts the node into a [cell](crate::cells): `eu-1`, or `edge/200` for one of 200 that its name chooses. Its
+    /// [seeds](Self::seeds) may then be in any cell of the fleet. Default: none.
+    pub fn cell(mut self, spec: impl Into<String>) -> Self {
+        self.cell = Some(spec.into());
+        self
+    }
+
+    /// The fleet of the node's cell. Cells of different fleets never talk. Default: the one without a name.
+    pub fn fleet(mut self, name: impl Into<String>) -> Self {
+        self.fleet = name.into();
+        self
+    }
+
+    /// Makes the node a gateway. If a cell has any, only they connect to other cells, and relay the calls of the rest.
+    pub fn cell_gateway(mut self, on: bool) -> Self {
+        self.cell_gateway = on;
+        self
+    }
+
     /// Where the node keeps its topics, their messages, its store of keys and values, and its key, so that they are there again after a restart. The crate `thane-storage` has one for
     /// a folder. Default: in memory, and each start is that of another member to those who check keys.
     pub fn storage(mut self, storage: impl Storage) -> Self {
@@ -425,6 +449,8 @@ impl Builder {
         let (record, record_limit) = (self.record.take(), self.record_limit);
         let seeds = std::mem::take(&mut self.seeds);
         let layers = std::mem::take(&mut self.layers);
+        let cell = self.assign_cell(&name).map_err(|wrong| StartError::Config(vec![wrong]))?;
+        self.configure.insert(0, Box::new(|config| config.cell = cell));
         let mut config = self.config(name, advertise, networks, sockets.addr.port());
         config.persist_keyring |= keyring.is_some();
         // Before an earlier recording is moved out of the way for nothing.
@@ -438,6 +464,20 @@ impl Builder {
         // Restoring persisted state may take a while.
         let begun: Begun = blocking(move || storage::begin(config, seed, layers, recording)).await?;
         driver::start(begun, sockets, files, Names { resolver, seeds })
+    }
+
+    fn assign_cell(&self, member: &str) -> Result<Option<Cell>, ConfigError> {
+        let wrong = |value, rule| ConfigError { field: "cell", value, rule };
+        match &self.cell {
+            None if self.fleet.is_empty() && !self.cell_gateway => Ok(None),
+            None => Err(wrong("not set".to_owned(), "must be, for a fleet or a gateway")),
+            Some(spec) => {
+                let mut cell =
+                    Cell::assign(spec, member).map_err(|error| wrong(format!("{spec:?}"), error.rule))?;
+                (cell.fleet, cell.is_gateway) = (self.fleet.clone(), self.cell_gateway);
+                Ok(Some(cell))
+            }
+        }
     }
 
     fn resolver(&mut self) -> Result<Resolver, StartError> {
@@ -601,6 +641,9 @@ impl fmt::Debug for Builder {
             .field("topics", &self.topics)
             .field("kv", &self.kv)
             .field("services", &self.services)
+            .field("cell", &self.cell)
+            .field("fleet", &self.fleet)
+            .field("cell_gateway", &self.cell_gateway)
             .field("own_thread", &self.own_thread)
             .finish_non_exhaustive()
     }

@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::cells;
 use thane_core::kv::View;
 use thane_core::kv::command::OnDisk;
 use thane_core::{
@@ -37,6 +38,7 @@ use self::command::Reply;
 use crate::addr::{self, JoinTarget};
 use crate::advertise;
 use crate::calls::Desk;
+use crate::cells::Switchboard;
 use crate::consistent::Replicas;
 use crate::error::StartError;
 use crate::events::{Event, Events, Hub};
@@ -140,7 +142,7 @@ pub(crate) fn start(
     names: Names,
 ) -> Result<(Node, Events), StartError> {
     let start = Instant::now();
-    let Begun { mut core, view, services, keep, storage } = begun;
+    let Begun { mut core, view, shared, services, keep, storage } = begun;
     let flush_max = core.config().tcp_timeout;
     let keeper = Keeper::start(keep)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
@@ -156,6 +158,7 @@ pub(crate) fn start(
     let (store_kept, store_durable) = watch::channel(OnDisk::default());
     let (services_kept, services_durable) = watch::channel(OnDisk::default());
     let desk: Arc<Desk> = Arc::default();
+    let (shared_kept, shared_durable) = watch::channel(OnDisk::default());
     let catalog = Catalog::new(services.clone());
     let node = Node::new(Inner {
         name: core.config().name.clone(),
@@ -178,6 +181,13 @@ pub(crate) fn start(
         store: Store { view: view.clone(), kept: store_durable, is_behind: Arc::clone(&storage.is_behind) },
         directory: Directory { view: services.clone(), catalog: catalog.clone(), kept: services_durable },
         calls: Arc::clone(&desk),
+        cell: core.config().cell.clone(),
+        shared: Store {
+            view: shared.clone(),
+            kept: shared_durable,
+            is_behind: Arc::clone(&storage.is_behind),
+        },
+        switchboard: Arc::default(),
         orderer: Orderer::default(),
         replicas: Replicas::default(),
     });
@@ -205,6 +215,9 @@ pub(crate) fn start(
         view,
         services,
         calls: desk,
+        shared,
+        shared_kept,
+        switchboard: Arc::clone(&node.inner.switchboard),
         handles: Arc::downgrade(&node.inner),
         names,
         lookups: JoinSet::new(),
@@ -343,6 +356,9 @@ struct Driver {
     services: services::View,
     /// Callers that wait for answers of other members, and services that answer.
     calls: Arc<Desk>,
+    shared: View,
+    shared_kept: watch::Sender<OnDisk>,
+    switchboard: Arc<Switchboard>,
     /// The node's handle for responders. It does not keep the node running.
     handles: Weak<Inner>,
     names: Names,
@@ -427,6 +443,8 @@ impl Driver {
         self.askers.clear();
         self.calls.end();
         self.view.close();
+        self.shared.close();
+        self.switchboard.end();
         self.services.close();
         self.io.events_missed = self.hub.missed();
         self.streams.shutdown().await;
@@ -766,6 +784,10 @@ impl Driver {
                 _ = self.services_kept.send_replace(OnDisk::decode(&what).unwrap_or_default());
             }
             Output::Told { layer: calls::NUMBER, what } => self.calls.told(&what, &self.handles),
+            Output::Told { layer: cells::NUMBER, what } => self.switchboard.told(&what, &self.handles),
+            Output::Told { layer: kv::SHARED_NUMBER, what } => {
+                _ = self.shared_kept.send_replace(OnDisk::decode(&what).unwrap_or_default());
+            }
             Output::Told { layer, what } => {
                 self.told += 1;
                 self.hub.publish(Event::Told(layer::Told { layer, what }));

@@ -33,6 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::kv::SHARED_NUMBER;
 use thane_core::kv::View;
 pub use thane_core::kv::command::{Action, Edit, Status};
 use thane_core::kv::command::{KvAnswer, KvCommand, OnDisk};
@@ -86,31 +87,37 @@ pub enum WriteError {
 #[derive(Debug, Clone)]
 pub struct Kv {
     node: Node,
+    is_shared: bool,
 }
 
 impl Node {
     /// The key-value store. On a node without [`Builder::kv`](crate::Builder::kv) it is empty, and refuses
     /// writes.
     pub fn kv(&self) -> Kv {
-        Kv { node: self.clone() }
+        Kv { node: self.clone(), is_shared: false }
+    }
+
+    /// The small store that all [cells](crate::cells) of the fleet share. Without a cell it is empty, and refuses writes.
+    pub fn shared(&self) -> Kv {
+        Kv { node: self.clone(), is_shared: true }
     }
 }
 
 impl Kv {
     /// The value of a key.
     pub fn get(&self, key: &str) -> Option<Entry> {
-        self.node.inner.store.view.get(key)
+        self.store().view.get(key)
     }
 
     /// All entries with this prefix, ordered by key. They are read in batches, so concurrent changes may be
     /// included or not.
     pub fn list(&self, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
-        self.node.inner.store.view.all(prefix)
+        self.store().view.all(prefix)
     }
 
     /// At most `most` entries with this prefix, from behind the key `after`.
     pub fn list_after(&self, prefix: &str, after: Option<&str>, most: usize) -> Vec<Entry> {
-        self.node.inner.store.view.list(prefix, after, most)
+        self.store().view.list(prefix, after, most)
     }
 
     /// The present entries with this prefix, and then each change, without a gap. A slow reader gets the
@@ -119,7 +126,7 @@ impl Kv {
     /// # Errors
     /// When this member has [`limits::WATCHES_MAX`] watches.
     pub fn watch(&self, prefix: &str) -> Result<Watch, CommandError> {
-        begun(self.node.inner.store.view.watch(prefix))
+        begun(self.store().view.watch(prefix))
     }
 
     /// Only the changes of keys with this prefix, for actions that must run only on a change. It leaves out
@@ -128,7 +135,7 @@ impl Kv {
     /// # Errors
     /// As [`Kv::watch`].
     pub fn watch_changes(&self, prefix: &str) -> Result<Watch, CommandError> {
-        begun(self.node.inner.store.view.watch_changes(prefix))
+        begun(self.store().view.watch_changes(prefix))
     }
 
     /// Sets a value, whatever the key was.
@@ -227,7 +234,7 @@ impl Kv {
         let keys: Vec<String> = edits.iter().map(|edit: &Edit| edit.key.clone()).collect();
         match self.ask(KvCommand::Write { now: now(), edits }).await? {
             KvAnswer::Written { number, sums } => {
-                wait_for_disk(self.node.inner.store.kept.clone(), number).await?;
+                wait_for_disk(self.store().kept.clone(), number).await?;
                 Ok(sums)
             }
             KvAnswer::Differs { edit } => {
@@ -244,11 +251,15 @@ impl Kv {
     pub async fn status(&self) -> Result<Status, CommandError> {
         match self.ask(KvCommand::Status).await? {
             KvAnswer::Status(mut status) => {
-                status.is_kept &= !self.node.inner.store.is_behind.load(Ordering::Relaxed);
+                status.is_kept &= !self.store().is_behind.load(Ordering::Relaxed);
                 Ok(status)
             }
             other => Err(unexpected(&other)),
         }
+    }
+
+    fn store(&self) -> &Store {
+        if self.is_shared { &self.node.inner.shared } else { &self.node.inner.store }
     }
 
     async fn edit(&self, key: &str, action: Action) -> Result<Vec<i64>, WriteError> {
@@ -256,6 +267,18 @@ impl Kv {
     }
 
     async fn ask(&self, command: KvCommand) -> Result<KvAnswer, CommandError> {
+        if self.is_shared {
+            let answer =
+                self.node.command_layer(SHARED_NUMBER, command.encode()).await.map_err(|refused| {
+                    match refused {
+                        CommandError::NoLayer { .. } => {
+                            CommandError::Layer("this member has no cell, and so no shared keys".to_owned())
+                        }
+                        other => other,
+                    }
+                })?;
+            return KvAnswer::decode(&answer).map_err(|error| CommandError::Layer(error.to_string()));
+        }
         match self.node.tell(Input::Kv(command)).await.ok_or(CommandError::Stopped)? {
             Told::Answer(Answer::Kv(answer)) => answer,
             other => Err(other.unexpected()),

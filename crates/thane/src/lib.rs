@@ -85,6 +85,7 @@ pub mod addresses;
 mod advertise;
 mod builder;
 pub mod calls;
+pub mod cells;
 pub mod consistent;
 mod driver;
 mod error;
@@ -98,6 +99,7 @@ mod killed;
 pub mod kv;
 pub mod layer;
 mod log;
+mod member_filter;
 mod node;
 mod own_thread;
 mod query;
@@ -119,6 +121,7 @@ pub use error::{
     ForceLeaveError, JoinError, KeysError, LeaveError, QueryError, RespondError, SetTagsError, StartError,
 };
 pub use events::{CoalescedEvent, Coalescer, EVENT_QUEUE_MAX, Event, Events, Missed};
+pub use member_filter::MemberFilter;
 pub use node::{Coalesce, JoinReport, Node, Stopped};
 pub use query::{IncomingQuery, Query, QueryReplies, REPLY_QUEUE_MAX, Reply};
 pub use resolve::{look_up, parse_ip};
@@ -150,6 +153,8 @@ pub mod recording {
 mod manual {
     #[doc = include_str!("../../../README.md")]
     struct Readme;
+    #[doc = include_str!("../../../docs/cells.md")]
+    struct Cells;
     #[doc = include_str!("../../../docs/embedding.md")]
     struct Embedding;
     #[doc = include_str!("../../../docs/store.md")]

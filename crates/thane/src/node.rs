@@ -25,6 +25,7 @@ use crate::addr::{self, JoinTarget};
 use crate::addresses::PeerAddresses;
 use crate::builder::Builder;
 use crate::calls::Desk;
+use crate::cells::{Cell, Switchboard};
 use crate::consistent::Replicas;
 use crate::driver::{Command, IoCounters, Search, Told};
 use crate::error::{ForceLeaveError, JoinError, LeaveError, SetTagsError};
@@ -84,6 +85,10 @@ pub(crate) struct Inner {
     /// Changes when there is something new to read in topics.
     pub(crate) topic_news: watch::Receiver<()>,
     pub(crate) store: Store,
+    pub(crate) cell: Option<Cell>,
+    /// The store that all cells share.
+    pub(crate) shared: Store,
+    pub(crate) switchboard: Arc<Switchboard>,
     pub(crate) directory: Directory,
     /// Calls between members: who waits, and who answers.
     pub(crate) calls: Arc<Desk>,
@@ -642,7 +647,7 @@ impl Node {
     }
 
     /// Waits on the node's own runtime, since the caller may have none; `None` if that has ended.
-    async fn pause_until(&self, moment: Instant) -> Option<()> {
+    pub(crate) async fn pause_until(&self, moment: Instant) -> Option<()> {
         // The task ends with the set.
         let mut timer = JoinSet::new();
         timer.spawn_on(async move { sleep_until(moment).await }, &self.inner.runtime);

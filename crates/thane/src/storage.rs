@@ -4,6 +4,7 @@
 //! rows of bytes, and that all changes of one call are there afterwards, or none.
 
 use bytes::Bytes;
+use thane_core::cells;
 use thane_core::kv::command::KvCommand;
 use thane_core::kv::{self, Kv, View};
 pub use thane_core::layer::rows::Change;
@@ -81,6 +82,8 @@ const COMMAND_BYTES: usize = 1 << 20;
 pub(crate) struct Begun {
     pub(crate) core: RecordedNode,
     pub(crate) view: View,
+    /// The same for the store that all cells share.
+    pub(crate) shared: View,
     pub(crate) services: services::View,
     /// Where the application has the records of its layers kept.
     pub(crate) keep: Option<Keep>,
@@ -99,6 +102,11 @@ pub(crate) fn begin(
     let view: View = kv.view();
     if has_kv {
         layers.all.push(Box::new(kv));
+    }
+    let (fleet, shared_store) = (config.cell.as_ref().map(|cell| cell.fleet.clone()), Kv::shared());
+    let shared = shared_store.view();
+    if fleet.is_some() {
+        layers.all.push(Box::new(shared_store));
     }
     let services = Services::default();
     let directory = services.view();
@@ -135,14 +143,44 @@ pub(crate) fn begin(
             tell(ServicesCommand::Keep)?;
         }
     }
-    Ok(Begun { core, view, services: directory, keep: layers.keep, storage })
+    if let Some(fleet) = fleet {
+        let mut tell = |command: KvCommand| {
+            tell(&mut core, Input::Layer { layer: kv::SHARED_NUMBER, command: command.encode() })
+        };
+        tell(KvCommand::Begin { epoch: now })?;
+        if let Some(storage) = &mut storage {
+            claim_for(&mut **storage, &fleet).map_err(|problem| StartError::Storage { problem })?;
+            restore(&mut **storage, kv::SHARED_NUMBER, |rows| tell(KvCommand::Restore { rows }))?;
+            tell(KvCommand::Keep)?;
+        }
+    }
+    Ok(Begun { core, view, shared, services: directory, keep: layers.keep, storage })
+}
+
+/// Records the fleet of a storage. A disk that is copied from test to production must not bring its shared keys along.
+fn claim_for(storage: &mut dyn Storage, fleet: &str) -> Result<(), String> {
+    const ROW: &str = "fleet v1";
+    match storage.rows(cells::NUMBER)?.into_iter().find(|(key, _)| key == ROW) {
+        Some((_, owner)) if owner == fleet => Ok(()),
+        Some((_, owner)) => Err(format!(
+            "it has the shared keys of the fleet {:?}, and this member is of {fleet:?}; give it that fleet, or a new data folder",
+            String::from_utf8_lossy(&owner)
+        )),
+        None => {
+            let row = Change::Put { key: ROW.into(), value: fleet.to_owned().into() };
+            // A member starts on a full disk too, and the store reports that. The next start tries again.
+            _ = storage.write(&[Changes::new(cells::NUMBER, vec![row])]);
+            Ok(())
+        }
+    }
 }
 
 fn tell(core: &mut RecordedNode, command: Input) -> Result<(), StartError> {
     match core.handle(Time::ZERO, command) {
-        Answer::Topics(Err(refused)) | Answer::Kv(Err(refused)) | Answer::Services(Err(refused)) => {
-            Err(StartError::Storage { problem: refused.to_string() })
-        }
+        Answer::Topics(Err(refused))
+        | Answer::Kv(Err(refused))
+        | Answer::Services(Err(refused))
+        | Answer::Layer(Err(refused)) => Err(StartError::Storage { problem: refused.to_string() }),
         _ => Ok(()),
     }
 }

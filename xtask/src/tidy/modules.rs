@@ -11,9 +11,9 @@ const LAYERED: [&str; 2] = ["crates/thane-agent/src", "crates/thane-core/src"];
 
 /// Modules that must not know some others, not even through a path without a circle.
 const STRANGERS: [(&str, &str, &[&str]); 3] = [
-    ("crates/thane-core/src", "node", &["topics", "kv", "calls", "replication"]),
-    ("crates/thane-core/src", "context", &["topics", "kv", "calls", "replication"]),
-    ("crates/thane-core/src", "replication", &["topics", "kv", "calls"]),
+    ("crates/thane-core/src", "node", &["topics", "kv", "cells", "calls", "replication"]),
+    ("crates/thane-core/src", "context", &["topics", "kv", "cells", "calls", "replication"]),
+    ("crates/thane-core/src", "replication", &["topics", "kv", "cells", "calls"]),
 ];
 
 /// For each module at the top of a crate, those that its files name.

@@ -88,6 +88,23 @@ impl ServingSettings {
         addresses.into_iter().filter_map(|(name, address)| Some((name, address.as_deref()?)))
     }
 
+    /// To clients of Consul a cell is a datacenter.
+    fn datacenter(&self, agent: &Agent) -> String {
+        agent.node.cells().own().map_or(&self.datacenter, |cell| &cell.name).clone()
+    }
+
+    fn dns(&self, agent: &Agent, patience: Duration) -> thane_dns::Settings {
+        thane_dns::Settings {
+            node: agent.node.name().to_owned(),
+            domain: self.domain.clone(),
+            datacenter: self.datacenter(agent),
+            ttl: self.dns_ttl,
+            only_passing: self.dns_only_passing,
+            recursors: self.recursors.clone(),
+            patience,
+        }
+    }
+
     /// Whether the flags ask for services.
     pub(super) fn is_on(&self) -> bool {
         self.is_enabled || self.http_addr.is_some() || self.dns_addr.is_some()
@@ -99,6 +116,8 @@ impl ServingSettings {
 pub(super) struct Serving {
     _servers: JoinSet<()>,
     _dns: Option<DnsServer>,
+    /// Answers to the HTTP and DNS that other cells forward.
+    _for_cells: Vec<thane::cells::Serving>,
 }
 
 impl Serving {
@@ -132,7 +151,26 @@ impl Serving {
             Some(address) => Some(start_dns(address, serving, patience, agent).await?),
             None => None,
         };
-        if let Some(address) = &serving.http_addr {
+        let http = thane_http::Settings {
+            datacenter: serving.datacenter(agent),
+            domain: serving.domain.clone(),
+            dns_addr: dns.as_ref().map(DnsServer::addr),
+            hosts: serving.http_hosts.clone(),
+            token: token.filter(|token| !token.is_empty()).map(str::to_owned),
+            page: Some("/ui/"),
+            keys: serving.keys,
+            ..thane_http::Settings::default()
+        };
+        let has_cell = agent.node.cells().own().is_some();
+        let api = (has_cell || serving.http_addr.is_some())
+            .then(|| Api::new(agent.node.clone(), registry, Arc::clone(agent) as _, http));
+        let mut for_cells = Vec::new();
+        if let Some(api) = api.as_ref().filter(|_| has_cell) {
+            let dns = thane_dns::answer_cells(&agent.node, serving.dns(agent, patience));
+            for_cells =
+                vec![api.answer_cells(), dns.map_err(|reason| format!("Error starting DNS: {reason}"))?];
+        }
+        if let (Some(address), Some(api)) = (&serving.http_addr, api) {
             let listener = bind("http-addr", address, token).await?;
             let tls = serving.tls.as_ref().map(|(certificate, key)| Tls::read(certificate, key));
             let tls = tls.transpose().map_err(|reason| format!("Error starting HTTPS: {reason}"))?;
@@ -143,21 +181,10 @@ impl Serving {
                 // Only this start sets it.
                 _ = agent.http.set(format!("{}://{local}", if tls.is_some() { "https" } else { "http" }));
             }
-            let http = thane_http::Settings {
-                datacenter: serving.datacenter.clone(),
-                domain: serving.domain.clone(),
-                dns_addr: dns.as_ref().map(DnsServer::addr),
-                hosts: serving.http_hosts.clone(),
-                token: token.filter(|token| !token.is_empty()).map(str::to_owned),
-                page: Some("/ui/"),
-                keys: serving.keys,
-                ..thane_http::Settings::default()
-            };
             let (source, follows) = AgentSource::new(backend);
             servers.spawn(follows);
             let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
             let routes = http::routes(backend).merge(page.routes());
-            let api = Api::new(agent.node.clone(), registry, Arc::clone(agent) as _, http);
             let site = api.guard(api.router().merge(routes));
             let catalog = agent.node.services().catalog().clone();
             servers.spawn(async move {
@@ -166,7 +193,7 @@ impl Serving {
                 thane_http::serve(listener, site, Limits::default(), tls).await;
             });
         }
-        Ok(Self { _servers: servers, _dns: dns })
+        Ok(Self { _servers: servers, _dns: dns, _for_cells: for_cells })
     }
 }
 
@@ -182,17 +209,9 @@ async fn start_dns(
     let found = thane::look_up(host, port).await.map_err(failed)?;
     let ipv4 = found.iter().find(|addr| addr.is_ipv4());
     let addr = ipv4.or(found.first()).ok_or_else(|| failed(format!("'{host}' has no address")))?;
-    let settings = thane_dns::Settings {
-        node: agent.node.name().to_owned(),
-        domain: serving.domain.clone(),
-        datacenter: serving.datacenter.clone(),
-        ttl: serving.dns_ttl,
-        only_passing: serving.dns_only_passing,
-        recursors: serving.recursors.clone(),
-        patience,
-    };
-    let catalog = agent.node.services().catalog().clone();
-    DnsServer::start(*addr, settings, catalog).await.map_err(|error| failed(error.to_string()))
+    DnsServer::start_on(*addr, serving.dns(agent, patience), &agent.node)
+        .await
+        .map_err(|error| failed(error.to_string()))
 }
 
 /// Reads `ADDR` or `ADDR:PORT`.

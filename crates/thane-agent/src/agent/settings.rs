@@ -331,6 +331,21 @@ impl Settings {
         self.config.changed_for_later(&new.config)
     }
 
+    pub(super) fn has_cell(&self) -> bool {
+        self.config.text("cell").is_some()
+    }
+
+    /// Puts the node into its cell, if it has one.
+    pub(super) fn with_cell(&self, builder: thane::Builder) -> thane::Builder {
+        let builder = builder
+            .fleet(self.config.text("fleet").unwrap_or_default())
+            .cell_gateway(self.config.bool("cell_gateway"));
+        match self.config.text("cell") {
+            Some(cell) => builder.cell(cell),
+            None => builder,
+        }
+    }
+
     /// Whether this member lists its services, and knows those of the others.
     pub(super) fn has_services(&self) -> bool {
         let Definitions { services, checks, .. } = &self.definitions;

@@ -215,7 +215,7 @@ fn discover(settings: &Settings, agent: &Arc<Agent>) -> Result<Option<MdnsHandle
     let (agent, replay) = (Arc::clone(agent), settings.replay_on_join);
     let join = move |addresses: Vec<String>| {
         let agent = Arc::clone(&agent);
-        async move { agent.join(&addresses, replay).await }
+        async move { agent.join_seeds(&addresses, replay).await }
     };
     mdns::start(config, join).map(Some).map_err(|reason| reason.to_string())
 }
@@ -306,9 +306,13 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
         })?;
         builder = builder.key(key);
     }
+    if settings.has_cell() && !settings.replay_on_join {
+        // From the first moment on, so that an early command to all cells waits for the fleet.
+        builder = builder.seeds(settings.start_join.iter().chain(&settings.retry_join));
+    }
     let broadcast_timeout = settings.broadcast_timeout;
     let tuning = settings.tuning.clone();
-    builder = builder.services(settings.has_services());
+    builder = settings.with_cell(builder).services(settings.has_services());
     builder = builder.configure(move |config| {
         config.broadcast_timeout = broadcast_timeout;
         tuning.apply(config);
@@ -385,6 +389,10 @@ fn rows(settings: &Settings, agent: &Agent, rpc_addr: String) -> Vec<Row> {
     let mut rows = vec![Row::quoted("Node name", node.name()), Row::quoted("Bind addr", node.local_addr())];
     if settings.is_advertised() {
         rows.push(Row::quoted("Advertise addr", node.advertise_addr()));
+    }
+    if let Some(cell) = node.cells().own() {
+        rows.push(Row::quoted("Cell", &cell.name));
+        rows.extend((!cell.fleet.is_empty()).then(|| Row::quoted("Fleet", &cell.fleet)));
     }
     if !node.networks().is_empty() {
         let networks = node.networks().iter().map(|network| format!("{}={}", network.name, network.addr));

@@ -192,7 +192,7 @@ impl Supervisor<'_> {
         }
         console.output(&format!("Joining cluster...(replay: {})", settings.replay_on_join));
         let agent = Arc::clone(&self.running.agent);
-        let join = agent.join(&settings.start_join, settings.replay_on_join);
+        let join = agent.join_seeds(&settings.start_join, settings.replay_on_join);
         tokio::pin!(join);
         loop {
             let joined = tokio::select! {
@@ -451,7 +451,7 @@ async fn retry_join(agent: &Agent, settings: &Settings) -> Result<(), ()> {
     let mut failures = 0;
     loop {
         info!(target: "agent", "Joining cluster...(replay: {})", settings.replay_on_join);
-        match agent.join(&settings.retry_join, settings.replay_on_join).await {
+        match agent.join_seeds(&settings.retry_join, settings.replay_on_join).await {
             Ok(contacted) => {
                 info!(target: "agent", "Join completed. Synced with {contacted} initial agents");
                 return Ok(());

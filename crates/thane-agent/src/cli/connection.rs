@@ -27,7 +27,12 @@ pub(super) fn with_connection(flags: FlagSet) -> FlagSet {
 
 /// Connects to the agent that the flags name.
 pub(super) fn connect(parsed: &Parsed) -> Result<Client, Failure> {
-    connect_to(parsed.string("rpc-addr"), parsed)
+    Ok(connect_to(parsed.string("rpc-addr"), parsed)?.in_cell(cell(parsed).map(str::to_owned)))
+}
+
+/// The cell that `-cell` names. An empty name is a wrong one: a script's unset variable must not mean the own cell.
+pub(super) fn cell(parsed: &Parsed) -> Option<&str> {
+    parsed.optional_string("cell").filter(|_| parsed.is_set("cell"))
 }
 
 /// Connects to the agent at `address`, with the token that the flags name.
@@ -77,6 +82,7 @@ pub(super) fn remedy(error: &RpcError) -> Option<&'static str> {
     Some(match text.as_str() {
         "Authentication required" => "The agent has an 'rpc_auth': give it with -rpc-auth or SERF_RPC_AUTH.",
         "Unsupported command" => "Only Thane's agent can tell; this one is Serf's, or an older Thane's.",
+        text if text.starts_with("no cell is named") => "'thane cells' lists the names.",
         text if text.starts_with("no member is named") => "'thane members' lists the names.",
         text if text.contains("user event exceeds") => {
             "An event is to be small: put the data where all can read it, and send where that is."

@@ -1,5 +1,6 @@
 //! `thane doctor`.
 
+use super::across::with_cells;
 use super::connection::{connect, connect_to, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::explain::width;
@@ -11,7 +12,7 @@ use crate::goflags::{FlagSet, Parsed};
 use crate::terminal::Style;
 
 pub(super) fn flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_cells(with_connection(FlagSet::new(
         "doctor",
         "doctor [flags]",
         "Looks for what is wrong with an agent or its cluster as operators meet it: members that fail or are stuck, ports\n\
@@ -19,7 +20,7 @@ pub(super) fn flags() -> FlagSet {
          pauses, queues that grow, and more. Each finding says what to do about it. An agent knows its own view only;\n\
          name others with -peer-rpc to have their views compared.\n\n\
          Exit code 0: nothing but notes; 1: errors or warnings were found, or the agent could not be asked.",
-    )))
+    ))))
     .list("peer-rpc", "RPC address of another agent of the cluster, to compare its view. May be repeated.")
     .example("thane doctor")
     .example("thane doctor -peer-rpc=10.0.0.2:7373 -peer-rpc=10.0.0.3:7373")

@@ -1,18 +1,20 @@
 //! `thane event`.
 
+use super::across::{self, with_cells};
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Failure, Output};
+use crate::client::Request;
 use crate::documents::SentEvent;
 use crate::goflags::{FlagSet, Parsed};
 
 pub(super) fn flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_cells(with_connection(FlagSet::new(
         "event",
         "event [flags] NAME [PAYLOAD]",
         "Sends a user event to every member of the cluster. Members that are down for a moment hear of it when they\n\
          are back. Flags come before the name; what follows it is the payload, even if it looks like a flag.",
-    )))
+    ))))
     .bool("coalesce", true, "Let members keep only the newest of several events with this name.")
     .example("thane event deploy v1.2.3")
     .example("thane event -coalesce=false deploy v1.2.3")
@@ -30,10 +32,15 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         }
     };
     let (format, coalesce) = (Format::of(parsed)?, parsed.bool("coalesce"));
-    connect(parsed)?.event(name, payload, coalesce).map_err(|error| failed("sending event", &error))?;
     let text = match format {
         Format::Text => format!("Event '{name}' dispatched! Coalescing enabled: {coalesce}"),
         Format::Json => as_json(&SentEvent { event: name, coalesce })?,
     };
+    if across::is_wanted(parsed)? {
+        let event = Request::Event { name: name.clone(), payload: payload.map(<[u8]>::to_vec), coalesce };
+        return across::fan_out(parsed, "sending event", &event, |_, _, output| Ok(output.line(&text)?))?
+            .finish(parsed, output);
+    }
+    connect(parsed)?.event(name, payload, coalesce).map_err(|error| failed("sending event", &error))?;
     Ok(output.line(&text)?)
 }

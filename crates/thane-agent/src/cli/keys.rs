@@ -4,7 +4,7 @@ use super::connection::{connect, remedy, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 use super::{Failure, Output, complain};
-use crate::client::{Client, KeyAction, KeyReply, MemberFilter, RpcError};
+use crate::client::{Client, KeyAction, KeyReply, ListCells, MemberFilter, Request, ResponseBody, RpcError};
 use crate::documents::KeyringReport;
 use crate::format::table;
 use crate::goflags::{FlagSet, Parsed};
@@ -127,6 +127,25 @@ fn absent_members(client: &mut Client, words: &Words) -> Vec<String> {
     let failed = MemberFilter { status: "failed".to_owned(), ..MemberFilter::default() };
     let mut names: Vec<String> =
         client.members_filtered(&failed).unwrap_or_default().into_iter().map(|member| member.name).collect();
+    names.sort();
+    // Serf's agent would close the connection over a command that it does not know.
+    if client.stats().is_ok_and(|stats| stats.get("agent").is_some_and(|it| it.contains_key("cell"))) {
+        let silent =
+            client.call(&ListCells { pings: true }).into_iter().flatten().filter(|it| it.status == "silent");
+        return silent.map(|it| format!("cell {}", it.name)).chain(failed_in_all_cells(client)).collect();
+    }
+    names
+}
+
+/// As `CELL/MEMBER`.
+fn failed_in_all_cells(client: &mut Client) -> Vec<String> {
+    let request = Request::MembersFiltered { tags: None, status: "failed".to_owned(), name: String::new() };
+    let mut names = Vec::new();
+    _ = client.ask_cells(&request, |cell, answer| {
+        if let Ok(Some(ResponseBody::Members(members))) = answer.map(|it| it.response.body) {
+            names.extend(members.iter().map(|member| format!("{cell}/{}", member.name)));
+        }
+    });
     names.sort();
     names
 }

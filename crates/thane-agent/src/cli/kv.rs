@@ -6,12 +6,14 @@ mod files;
 use std::io::{self, Read as _};
 use std::time::Duration;
 
-use super::connection::{call, connect, failed, with_connection};
+use super::across::{self, with_cells};
+use super::connection::{self, failed, with_connection};
 use super::encoding::{Format, as_json, as_json_line, with_format};
 use super::interrupt::when_interrupted;
 use super::{Command, Failure, Output, Run};
 use crate::client::{
-    Client, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys, WatchKeys, WriteKeys,
+    Client, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys, RpcCommand, RpcError,
+    Shared, WatchKeys, WriteKeys,
 };
 use crate::documents::{KeyDocument, StoreStatus};
 use crate::events::kv::shown;
@@ -25,12 +27,12 @@ const WAIT: Duration = Duration::from_secs(20);
 
 /// The commands of the group, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
-    Command { name: "count", synopsis: "Add to a counter", flags: count_flags, run: Run::Parsed(count) },
+    Command { name: "count", synopsis: "Add to a counter", flags: count_flags, run: Run::PerCell(count) },
     Command {
         name: "delete",
         synopsis: "Delete a key, or a part of it",
         flags: delete_flags,
-        run: Run::Parsed(delete),
+        run: Run::PerCell(delete),
     },
     Command {
         name: "export",
@@ -38,20 +40,20 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: export_flags,
         run: Run::Parsed(export),
     },
-    Command { name: "get", synopsis: "Print the value of a key", flags: get_flags, run: Run::Parsed(get) },
+    Command { name: "get", synopsis: "Print the value of a key", flags: get_flags, run: Run::PerCell(get) },
     Command {
         name: "import",
         synopsis: "Read keys that export has written",
         flags: import_flags,
         run: Run::Parsed(import),
     },
-    Command { name: "list", synopsis: "List keys", flags: list_flags, run: Run::Parsed(list) },
-    Command { name: "put", synopsis: "Give a key a value", flags: put_flags, run: Run::Parsed(put) },
+    Command { name: "list", synopsis: "List keys", flags: list_flags, run: Run::PerCell(list) },
+    Command { name: "put", synopsis: "Give a key a value", flags: put_flags, run: Run::PerCell(put) },
     Command {
         name: "status",
         synopsis: "Show how full the store is, and whether it is complete",
         flags: status_flags,
-        run: Run::Parsed(status),
+        run: Run::PerCell(status),
     },
     Command {
         name: "watch",
@@ -62,17 +64,37 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 pub(super) fn flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_cells(with_shared(with_connection(FlagSet::new(
         "kv",
         "kv [flags] [COMMAND]",
         "A store of keys and values that all members of the cluster have that run Thane. Each of them reads and writes at\n\
          any time, also while it is cut off. Without a command it shows how the store is.",
-    )))
+    )))))
     .example("thane kv put config/color blue")
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.args().is_empty() { status(parsed, output) } else { Err(Failure::NothingToDo) }
+    if parsed.args().is_empty() { across::each(parsed, output, status) } else { Err(Failure::NothingToDo) }
+}
+
+fn with_shared(flags: FlagSet) -> FlagSet {
+    flags.bool("shared", false, "Use the small store that all cells share.")
+}
+
+/// Connects to the agent, unless the flags name two stores.
+fn connect(parsed: &Parsed) -> Result<Client, Failure> {
+    if parsed.bool("shared") && parsed.is_on("consistent") {
+        return Err(Failure::Usage("It takes -shared or -consistent, not both."));
+    }
+    connection::connect(parsed)
+}
+
+/// Sends a command to the store that the flags name.
+fn ask<C: RpcCommand>(parsed: &Parsed, client: &mut Client, command: C) -> Result<C::Answer, RpcError>
+where
+    Shared<C>: RpcCommand<Answer = C::Answer>,
+{
+    if parsed.bool("shared") { client.call(&Shared(command)) } else { client.call(&command) }
 }
 
 /// Adds `-consistent`.
@@ -105,12 +127,12 @@ fn with_part(flags: FlagSet) -> FlagSet {
 // ---- get ----
 
 fn get_flags() -> FlagSet {
-    with_consistent_reads(with_format(with_connection(FlagSet::new(
+    with_consistent_reads(with_format(with_cells(with_shared(with_connection(FlagSet::new(
         "kv get",
         "kv get [flags] KEY",
         "Prints the value of a key, and nothing else. If there is no such key, it ends with 1, and a line on standard error.\n\
          A set has an element a line, a map a line FIELD=VALUE for each field.",
-    ))))
+    ))))))
     .mixed()
     .string("field", "", "The key is a map: print this field of it alone.")
     .bool("all", false, "Print the other values too, if several were written at the same time; the newest comes first.")
@@ -151,12 +173,12 @@ fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 // ---- put, count, delete ----
 
 fn put_flags() -> FlagSet {
-    with_consistent(with_part(with_connection(FlagSet::new(
+    with_consistent(with_part(with_cells(with_shared(with_connection(FlagSet::new(
         "kv put",
         "kv put [flags] KEY [VALUE|-] [flags]",
         "Gives a key a value, on all members. With - it reads standard input, as it is. What follows the key is the value,\n\
          even if it looks like a flag.",
-    ))))
+    ))))))
     .with_payload()
     .string(
         "cas",
@@ -242,15 +264,16 @@ fn write(parsed: &Parsed, edit: KeyEdit) -> Result<Vec<i64>, Failure> {
     if edit.action != "count" && parsed.bool("consistent") {
         return consistent::write(parsed, edit).map(|()| Vec::new());
     }
-    Ok(call(parsed, "writing the key", &WriteKeys { edits: vec![edit] })?.sums)
+    let written = ask(parsed, &mut connect(parsed)?, WriteKeys { edits: vec![edit] });
+    Ok(written.map_err(|error| failed("writing the key", &error))?.sums)
 }
 
 fn count_flags() -> FlagSet {
-    with_connection(FlagSet::new(
+    with_cells(with_shared(with_connection(FlagSet::new(
         "kv count",
         "kv count [flags] KEY",
         "Adds to a counter, and prints its sum. Members may do so at the same time: nothing is lost.",
-    ))
+    ))))
     .mixed()
     .int("by", 1, "How much to add; it may be less than 0.")
     .example("thane kv count deploys")
@@ -264,11 +287,11 @@ fn count(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn delete_flags() -> FlagSet {
-    with_consistent(with_part(with_connection(FlagSet::new(
+    with_consistent(with_part(with_cells(with_shared(with_connection(FlagSet::new(
         "kv delete",
         "kv delete [flags] KEY",
         "Deletes a key on all members, or one field or element of it. If there is none, that is as well.",
-    ))))
+    ))))))
     .mixed()
     .example("thane kv delete config/color")
     .example("thane kv delete hosts -element=web-1")
@@ -285,11 +308,11 @@ fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
 // ---- list ----
 
 fn list_flags() -> FlagSet {
-    with_consistent_reads(with_format(with_connection(FlagSet::new(
+    with_consistent_reads(with_format(with_cells(with_shared(with_connection(FlagSet::new(
         "kv list",
         "kv list [flags] [PREFIX]",
         "Lists the keys that begin so, or all, one a line.",
-    ))))
+    ))))))
     .mixed()
     .bool("values", false, "Print a table with the values.")
     .example("thane kv list config/")
@@ -343,12 +366,12 @@ fn for_each_page(
 // ---- watch ----
 
 fn watch_flags() -> FlagSet {
-    with_connection(FlagSet::new(
+    with_shared(with_connection(FlagSet::new(
         "kv watch",
         "kv watch [flags] [PREFIX]",
         "Shows the keys that begin so, or all, and then each change to them, until it is interrupted. Of a key that changes\n\
          often, it shows the newest state.",
-    ))
+    )))
     .mixed()
     .bool("only-changes", false, "Leave out what is there at the beginning.")
     .string("format", "text", "How to print: text, or json, one document a line.")
@@ -363,7 +386,7 @@ fn watch(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     loop {
         let asked = WatchKeys { prefix: prefix.to_owned(), watch: number, wait_ns: WAIT.as_nanos() as u64 };
         let KeyUpdates { watch, updates } =
-            client.call(&asked).map_err(|error| failed("watching keys", &error))?;
+            ask(parsed, &mut client, asked).map_err(|error| failed("watching keys", &error))?;
         number = watch;
         let mut lines = Vec::new();
         for update in &updates {
@@ -403,16 +426,17 @@ fn line(update: &KeyUpdate, format: Format) -> Result<Option<Vec<u8>>, Failure> 
 // ---- status ----
 
 fn status_flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_cells(with_shared(with_connection(FlagSet::new(
         "kv status",
         "kv status [flags]",
         "Shows how full the agent's store is, and whether it has all that the others have.",
-    )))
+    )))))
 }
 
 fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
-    let found = call(parsed, "asking for the store", &KeysStatus)?;
+    let found = ask(parsed, &mut connect(parsed)?, KeysStatus)
+        .map_err(|error| failed("asking for the store", &error))?;
     let number = |name: &str| found.get(name).and_then(|it| it.parse::<u64>().ok()).unwrap_or_default();
     if format == Format::Json {
         return Ok(output.line(&as_json(&StoreStatus::of(&found))?)?);

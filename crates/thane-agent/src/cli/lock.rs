@@ -1,5 +1,7 @@
 //! `thane lock`: runs a command while it holds a lock in the whole cluster.
 
+mod process_tree;
+
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -12,6 +14,8 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::process_tree::ProcessTree;
+use super::across::with_cell;
 use super::connection::{connect, failed, with_connection};
 use super::{Failure, Output};
 use crate::agent::host;
@@ -31,11 +35,13 @@ const LEASE: Duration = Duration::from_secs(15);
 const LEASE_MIN: Duration = Duration::from_secs(2);
 /// How long the end may take after that of the command.
 const FREED_MAX: Duration = Duration::from_secs(5);
+/// How often to look whether the descendants of a terminated command have ended.
+const ENDED_CHECK: Duration = Duration::from_millis(20);
 /// The pause after an agent could not be asked.
 const RETRY: Duration = Duration::from_millis(500);
 
 pub(super) fn flags() -> FlagSet {
-    with_connection(FlagSet::new(
+    with_cell(with_connection(FlagSet::new(
         "lock",
         "lock [flags] NAME COMMAND [ARGUMENT...]",
         "Runs a command while it holds the lock of this name: in the whole cluster, one at a time does. It waits until the\n\
@@ -46,7 +52,7 @@ pub(super) fn flags() -> FlagSet {
          and a KILL before others can have the lock.\n\n\
          Exit code: that of the command, and 128 and the signal's number if a signal has ended it. 75: the lock was not\n\
          free within -wait. 126 and 127: the command cannot be run, or is not there. 1: the voters could not decide.",
-    ))
+    )))
     .with_command()
     .duration("wait", "Give up after so long; 0: wait until the lock is free.")
     .duration("lease", "Others can have the lock so long after this command was last heard of; 15s unless given.")
@@ -73,7 +79,7 @@ pub(super) fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> 
     let client = connect(parsed)?;
     let holder = format!("{program} (process {} on {})", process::id(), host::name());
     let mut held = Held::open(parsed, client, name, lease)?;
-    let fence = match held.take(name, holder, until)? {
+    let fence = match held.take(name, &holder, until)? {
         Taken::Lock(fence) => fence,
         Taken::NotFree(holder) => {
             let holder = String::from_utf8_lossy(&holder).into_owned();
@@ -157,7 +163,7 @@ impl Held {
     }
 
     /// Waits for the lock, and renews the session meanwhile.
-    fn take(&mut self, name: &str, holder: String, until: Option<Instant>) -> Result<Taken, Failure> {
+    fn take(&mut self, name: &str, holder: &str, until: Option<Instant>) -> Result<Taken, Failure> {
         loop {
             let now = Instant::now();
             let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(now));
@@ -165,7 +171,7 @@ impl Held {
             let take = TakeLock {
                 name: name.to_owned(),
                 session: self.session.clone(),
-                value: holder.clone().into_bytes(),
+                value: holder.into(),
                 wait_ns: wait.as_nanos() as u64,
             };
             match self.ask(&take) {
@@ -201,33 +207,40 @@ impl Held {
             drop(freed);
         });
         let (mut is_told, mut is_killed) = (false, false);
+        let (mut processes, step) = (ProcessTree::of(pid), lease / RENEWALS);
+        let kill_after = lease.saturating_sub(step / 4);
         let status = loop {
-            let step = lease / RENEWALS;
             // The last third of the lease is for the command to end, and a part of that for the signal to arrive.
-            let next = if is_told { renewed + lease - step / 4 } else { renewed + lease - step };
+            let next = renewed + if is_told { kill_after } else { lease.saturating_sub(step) };
             match wait(&events, if is_killed { None } else { Some(next) }) {
                 Some(Event::Ended(Ok(status))) => break status,
                 // Nobody knows how it has ended.
                 Some(Event::Ended(Err(_))) => break ExitStatus::from_raw(256),
                 Some(Event::Renewed(at)) if !is_told => renewed = at,
-                Some(Event::Renewed(_)) => {}
                 Some(Event::Signal(signal)) => _ = kill_process(pid, signal),
                 Some(Event::Lost) | None if !is_told => {
                     complain(&format!(
                         "The lock '{}' is lost: the command is told to end.\n",
                         for_terminal(name)
                     ));
-                    _ = kill_process(pid, Signal::TERM);
+                    processes.signal(Signal::TERM);
                     is_told = true;
                 }
-                Some(Event::Lost) => {}
+                Some(Event::Lost | Event::Renewed(_)) => {}
                 None => {
                     complain("It has not ended in time, and is killed.\n");
-                    _ = kill_process(pid, Signal::KILL);
+                    processes.signal(Signal::KILL);
                     is_killed = true;
                 }
             }
         };
+        while is_told && !processes.has_ended() {
+            if renewed.elapsed() >= kill_after {
+                processes.signal(Signal::KILL);
+                break;
+            }
+            thread::sleep(ENDED_CHECK);
+        }
         drop(stop);
         // An agent that does not answer must not hold up the script that waits for this command.
         _ = is_free.recv_timeout(if is_told { Duration::ZERO } else { FREED_MAX });

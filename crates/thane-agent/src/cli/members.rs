@@ -1,10 +1,13 @@
 //! `thane members`.
 
+use std::collections::BTreeMap;
+
+use super::across::{self, with_cells};
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::tags::tag_map;
 use super::{Failure, Output, complain};
-use crate::client::{Member, MemberFilter};
+use crate::client::{Member, MemberFilter, Request, ResponseBody};
 use crate::documents::{Members, Protocol, address, protocol};
 use crate::goflags::{FlagSet, Parsed};
 use crate::terminal::Style;
@@ -12,13 +15,13 @@ use crate::terminal::Style;
 const ROLE_WARNING: &str = "Deprecation warning: 'Role' has been replaced with 'Tags'";
 
 pub(super) fn flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_cells(with_connection(FlagSet::new(
         "members",
         "members [flags]",
         "Lists the members of the cluster as an agent sees them: name, address, status and tags. Status is alive,\n\
          leaving, left or failed. A filter is a regular expression that must match from end to end; alternatives\n\
          stand in parentheses.",
-    )))
+    ))))
     .bool("detailed", false, "Also show which protocol versions a member speaks.")
     .string("name", "", "List only members whose name matches.")
     .string("status", "", "List only members whose status matches.")
@@ -47,6 +50,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         status: parsed.string("status").to_owned(),
         name: parsed.string("name").to_owned(),
     };
+    if across::is_wanted(parsed)? {
+        return of_cells(parsed, filter, output);
+    }
     let mut members =
         connect(parsed)?.members_filtered(&filter).map_err(|error| failed("retrieving members", &error))?;
     // Serf lists them in the order of its table, which no script can rely on.
@@ -57,6 +63,37 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         Format::Json => output.line(&as_json(&Members::of(&members))?)?,
     }
     Ok(())
+}
+
+/// One table for all cells.
+fn of_cells(
+    parsed: &Parsed,
+    MemberFilter { name, status, tags }: MemberFilter,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let (format, request) =
+        (Format::of(parsed)?, Request::MembersFiltered { tags: Some(tags), status, name });
+    let mut cells = BTreeMap::new();
+    let report = across::fan_out(parsed, "retrieving members", &request, |cell, answer, _| {
+        if let Some(ResponseBody::Members(members)) = answer.response.body {
+            cells.insert(cell.to_owned(), members);
+        }
+        Ok(())
+    })?;
+    let rows = cells.iter().flat_map(|(cell, members)| {
+        detailed_rows(members).into_iter().map(|[a, b, c, d, e, f]| [cell.clone(), a, b, c, d, e, f])
+    });
+    let colour = |column: usize, text: &str| colour(column.checked_sub(1)?, text);
+    match format {
+        Format::Text if parsed.bool("detailed") => {
+            output.table(&rows.collect::<Vec<_>>(), TAGS + 1, colour)?;
+        }
+        Format::Text => {
+            output.table(&rows.map(|[brief @ .., _, _]| brief).collect::<Vec<_>>(), TAGS + 1, colour)?;
+        }
+        Format::Json => output.line(&as_json(&Members::of_cells(&cells))?)?,
+    }
+    report.verdict(parsed)
 }
 
 /// The column of the status, and that of the tags, which may be long.

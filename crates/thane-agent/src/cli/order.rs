@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::across::with_cell;
 use super::connection::{call, connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Command, Failure, Output, Run};
@@ -53,14 +54,14 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn status_flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_cell(with_connection(FlagSet::new(
         "order status",
         "order status [flags]",
         "Shows the voters: who leads, how many entries each lacks, what its disk takes for one write (the median and the\n\
          slowest of the last minute), and what is free on it. The line below says what happens if one more fails. Then come\n\
          the locks, with their holders.\n\n\
          Exit code 1: nothing can be ordered at the moment. The last lines say whom it takes, and what to do.",
-    )))
+    ))))
 }
 
 fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {

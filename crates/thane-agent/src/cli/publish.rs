@@ -2,6 +2,7 @@
 
 mod feed;
 
+use super::across::with_cells;
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Failure, Output};
@@ -12,13 +13,13 @@ use crate::output::complain;
 use feed::Feed;
 
 pub(super) fn flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_cells(with_connection(FlagSet::new(
         "publish",
         "publish [flags] TOPIC [PAYLOAD|-] [flags]",
         "Sends a message to all who subscribe to a topic. What follows the topic is the payload, even if it looks like a flag.\n\
          With - it reads standard input, and each line is a message. If the agent is restarted meanwhile, it waits for it, for a\n\
          minute at most. If it fails, it says which lines were not sent.",
-    )))
+    ))))
     .with_payload()
     .string("key", "", "In a topic with shard=key, messages of one key have one order.")
     .example("thane publish deploys 'v2 is out'")

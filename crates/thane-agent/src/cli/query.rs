@@ -2,26 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::across::{self, with_cells};
 use super::connection::{connect, failed, with_connection};
 use super::encoding::as_json;
 use super::interrupt::when_interrupted;
 use super::progress::Progress;
 use super::tags::tag_map;
 use super::{Failure, Output};
-use crate::client::{Client, Query, QueryRecord, QueryRecordKind, Record};
+use crate::client::{Query, QueryRecord, QueryRecordKind, Record, Request, RpcError};
 use crate::documents::QueryAnswers;
 use crate::exit::Exit;
 use crate::goflags::{FlagSet, Parsed};
 
 pub(super) fn flags() -> FlagSet {
-    with_connection(FlagSet::new(
+    with_cells(with_connection(FlagSet::new(
         "query",
         "query [flags] NAME [PAYLOAD]",
         "Asks the members of the cluster a question and shows what they answer, as it comes. An agent answers with the\n\
          output of its handler for the query; one without a handler only acknowledges it. The query is over when all\n\
          members that are meant have answered, and at the latest when its time is up (Serf's agents always wait for\n\
          that). Flags come before the name; what follows it is the payload, even if it looks like a flag.",
-    ))
+    )))
     .string("format", "text", "How to print: text, as it comes, or json, in the end.")
     .list("node", "Name of a member to ask; all others are not asked.")
     .list("tag", "Ask only members with this tag, as key=regexp. All must match.")
@@ -73,20 +74,34 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     };
     // Serf's ends with this exit code and without a word.
     when_interrupted(Exit::Failure, None);
+    let show = |next: &mut Records<'_>, output: &mut Output| {
+        if !is_json {
+            output.line(&format!("Query '{name}' dispatched"))?;
+        }
+        let mut answers =
+            Answers { enough: Some(first.max(quorum)).filter(|count| *count > 0), ..Answers::default() };
+        answers.collect(next, (!is_json).then_some(&mut *output))?;
+        answers.report(is_json, query.request_ack, output)?;
+        let count = answers.responses.len();
+        if count < quorum {
+            return Err(Failure::Aside(format!("Quorum not reached: {count} of {quorum} members answered.")));
+        }
+        Ok(())
+    };
+    if across::is_wanted(parsed)? {
+        let report =
+            across::fan_out(parsed, "sending query", &Request::Query(query.clone()), |_, answer, output| {
+                let mut records = answer.records.into_iter();
+                show(&mut || records.next().map(Some).ok_or(RpcError::Unexpected), output)
+            });
+        return report?.finish(parsed, output);
+    }
     client.query(&query).map_err(|error| failed("sending query", &error))?;
-    if !is_json {
-        output.line(&format!("Query '{name}' dispatched"))?;
-    }
-    let mut answers =
-        Answers { enough: Some(first.max(quorum)).filter(|count| *count > 0), ..Answers::default() };
-    answers.collect(&mut client, (!is_json).then_some(&mut *output))?;
-    answers.report(is_json, query.request_ack, output)?;
-    let count = answers.responses.len();
-    if count < quorum {
-        return Err(Failure::Aside(format!("Quorum not reached: {count} of {quorum} members answered.")));
-    }
-    Ok(())
+    show(&mut || client.next_record(None), output)
 }
+
+/// Yields the next record of a query.
+type Records<'a> = dyn FnMut() -> Result<Option<Record>, RpcError> + 'a;
 
 /// The value of a flag that counts members.
 fn count(parsed: &Parsed, flag: &str) -> Result<usize, Failure> {
@@ -109,10 +124,10 @@ struct Answers {
 
 impl Answers {
     /// Takes records until the query is over or there are enough answers, and shows each on `output`.
-    fn collect(&mut self, client: &mut Client, mut output: Option<&mut Output>) -> Result<(), Failure> {
+    fn collect(&mut self, next: &mut Records<'_>, mut output: Option<&mut Output>) -> Result<(), Failure> {
         let progress = Progress::start("waiting for answers");
         while self.enough.is_none_or(|enough| self.responses.len() < enough) {
-            let record = client.next_record(None).map_err(|error| failed("waiting for answers", &error))?;
+            let record = next().map_err(|error| failed("waiting for answers", &error))?;
             let Some(Record::Result(QueryRecord { kind, from, payload })) = record else { continue };
             let payload = payload.unwrap_or_default();
             match kind {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::across::{self, with_cells};
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Command, Failure, Output, Run, member_keys};
@@ -11,12 +12,12 @@ use crate::goflags::{FlagSet, Parsed};
 
 /// The commands of the group, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
-    Command { name: "create", synopsis: "Define a topic", flags: create_flags, run: Run::Parsed(create) },
+    Command { name: "create", synopsis: "Define a topic", flags: create_flags, run: Run::PerCell(create) },
     Command {
         name: "delete",
         synopsis: "Delete a topic and its messages, on all members",
         flags: delete_flags,
-        run: Run::Parsed(delete),
+        run: Run::PerCell(delete),
     },
     Command {
         name: "distrust",
@@ -30,7 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: member_keys::keys_flags,
         run: Run::Parsed(member_keys::keys),
     },
-    Command { name: "list", synopsis: "List the topics", flags: list_flags, run: Run::Parsed(list) },
+    Command { name: "list", synopsis: "List the topics", flags: list_flags, run: Run::PerCell(list) },
     Command {
         name: "renew-key",
         synopsis: "Give this agent's member a new key",
@@ -41,7 +42,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "show",
         synopsis: "Show the settings of a topic, and what is kept of it",
         flags: show_flags,
-        run: Run::Parsed(show),
+        run: Run::PerCell(show),
     },
     Command {
         name: "trust",
@@ -52,25 +53,25 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 pub(super) fn flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_cells(with_connection(FlagSet::new(
         "topics",
         "topics [flags] [COMMAND]",
         "Topics are named streams of messages, for all members of the cluster that run Thane. Without a command it\n\
          lists them. 'thane publish' sends messages, 'thane subscribe' shows them.",
-    )))
+    ))))
     .example("thane topics create deploys -order=causal")
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.args().is_empty() { list(parsed, output) } else { Err(Failure::NothingToDo) }
+    if parsed.args().is_empty() { across::each(parsed, output, list) } else { Err(Failure::NothingToDo) }
 }
 
 fn create_flags() -> FlagSet {
-    with_connection(FlagSet::new(
+    with_cells(with_connection(FlagSet::new(
         "topics create",
         "topics create [flags] NAME",
         "Defines a topic on all members. If it is there with the same settings, that is as well.",
-    ))
+    )))
     .mixed()
     .string("order", "sender", "What comes first: none, sender (each member's in its order), causal, or total (one order for all).")
     .string(
@@ -107,11 +108,11 @@ fn create(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn delete_flags() -> FlagSet {
-    with_connection(FlagSet::new(
+    with_cells(with_connection(FlagSet::new(
         "topics delete",
         "topics delete [flags] NAME",
         "Deletes a topic with its messages, on all members.",
-    ))
+    )))
     .mixed()
 }
 
@@ -122,11 +123,11 @@ fn delete(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn list_flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_cells(with_connection(FlagSet::new(
         "topics list",
         "topics list [flags]",
         "Lists the topics by name.",
-    )))
+    ))))
 }
 
 fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
@@ -147,11 +148,11 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn show_flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
+    with_format(with_cells(with_connection(FlagSet::new(
         "topics show",
         "topics show [flags] NAME",
         "Shows the settings of a topic, and what the agent keeps of it.",
-    )))
+    ))))
     .mixed()
 }
 

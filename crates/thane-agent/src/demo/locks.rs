@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::ports;
 use super::process::Scratch;
-use super::stage::{NAMES, Stage, failed, perform};
+use super::stage::{NAMES, Stage, expect, failed, perform};
 use crate::client::{ChangeSession, ListSessions, LockTaken, OrderStatus, TakeLock};
 use crate::goflags::{FlagSet, Parsed};
 use crate::output::{Failure, Output};
@@ -168,10 +168,6 @@ impl<'a> Story<'a> {
         }
         Ok(())
     }
-}
-
-fn expect(holds: bool, otherwise: &str) -> Result<(), Failure> {
-    if holds { Ok(()) } else { Err(Failure::told(format!("The demonstration failed: {otherwise}."))) }
 }
 
 /// The leader of the voters, as this agent knows it.

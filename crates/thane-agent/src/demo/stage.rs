@@ -62,11 +62,22 @@ impl<'a> Stage<'a> {
         flags: impl Fn(usize) -> Vec<String>,
     ) -> Result<Self, Failure> {
         // The agents do not hear of an interrupt themselves, and would live on.
+        Self::begin_named(scratch, output, &NAMES, ports, flags)
+    }
+
+    /// The same with agents of these names.
+    pub(super) fn begin_named(
+        scratch: &Scratch,
+        output: &'a mut Output,
+        names: &[&'static str],
+        ports: &[Ports],
+        flags: impl Fn(usize) -> Vec<String>,
+    ) -> Result<Self, Failure> {
         let (tell, interrupts) = channel();
         watch_for_interrupts(tell);
         let (clients, processes) = (Vec::new(), Vec::new());
         let mut stage = Self { output, begun: Instant::now(), clients, processes, interrupts };
-        for (agent, (name, ports)) in NAMES.into_iter().zip(ports).enumerate() {
+        for (agent, (name, ports)) in names.iter().zip(ports).enumerate() {
             let plan = Plan { name, tags: &[], ports: *ports };
             let process = AgentProcess::start(&plan, scratch, &flags(agent));
             stage.processes.push(process.map_err(|error| failed("start an agent", error))?);
@@ -92,7 +103,7 @@ impl<'a> Stage<'a> {
     /// Fails if the demonstration was interrupted.
     fn go_on(&self) -> Result<(), Failure> {
         match self.interrupts.try_recv() {
-            Ok(_interrupted) => Err(Failure::told("Interrupted; all three agents are stopped.")),
+            Ok(_interrupted) => Err(Failure::told("Interrupted; all agents are stopped.")),
             Err(_none) => Ok(()),
         }
     }
@@ -144,4 +155,8 @@ impl<'a> Stage<'a> {
         }
         Ok(())
     }
+}
+
+pub(super) fn expect(holds: bool, otherwise: &str) -> Result<(), Failure> {
+    if holds { Ok(()) } else { Err(Failure::told(format!("The demonstration failed: {otherwise}."))) }
 }

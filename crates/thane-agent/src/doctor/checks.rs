@@ -36,6 +36,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     let mut findings = members(own, troubled);
     findings.extend(places::checks(own));
     findings.extend(services::of_cluster(own));
+    findings.extend(super::cells::of_fleet(own));
     findings.extend(alone(own));
     findings.extend(tcp_only(own));
     findings.extend(versions(own));
@@ -178,6 +179,7 @@ fn alone(own: &View) -> Option<Finding> {
         return Some(Finding::new(Severity::Error, "alone", own.name(), what, remedy));
     }
     let (severity, what) = match own.members.len() {
+        1 if own.section("cells_live").len() > 1 => return None,
         0 | 1 => (Severity::Note, "it has joined nobody: it is a cluster of its own"),
         _ => {
             (Severity::Error, "no other member is alive: all others fell at once, or this machine is cut off")

@@ -18,6 +18,8 @@ pub(crate) struct Members<'a> {
 /// A member, wherever one is shown.
 #[derive(Serialize)]
 pub(crate) struct MemberEntry<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cell: Option<&'a str>,
     name: &'a str,
     addr: String,
     port: u16,
@@ -51,6 +53,7 @@ pub(crate) fn protocol(member: &Member) -> Protocol {
 impl<'a> MemberEntry<'a> {
     pub(crate) fn of(member: &'a Member) -> Self {
         Self {
+            cell: None,
             name: &member.name,
             addr: address(member),
             port: member.port,
@@ -62,6 +65,13 @@ impl<'a> MemberEntry<'a> {
 }
 
 impl<'a> Members<'a> {
+    pub(crate) fn of_cells(cells: &'a BTreeMap<String, Vec<Member>>) -> Self {
+        let members = cells.iter().flat_map(|(cell, all)| {
+            all.iter().map(|member| MemberEntry { cell: Some(cell), ..MemberEntry::of(member) })
+        });
+        Self { members: Some(members.collect()) }
+    }
+
     pub(crate) fn of(members: &'a [Member]) -> Self {
         let entries: Vec<_> = members.iter().map(MemberEntry::of).collect();
         Self { members: Some(entries).filter(|entries| !entries.is_empty()) }

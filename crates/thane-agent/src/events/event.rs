@@ -9,7 +9,7 @@ use thane_wire::rpc;
 use thane_wire::rpc::EventName;
 
 use super::filter::EventFilter;
-use super::kv::{KeyChange, matches};
+use super::kv::{KeyChange, Store};
 use super::topics::TopicMessage;
 
 /// An event in Serf's terms.
@@ -84,7 +84,7 @@ impl AgentEvent {
             Self::User(_) => "user",
             Self::Query(_) => "query",
             Self::Message(_) => "topic",
-            Self::Key(_) => "kv",
+            Self::Key(change) => Store::split(&change.pattern).0.word(),
         }
     }
 
@@ -95,7 +95,7 @@ impl AgentEvent {
             Self::User(event) => format!("user-event: {}", event.name),
             Self::Query(query) => format!("query: {}", query.name),
             Self::Message(message) => format!("topic: {}", message.topic),
-            Self::Key(change) => format!("kv: {}", change.key),
+            Self::Key(change) => format!("{}: {}", self.kind(), change.key),
         }
     }
 
@@ -107,9 +107,7 @@ impl AgentEvent {
             Self::Query(query) => filter.wants_query(&query.name),
             Self::Message(message) => filter.topic() == Some(&message.topic),
             // Each pattern is watched on its own.
-            Self::Key(change) => {
-                filter.keys() == Some(&change.pattern) && matches(&change.pattern, &change.key)
-            }
+            Self::Key(change) => filter.keys() == Some(&change.pattern),
         }
     }
 
@@ -194,21 +192,13 @@ pub(crate) fn rpc_member(member: &Member) -> rpc::Member {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
-    let versions = &member.versions;
     rpc::Member {
         name: member.name.to_string(),
         addr: Some(addr),
         port: member.addr.port(),
         tags: member.tags(),
         status: member.status.to_string(),
-        versions: [
-            versions.protocol_min,
-            versions.protocol_max,
-            versions.protocol_current,
-            versions.delegate_min,
-            versions.delegate_max,
-            versions.delegate_current,
-        ],
+        versions: member.versions.to_bytes(),
     }
 }
 

@@ -27,8 +27,8 @@ enum Kind {
 impl EventFilter {
     /// The valid filters, for messages.
     pub(crate) const SYNTAX: &str = "*, member-join, member-leave, member-failed, member-update, member-reap, \
-                                     member-suspect, user, user:NAME, query, query:NAME, topic:NAME, kv:KEY or \
-                                     kv:PREFIX*";
+                                     member-suspect, user, user:NAME, query, query:NAME, topic:NAME, kv:KEY, \
+                                     kv:PREFIX*, shared:KEY or shared:PREFIX*";
 
     /// Reads one filter. Case counts, nothing is trimmed. `member-suspect` is Thane's own; Serf's users never ask for
     /// it and `*` does not include it.
@@ -41,7 +41,7 @@ impl EventFilter {
                 Some(("user", name)) => Kind::User(name.to_owned()),
                 Some(("query", name)) => Kind::Query(name.to_owned()),
                 Some(("topic", name)) if !name.is_empty() => Kind::Topic(name.to_owned()),
-                Some(("kv", keys)) if !keys.is_empty() => Kind::Keys(keys.to_owned()),
+                Some(("kv" | "shared", keys)) if !keys.is_empty() => Kind::Keys(text.to_owned()),
                 _ => match EventName::from_name(text) {
                     EventName::Other(_) => return None,
                     event => Kind::Member(event),

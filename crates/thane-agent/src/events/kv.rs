@@ -20,6 +20,37 @@ use super::hub::{Hub, News, Timing};
 /// Changes of one pattern that wait for scripts.
 const WAITING_MAX: usize = 64;
 
+/// One of the two instances of the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Store {
+    Own,
+    /// The one that all cells share.
+    Shared,
+}
+
+impl Store {
+    pub(crate) fn of(self, node: &Node) -> thane::kv::Kv {
+        match self {
+            Self::Own => node.kv(),
+            Self::Shared => node.shared(),
+        }
+    }
+
+    /// Its name in filters and in `SERF_EVENT`.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Own => "kv",
+            Self::Shared => "shared",
+        }
+    }
+
+    /// The store and the keys of a filter such as `shared:config/*`.
+    pub(crate) fn split(filter: &str) -> (Self, &str) {
+        let (word, keys) = filter.split_once(':').unwrap_or_default();
+        (if word == Self::Shared.word() { Self::Shared } else { Self::Own }, keys)
+    }
+}
+
 /// An entry, as clients get it.
 pub(crate) fn entry(entry: &Entry) -> KeyEntry {
     KeyEntry {
@@ -110,13 +141,14 @@ impl Watched {
         for pattern in
             patterns.iter().filter(|it: &&String| !self.by_pattern.contains_key(*it)).collect::<Vec<_>>()
         {
-            match node.kv().watch_changes(pattern.trim_end_matches('*')) {
+            let (store, keys) = Store::split(pattern);
+            match store.of(node).watch_changes(keys.trim_end_matches('*')) {
                 Ok(watch) => {
-                    let follows = follow(pattern.as_str().into(), watch, node.kv(), Arc::clone(hub));
+                    let follows = follow(pattern.as_str().into(), watch, store.of(node), Arc::clone(hub));
                     self.by_pattern.insert(pattern.clone(), self.tasks.spawn(follows));
                 }
                 Err(refused) => {
-                    warn!(target: "agent", "The handler of kv:{pattern} will never run: {refused}");
+                    warn!(target: "agent", "The handler of {pattern} will never run: {refused}");
                 }
             }
         }
@@ -126,8 +158,10 @@ impl Watched {
 
 /// Passes each changed key to the hub, as long as the node runs.
 async fn follow(pattern: Arc<str>, mut watch: Watch, kv: thane::kv::Kv, hub: Arc<Hub>) {
+    let (store, keys) = Store::split(&pattern);
     if kv.status().await.is_err() {
-        warn!(target: "agent", "The handler of kv:{pattern} will never run: disable_kv is set");
+        let why = if store == Store::Shared { "this agent has no cell" } else { "disable_kv is set" };
+        warn!(target: "agent", "The handler of {pattern} will never run: {why}");
         return;
     }
     let places: Arc<Semaphore> = Arc::new(Semaphore::new(WAITING_MAX));
@@ -139,7 +173,7 @@ async fn follow(pattern: Arc<str>, mut watch: Watch, kv: thane::kv::Kv, hub: Arc
             Some(Update::Is(it)) => (Arc::clone(&it.key), Some(entry(&it).value)),
             Some(Update::Gone(key)) => (key, None),
         };
-        if matches(&pattern, &key) {
+        if matches(keys, &key) {
             let change: KeyChange =
                 KeyChange { key, pattern: Arc::clone(&pattern), value, _place: Arc::new(place) };
             hub.tell(&News::new(AgentEvent::Key(change)), Timing::Coalesced);

@@ -29,6 +29,9 @@ pub(super) fn done() -> Answer {
 const STATUSES: &[(&str, StatusCode)] = &[
     ("there is no topic", StatusCode::NOT_FOUND),
     ("no member is named", StatusCode::NOT_FOUND),
+    ("no cell is named", StatusCode::NOT_FOUND),
+    ("has no cell", StatusCode::NOT_IMPLEMENTED),
+    ("has not found its fleet", StatusCode::SERVICE_UNAVAILABLE),
     ("No pending queries", StatusCode::NOT_FOUND),
     ("has changed meanwhile", StatusCode::CONFLICT),
     ("Leave already in progress", StatusCode::CONFLICT),

@@ -23,10 +23,16 @@ use super::stream::{Source, event_with_id};
 use crate::documents::{EditDocument, KeyDocument, StoreStatus};
 use crate::events::kv::shown;
 use crate::format::json_line;
-use crate::rpc_server::{Backend, Responder};
+use crate::rpc_server::Responder;
 
 /// How long a stream waits for a change before it asks again.
 const WAIT: Duration = Duration::from_secs(30);
+
+impl Context {
+    fn keys(&self) -> Responder {
+        Responder::of(Arc::clone(&self.backend), self.store)
+    }
+}
 
 /// Keys with a prefix: a list, or a stream with their changes.
 pub(super) async fn list(State(context): State<Context>, asked: Asked) -> Answer {
@@ -36,21 +42,20 @@ pub(super) async fn list(State(context): State<Context>, asked: Asked) -> Answer
         return watch(&context, &asked, prefix, Watched::Prefix).await;
     }
     asked.allow(&["prefix"])?;
-    let first = page(&context.backend, &prefix, "").await.map_err(refused)?;
-    let reading =
-        Listing { backend: Arc::clone(&context.backend), prefix, page: Some(first), is_first: true };
+    let first = page(&context, &prefix, "").await.map_err(refused)?;
+    let reading = Listing { context, prefix, page: Some(first), is_first: true };
     let pages = unfold(reading, |mut reading| async { Some((reading.next().await?, reading)) });
     Ok(([(CONTENT_TYPE, "application/json")], Body::from_stream(pages)).into_response())
 }
 
-async fn page(backend: &Arc<Backend>, prefix: &str, after: &str) -> Result<Vec<KeyEntry>, String> {
+async fn page(context: &Context, prefix: &str, after: &str) -> Result<Vec<KeyEntry>, String> {
     let read = ReadKeys { prefix: prefix.to_owned(), after: after.to_owned(), ..ReadKeys::default() };
-    backend.answer(read).await
+    context.keys().answer(read).await
 }
 
 /// A list that is written page by page, since the whole may be too much for memory.
 struct Listing {
-    backend: Arc<Backend>,
+    context: Context,
     prefix: String,
     /// `None` behind the last one.
     page: Option<Vec<KeyEntry>>,
@@ -72,7 +77,7 @@ impl Listing {
             return Some(Ok(if self.is_first { "[]\n" } else { "]\n" }.to_owned()));
         };
         // A list that breaks off is no JSON, so nobody takes it for whole.
-        match page(&self.backend, &self.prefix, &last.key).await {
+        match page(&self.context, &self.prefix, &last.key).await {
             Ok(next) => self.page = Some(next),
             Err(reason) => return Some(Err(std::io::Error::other(reason))),
         }
@@ -87,7 +92,7 @@ pub(super) async fn read(State(context): State<Context>, Path(key): Path<String>
     }
     asked.allow(&["raw", "field"])?;
     let read = ReadKeys { prefix: key.clone(), is_whole: true, ..ReadKeys::default() };
-    let found = context.backend.answer(read).await.map_err(refused)?;
+    let found = context.keys().answer(read).await.map_err(refused)?;
     let missing = |what: &str| ApiError::not_found(format!("There is no key '{key}'{what}.\n"));
     let entry = found.first().ok_or_else(|| missing(""))?;
     let bytes = match (asked.optional("field"), &entry.value) {
@@ -143,7 +148,7 @@ pub(super) async fn write(State(context): State<Context>, Path(key): Path<String
         }
         _ => vec![KeyEdit { value: asked.payload()?, ..edit }],
     };
-    context.backend.answer(WriteKeys { edits }).await.map_err(refused)?;
+    context.keys().answer(WriteKeys { edits }).await.map_err(refused)?;
     done()
 }
 
@@ -163,14 +168,14 @@ pub(super) async fn count(State(context): State<Context>, Path(key): Path<String
     asked.allow(&["by"])?;
     let by = asked.number("by")?.unwrap_or(1);
     let edit = KeyEdit { key: key.clone(), action: "count".to_owned(), by, ..KeyEdit::default() };
-    let written = context.backend.answer(WriteKeys { edits: vec![edit] }).await.map_err(refused)?;
+    let written = context.keys().answer(WriteKeys { edits: vec![edit] }).await.map_err(refused)?;
     document(&KeyDocument::counter(&key, written.sums.first().copied().unwrap_or_default()))
 }
 
 pub(super) async fn remove(State(context): State<Context>, Path(key): Path<String>, asked: Asked) -> Answer {
     asked.allow(&["cas", "field", "element"])?;
     let edit = edit(&asked, key, ["delete", "remove-field", "remove"])?;
-    context.backend.answer(WriteKeys { edits: vec![edit] }).await.map_err(refused)?;
+    context.keys().answer(WriteKeys { edits: vec![edit] }).await.map_err(refused)?;
     done()
 }
 
@@ -180,13 +185,13 @@ pub(super) async fn edit_all(State(context): State<Context>, asked: Asked) -> An
     let documents: Vec<EditDocument> =
         asked.json(r#"a list of edits, [{"key": "a", "action": "put", "value": "1"}]"#)?;
     let edits = documents.into_iter().map(EditDocument::edit).collect::<Result<Vec<_>, _>>();
-    context.backend.answer(WriteKeys { edits: edits.map_err(mistake)? }).await.map_err(refused)?;
+    context.keys().answer(WriteKeys { edits: edits.map_err(mistake)? }).await.map_err(refused)?;
     done()
 }
 
 pub(super) async fn status(State(context): State<Context>, asked: Asked) -> Answer {
     asked.allow(&[])?;
-    let numbers = context.backend.answer(KeysStatus).await.map_err(refused)?;
+    let numbers = context.keys().answer(KeysStatus).await.map_err(refused)?;
     document(&StoreStatus::of(&numbers))
 }
 
@@ -199,7 +204,7 @@ enum Watched {
 
 /// Streams what is there, then `{"complete":true}`, then each change.
 async fn watch(context: &Context, asked: &Asked, prefix: String, watched: Watched) -> Answer {
-    let mut responder = Responder::new(Arc::clone(&context.backend));
+    let mut responder = context.keys();
     let begin = WatchKeys { prefix: prefix.clone(), watch: 0, wait_ns: 0 };
     let first = responder.answer(begin).await.map_err(refused)?;
     // Who was here before has missed changes, and finds them in what is there.

@@ -53,6 +53,12 @@ impl Agent {
         let report = match request.command() {
             Err(reason) => return (KeyReply::default(), Err(reason)),
             Ok(Err(_length)) => self.refuse_for_all(request).await,
+            Ok(Ok(command)) if self.node.cells().own().is_some() => {
+                match self.node.cells().keys(&command).await {
+                    Ok(report) => report,
+                    Err(reason) => return (KeyReply::default(), Err(reason.to_string())),
+                }
+            }
             Ok(Ok(command)) => match self.node.keys(command, 0).await {
                 Ok(report) => report,
                 Err(reason) => return (KeyReply::default(), Err(reason.to_string())),

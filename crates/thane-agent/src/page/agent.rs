@@ -68,6 +68,7 @@ impl Source for AgentSource {
             let clock = Clock::now(node.now());
             let about = About {
                 name: node.name().to_owned(),
+                cell: node.cells().own().map(|own| own.name.clone()),
                 version: env!("CARGO_PKG_VERSION"),
                 since: millis(clock.unix_ns(thane::Time::ZERO)),
                 played: None,

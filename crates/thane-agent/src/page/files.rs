@@ -41,12 +41,13 @@ macro_rules! file {
     };
 }
 
-static FILES: [File; 28] = [
+static FILES: [File; 29] = [
     file!("index.html"),
     file!("about_key.js"),
     file!("about_member.js"),
     file!("about_service.js"),
     file!("app.js"),
+    file!("cells.js"),
     file!("dom.js"),
     file!("find.js"),
     file!("ground.js"),

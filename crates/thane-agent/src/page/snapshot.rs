@@ -26,6 +26,8 @@ pub(crate) struct Snapshot {
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct About {
     pub(crate) name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cell: Option<String>,
     pub(crate) version: &'static str,
     /// When it started, in milliseconds since 1970.
     pub(crate) since: u64,

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use thane::QueryReplies;
 use thane_wire::rpc::{self, Command, Request, Response, ResponseBody, ThaneRequest, VERSION, error_text};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -215,7 +214,7 @@ impl Session {
         let replies = if self.queries.len() >= QUERIES_MAX {
             Err(format!("This connection has {QUERIES_MAX} queries under way; wait until some of them end"))
         } else {
-            self.start_query(request).await
+            queries::start(&self.agent, request).await
         };
         match replies {
             Err(refusal) => self.respond(&Response::new(seq, refusal)),
@@ -224,15 +223,6 @@ impl Session {
                 let source = self.next_source();
                 self.queries.spawn(queries::forward(replies, seq, source, Arc::clone(&self.outbox)));
             }
-        }
-    }
-
-    /// `None` is the query whose time is up already.
-    async fn start_query(&self, request: rpc::Query) -> Result<Option<QueryReplies>, String> {
-        let (name, payload) = (request.name.clone(), request.payload.clone().unwrap_or_default());
-        match queries::to_ask(request)? {
-            Some(query) => self.agent.query(query, &name, &payload).await.map(Some),
-            None => Ok(None),
         }
     }
 

@@ -17,6 +17,8 @@
 //! | `checks_failing` | health checks of the agent's machine that do not pass, and why |
 //! | `service_failing.N` | a service of the cluster with instances that are not healthy |
 //! | `silent_place.N`, `silent_members` | a place whose members fell silent together, and the names of all such |
+//! | `cell` | `has_fleet`: false until a seed has answered |
+//! | `cells_live`, `cells_silent` | by cell: its live members; the seconds since a silent one was heard of |
 //! | `services` | `lost_at_restart`: programs have registered services, and there is no disk for them |
 //! | `topics_differ` | topics of which other members have something else, and for how many seconds |
 //! | `topics_set_aside` | topics whose name another one has taken, and that name |
@@ -69,6 +71,7 @@ impl Backend {
         let node = &self.agent.node;
         let mut sections = self.diagnostics.diagnose(node, ask).await;
         add_services(&self.agent, &mut sections);
+        add_cells(node, &mut sections).await;
         let members = node.members().await;
         let measured = Measured { coordinates: node.coordinates().await, answers: node.last_answers().await };
         let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
@@ -175,6 +178,23 @@ impl Diagnostics {
     fn known_keys(&self) -> MutexGuard<'_, KnownKeys> {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// An agent without a cell has no such sections.
+async fn add_cells(node: &Node, sections: &mut Stats) {
+    if node.cells().own().is_none() {
+        return;
+    }
+    let cells = node.cells().list();
+    let has_fleet = cells.len() > 1 || node.joined(Duration::ZERO).await.is_ok();
+    let live = cells.iter().map(|it| (it.name.clone(), it.summary.live.to_string()));
+    let silent =
+        cells.iter().filter(|it| it.is_silent()).map(|it| (it.name.clone(), it.age.as_secs().to_string()));
+    sections.extend([
+        ("cell".to_owned(), section([("has_fleet", has_fleet.to_string())])),
+        ("cells_live".to_owned(), live.collect()),
+        ("cells_silent".to_owned(), silent.collect()),
+    ]);
 }
 
 /// An agent without services has no such section.

@@ -1,16 +1,19 @@
 //! The store of keys and values for clients.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use thane::CommandError;
 use thane::kv::{Action, Edit, Kv, Status, Update, Watch, WriteError};
-use thane::{CommandError, Node};
 use thane_wire::rpc::{
-    Handler, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeysStatus, ReadKeys, WatchKeys, WriteKeys, Written,
+    Handler, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeysStatus, ReadKeys, Shared, WatchKeys, WriteKeys,
+    Written,
 };
 use tokio::time::timeout;
 
 use super::responder::Responder;
+use crate::events::kv::Store;
 use crate::events::kv::{entry, size};
 
 /// Entries in one answer, unless the client asks for fewer.
@@ -30,15 +33,14 @@ fn told(refused: &CommandError) -> String {
 }
 
 /// An agent without the store would seem to have an empty one.
-async fn store(node: &Node) -> Result<Kv, String> {
-    let kv = node.kv();
+async fn running(kv: Kv) -> Result<Kv, String> {
     kv.status().await.map_err(|refused| told(&refused))?;
     Ok(kv)
 }
 
 impl Handler<ReadKeys> for Responder {
     async fn answer(&mut self, read: ReadKeys) -> Result<Vec<KeyEntry>, String> {
-        let kv = store(&self.agent.node).await?;
+        let kv = running(self.kv()).await?;
         if read.is_whole {
             return Ok(kv.get(&read.prefix).as_ref().map(entry).into_iter().collect());
         }
@@ -78,7 +80,7 @@ fn edit(KeyEdit { key, action, name, value, by, expects, lasts_ms }: KeyEdit) ->
 impl Handler<WriteKeys> for Responder {
     async fn answer(&mut self, WriteKeys { edits }: WriteKeys) -> Result<Written, String> {
         let edits = edits.into_iter().map(edit).collect::<Result<Vec<_>, _>>()?;
-        let sums = self.agent.node.kv().write(edits).await.map_err(|error| match error {
+        let sums = self.kv().write(edits).await.map_err(|error| match error {
             WriteError::Refused(refused) => told(&refused),
             other => other.to_string(),
         })?;
@@ -88,14 +90,51 @@ impl Handler<WriteKeys> for Responder {
 
 impl Handler<WatchKeys> for Responder {
     async fn answer(&mut self, watch: WatchKeys) -> Result<KeyUpdates, String> {
-        self.watches.next(&self.agent.node, watch).await
+        self.watches.next(self.kv(), watch).await
     }
 }
 
 impl Handler<KeysStatus> for Responder {
     async fn answer(&mut self, _all: KeysStatus) -> Result<BTreeMap<String, String>, String> {
-        let status = self.agent.node.kv().status().await.map_err(|refused| told(&refused))?;
+        let status = self.kv().status().await.map_err(|refused| told(&refused))?;
         Ok(numbers(&status))
+    }
+}
+
+impl Responder {
+    fn kv(&self) -> Kv {
+        self.store.of(&self.agent.node)
+    }
+
+    fn shared(&self) -> Self {
+        Self::of(Arc::clone(&self.backend), Store::Shared)
+    }
+}
+
+impl Handler<Shared<ReadKeys>> for Responder {
+    async fn answer(&mut self, Shared(read): Shared<ReadKeys>) -> Result<Vec<KeyEntry>, String> {
+        self.shared().answer(read).await
+    }
+}
+
+impl Handler<Shared<WriteKeys>> for Responder {
+    async fn answer(&mut self, Shared(write): Shared<WriteKeys>) -> Result<Written, String> {
+        self.shared().answer(write).await
+    }
+}
+
+impl Handler<Shared<KeysStatus>> for Responder {
+    async fn answer(
+        &mut self,
+        Shared(status): Shared<KeysStatus>,
+    ) -> Result<BTreeMap<String, String>, String> {
+        self.shared().answer(status).await
+    }
+}
+
+impl Handler<Shared<WatchKeys>> for Responder {
+    async fn answer(&mut self, Shared(watch): Shared<WatchKeys>) -> Result<KeyUpdates, String> {
+        self.watches.next(self.agent.node.shared(), watch).await
     }
 }
 
@@ -127,8 +166,8 @@ pub(super) struct Watches {
 
 impl Watches {
     /// The next updates of a watch: those that are there, or the first that comes within the time that the client waits.
-    pub(super) async fn next(&mut self, node: &Node, asked: WatchKeys) -> Result<KeyUpdates, String> {
-        let number = if asked.watch == 0 { self.begin(node, &asked.prefix).await? } else { asked.watch };
+    pub(super) async fn next(&mut self, kv: Kv, asked: WatchKeys) -> Result<KeyUpdates, String> {
+        let number = if asked.watch == 0 { self.begin(kv, &asked.prefix).await? } else { asked.watch };
         let watch = self
             .all
             .get_mut(&number)
@@ -154,11 +193,11 @@ impl Watches {
         Ok(KeyUpdates { watch: number, updates })
     }
 
-    async fn begin(&mut self, node: &Node, prefix: &str) -> Result<u64, String> {
+    async fn begin(&mut self, kv: Kv, prefix: &str) -> Result<u64, String> {
         if self.all.len() >= WATCHES_MAX {
             return Err(format!("This connection has {WATCHES_MAX} watches already; open another one"));
         }
-        let watch = store(node).await?.watch(prefix).map_err(|refused| told(&refused))?;
+        let watch = running(kv).await?.watch(prefix).map_err(|refused| told(&refused))?;
         self.last += 1;
         self.all.insert(self.last, watch);
         Ok(self.last)

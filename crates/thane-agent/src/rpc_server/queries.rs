@@ -7,6 +7,7 @@ use thane::{Query, QueryReplies, Reply};
 use thane_wire::rpc::{self, QueryRecord, QueryRecordKind, Record};
 
 use super::outbox::{Outbox, Source};
+use crate::operations::Agent;
 
 /// Queries of one client under way at a time.
 pub(super) const QUERIES_MAX: usize = 256;
@@ -44,6 +45,15 @@ pub(crate) fn to_ask(request: rpc::Query) -> Result<Option<Query>, String> {
     Ok(Some(query))
 }
 
+/// `None` is the query whose time is up already.
+pub(super) async fn start(agent: &Agent, request: rpc::Query) -> Result<Option<QueryReplies>, String> {
+    let (name, payload) = (request.name.clone(), request.payload.clone().unwrap_or_default());
+    match to_ask(request)? {
+        Some(query) => agent.query(query, &name, &payload).await.map(Some),
+        None => Ok(None),
+    }
+}
+
 /// Sends the replies to the client, and then the end. A client that does not read them delays only itself.
 pub(super) async fn forward(
     mut replies: Option<QueryReplies>,
@@ -60,17 +70,21 @@ pub(super) async fn forward(
             }
         }
     }
-    let done = QueryRecord { kind: QueryRecordKind::Done, from: String::new(), payload: None };
-    outbox.record_when_room(source, encoded(done, seq)).await;
+    outbox.record_when_room(source, done(seq)).await;
 }
 
-fn encoded(record: QueryRecord, seq: u64) -> Vec<u8> {
+/// The last record of a query.
+pub(super) fn done(seq: u64) -> Vec<u8> {
+    encoded(QueryRecord { kind: QueryRecordKind::Done, from: String::new(), payload: None }, seq)
+}
+
+pub(super) fn encoded(record: QueryRecord, seq: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     Record::Result(record).encode(seq, &mut bytes);
     bytes
 }
 
-fn to_record(reply: Reply) -> Option<QueryRecord> {
+pub(super) fn to_record(reply: Reply) -> Option<QueryRecord> {
     match reply {
         Reply::Ack { from } => {
             Some(QueryRecord { kind: QueryRecordKind::Ack, from: from.to_string(), payload: None })

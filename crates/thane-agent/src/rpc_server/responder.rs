@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use thane::MemberFilter;
 use thane_wire::rpc::{self, Handler, RpcCommand};
 
+use super::cells::Asking;
 use super::diagnose::Diagnostics;
 use super::kv::Watches;
-use super::member_filter::MemberFilter;
 use super::member_list::MemberList;
 use crate::events::event::rpc_member;
+use crate::events::kv::Store;
 use crate::operations::Agent;
 use crate::places::Places;
 
@@ -43,9 +45,10 @@ impl Backend {
         status: &str,
         name: &str,
     ) -> Result<Vec<rpc::Member>, String> {
-        let filter = MemberFilter::compile(tags, status, name)?;
+        let matches = MemberFilter { name: name.to_owned(), status: status.to_owned(), tags: tags.clone() }
+            .compile()?;
         let listed = self.members.now(&self.agent.node).await;
-        Ok(listed.members.iter().filter(|member| filter.matches(member)).map(rpc_member).collect())
+        Ok(listed.members.iter().filter(|member| matches(member)).map(rpc_member).collect())
     }
 
     /// Answers a single command, for callers in this process.
@@ -67,10 +70,17 @@ pub(crate) struct Responder {
     pub(super) agent: Arc<Agent>,
     /// The keys that the client watches.
     pub(super) watches: Watches,
+    /// The store that the commands `kv-…` mean.
+    pub(super) store: Store,
+    pub(super) asking: Option<Asking>,
 }
 
 impl Responder {
     pub(crate) fn new(backend: Arc<Backend>) -> Self {
-        Self { agent: Arc::clone(&backend.agent), backend, watches: Watches::default() }
+        Self::of(backend, Store::Own)
+    }
+
+    pub(crate) fn of(backend: Arc<Backend>, store: Store) -> Self {
+        Self { agent: Arc::clone(&backend.agent), backend, watches: Watches::default(), store, asking: None }
     }
 }

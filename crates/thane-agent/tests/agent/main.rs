@@ -10,6 +10,7 @@ mod harness;
 
 mod addresses;
 mod bursts;
+mod cells;
 mod clients;
 mod config;
 mod conversations;
@@ -27,6 +28,7 @@ mod handlers;
 mod http;
 mod ipv6;
 mod kv;
+mod locks;
 #[cfg(target_os = "linux")]
 mod log_goldens;
 mod order;

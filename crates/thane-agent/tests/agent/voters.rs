@@ -12,14 +12,14 @@ use crate::harness::{Agent, DEADLINE};
 use crate::topics::{agent, thane, wait_for_topic};
 
 /// The data folders of a test's agents, gone with it.
-struct Folders(PathBuf);
+pub(crate) struct Folders(PathBuf);
 
 impl Folders {
-    fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         Self(std::env::temp_dir().join(format!("thane-voters-{}-{name}", std::process::id())))
     }
 
-    fn of(&self, agent: &str) -> String {
+    pub(crate) fn of(&self, agent: &str) -> String {
         self.0.join(agent).display().to_string()
     }
 
@@ -34,20 +34,20 @@ impl Drop for Folders {
     }
 }
 
-fn output_of(agent: &Agent, words: &[&str]) -> Output {
+pub(crate) fn output_of(agent: &Agent, words: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
     command.args(words).env("SERF_RPC_ADDR", agent.address("RPC addr")).output().unwrap()
 }
 
 /// All that a command says, on both outputs.
-fn said(agent: &Agent, words: &[&str]) -> (bool, String) {
+pub(crate) fn said(agent: &Agent, words: &[&str]) -> (bool, String) {
     let output = output_of(agent, words);
     let said = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8(said).unwrap())
 }
 
 /// Waits until a command says this, and gives all of it.
-fn wait_until_said(agent: &Agent, words: &[&str], wanted: &str) -> (bool, String) {
+pub(crate) fn wait_until_said(agent: &Agent, words: &[&str], wanted: &str) -> (bool, String) {
     let until = Instant::now() + 2 * DEADLINE;
     loop {
         let all = said(agent, words);

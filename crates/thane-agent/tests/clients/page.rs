@@ -285,3 +285,20 @@ fn what_the_page_costs() {
     // A tick is a hundredth of a second.
     eprintln!("an agent with {} open pages: {:.2} % of a core", pages.len(), (used() - before) as f64 / 30.0);
 }
+
+#[test]
+fn a_click_on_the_map_of_cells_leads_into_one() {
+    let Some(mut browser) = start_browser() else { return };
+    let a = Agent::start(124, &["-node=web-1", "-cell=eu"]);
+    let _odd =
+        Agent::start(125, &[&format!("-node={ODD_NAME}"), "-cell=us", &format!("-retry-join={}", a.host)]);
+    wait_for("the other cell", || {
+        let cells = thane(&["cells"], &a.env()).stdout;
+        if cells.contains("2 cells") { Ok(()) } else { Err(cells) }
+    });
+    browser.open(&format!("http://{}/ui/#/cells", a.http()));
+    says(&mut browser, MAIN, "2 live members in 2 cells");
+    browser.js("document.querySelector('.cells [data-key=us] a').click()");
+    says(&mut browser, MAIN, ODD_NAME);
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+}

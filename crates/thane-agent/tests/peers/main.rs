@@ -13,6 +13,7 @@
 //!
 //! The story of a network that is cut needs network namespaces: root, or a system that lets everybody have them.
 
+mod cells;
 mod cli_cross;
 mod coordinates;
 mod discovery;

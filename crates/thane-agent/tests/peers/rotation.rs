@@ -5,7 +5,7 @@ use crate::harness::{Agent, Answer, BOTH, Cluster, Kind, Load, Profile, statuses
 use crate::moving::wait_for_events;
 
 /// Base64 of 32 bytes each.
-const KEYS: [&str; 5] = [
+pub(crate) const KEYS: [&str; 5] = [
     "dGhpcnR5LXR3byBieXRlcyBmb3IgdGhlc2UgdGVzdHM=",
     "YW4gb3RoZXIga2V5IG9mIHRoaXJ0eS10d28gYnl0ZXM=",
     "YSB0aGlyZCBrZXkgb2YgdGhpcnR5LXR3byBieXRlcyE=",
@@ -33,7 +33,7 @@ fn mixed_cluster(cluster: &Cluster, key: &str) -> Vec<Agent> {
 }
 
 /// One step of a rotation. An operator repeats it if a busy member did not answer in time, and so does this.
-fn step(cluster: &Cluster, agent: &Agent, program: Kind, flag: &str, key: &str) -> Answer {
+pub(crate) fn step(cluster: &Cluster, agent: &Agent, program: Kind, flag: &str, key: &str) -> Answer {
     cluster.wait_for("the key to be changed on all", || {
         let answer = agent.cli(program, &["keys", flag, key]);
         if answer.code == Some(0) { Ok(answer) } else { Err(format!("{answer:?}")) }
@@ -41,7 +41,7 @@ fn step(cluster: &Cluster, agent: &Agent, program: Kind, flag: &str, key: &str) 
 }
 
 /// Waits until each of `machines` has exactly these keys in its file, the one in use first.
-fn wait_for_keys(cluster: &Cluster, machines: &[&Agent], keys: &[&str]) {
+pub(crate) fn wait_for_keys(cluster: &Cluster, machines: &[&Agent], keys: &[&str]) {
     for machine in machines {
         cluster.wait_for("the key ring file", || {
             let found = machine.keyring();

@@ -30,7 +30,7 @@ pub(crate) const CALM_MAX: usize = 16;
 impl Context {
     /// Sends one message, and in what is left of the packet, whatever is queued.
     pub(crate) fn send_with_gossip(&mut self, to: SocketAddr, checksum: Checksum, message: Vec<u8>) {
-        if self.nothing_to_gossip() {
+        if self.nothing_to_gossip() || self.fleet.withholds_gossip {
             return self.send(to, checksum, &[message]);
         }
         let room = self.packet_room().saturating_sub(message.len() + PART_BYTES);

@@ -24,6 +24,8 @@ pub(crate) enum Purpose {
     Inbound,
     /// A full state exchange of this node: part of a join, of a reconnect (`join` without `op`), or a routine one.
     PushPull { join: bool, op: Option<OpId> },
+    /// Asks for a peer's list without giving the own one: see `cell_guard`. With `joins`, a join follows if the list is acceptable.
+    Survey { joins: bool, op: Option<OpId> },
     /// Asks whether the member of this name lives there. If it does, an exchange of state follows, as part of a join or of a reconnect.
     Ask { seq: u32, target: Arc<str>, op: Option<OpId> },
     /// The TCP half of a probe.
@@ -149,6 +151,10 @@ impl Context {
 
     pub(crate) fn take_stream(&mut self, id: StreamId) -> Option<Stream> {
         let stream = self.streams.remove(&id)?;
+        if self.streams.is_empty() {
+            // An emptied map keeps its root of 5 kB, which is an eighth of a simulated member.
+            self.streams.clear();
+        }
         self.timers.cancel(stream.deadline);
         Some(stream)
     }

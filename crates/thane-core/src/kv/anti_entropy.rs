@@ -44,6 +44,8 @@ const WRITERS_AT_ONCE: usize = 1 << 14;
 const WITHOUT_VECTOR_MAX: u32 = 3;
 /// Replies without progress before the session is given up.
 const FRUITLESS_MAX: u32 = 4;
+/// Leases from another cell are gossiped up to this age.
+const FRESH: Duration = Duration::from_secs(10);
 /// Delay before a new member compares after it has joined.
 const SOON: Duration = Duration::from_millis(20);
 
@@ -120,6 +122,10 @@ impl AntiEntropy {
     /// Leases have expired here. Other members may have started them later.
     pub(super) fn have_ended(&mut self, cx: &mut LayerContext<'_>) {
         self.schedule.extend(cx);
+    }
+
+    pub(super) fn complete(&mut self) {
+        self.is_complete = true;
     }
 
     /// Whether this member has not completed its first full comparison.
@@ -298,7 +304,9 @@ impl Replica {
         theirs: Digests,
     ) {
         self.anti_entropy.differs.get_or_insert(cx.now());
-        if self.anti_entropy.sessions.values().any(|session| session.about == Purpose::All) {
+        let mut sessions = self.anti_entropy.sessions.iter();
+        if sessions.any(|(stream, it)| it.about == Purpose::All && !self.imports.is_from_other_cell(*stream))
+        {
             return;
         }
         let wants_vector = theirs.contents == contents.digest()
@@ -311,6 +319,26 @@ impl Replica {
             first.push(&Part::VersionVectorHashes(self.seen.short_sums()));
         }
         self.open(cx, contents, with, first, [Step::Look(HashRange::ALL)].into(), Purpose::All);
+    }
+
+    /// Opens a session for a full comparison on a stream to another cell.
+    pub(super) fn begin_on(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        stream: StreamId,
+        cell: &str,
+    ) {
+        let mut session =
+            Session::new(&format!("cell {cell:.64}"), Purpose::All, [Step::Look(HashRange::ALL)].into());
+        let mut first = Message::by(&cx.own_name());
+        first.push(&Part::VersionVectorHashes(self.seen.short_sums()));
+        session.write_next(contents, &mut first);
+        if self.anti_entropy.sessions.len() < FETCHES_MAX && cx.answer(stream, &first.into_bytes()).is_ok() {
+            self.anti_entropy.sessions.insert(stream, session);
+        } else {
+            cx.close(stream);
+        }
     }
 
     /// Fetches a change that is too long for gossip.
@@ -342,16 +370,7 @@ impl Replica {
         todo: VecDeque<Step>,
         about: Purpose,
     ) {
-        let mut session = Session {
-            with: with.into(),
-            about,
-            todo,
-            wanted: BTreeSet::new(),
-            seen: None,
-            to_come: 0,
-            fruitless: 0,
-            rests: false,
-        };
+        let mut session = Session::new(with, about, todo);
         session.write_next(contents, &mut first);
         // If the member has gone or has too many sessions, another one is asked later.
         if let Ok(stream) = cx.open(with, &first.into_bytes()) {
@@ -490,7 +509,10 @@ impl Replica {
         if session.about != Purpose::All {
             return;
         }
-        if !std::mem::take(&mut self.leaves_out) {
+        let has_all = !self.leaves_out;
+        // The writes that were left out may be those of a session that still runs.
+        self.leaves_out &= self.anti_entropy.sessions.values().any(|other| other.about == Purpose::All);
+        if has_all {
             for (writer, numbers) in session.seen.into_iter().flatten() {
                 if !self.identity.is_reused_writer(writer) && self.seen.add_all(writer, &numbers) {
                     self.persistence.writer_changed(writer);
@@ -498,9 +520,9 @@ impl Replica {
             }
         }
         if !std::mem::replace(&mut self.anti_entropy.is_complete, true) {
-            let (keys, with) = (contents.len(), &session.with);
+            let (store, keys, with) = (self.scope.terms().name, contents.len(), &session.with);
             cx.notice(Level::Info, notice::Subsystem::Serf, "kv_complete", || {
-                format!("the store is complete: {keys} keys, compared with {with}")
+                format!("{store} is complete: {keys} keys, compared with {with}")
             });
         }
         self.anti_entropy.schedule.extend(cx);
@@ -627,10 +649,19 @@ impl Replica {
         let (dot, size) = (write.dot, write.what.len());
         contents.watches.is_first_copy =
             !self.anti_entropy.is_complete && (self.is_older(&write) || !self.is_asked_for(dot));
-        let is_news = self.add(cx, contents, key, write, is_covered, left);
+        let is_news = self.add(cx, contents, key, write.clone(), is_covered, left);
         contents.watches.is_first_copy = false;
         if is_news {
             cx.counters().kv_changes_caught_up += 1;
+            // Gossip has no room for the age of a lease, so receivers would begin an old one anew.
+            let is_fresh = left.is_none_or(|left| self.lasts(cx.now(), &write).saturating_sub(left) < FRESH);
+            if let Some(import) = self.imports.of(key) {
+                if is_fresh {
+                    import.added.push(write);
+                } else {
+                    import.is_withheld = true;
+                }
+            }
             self.was_fetched(cx, hash_of(key), dot, size);
             self.anti_entropy.has_news(cx);
         } else if self.seen.has(dot) && !contents.has(key, dot) && !self.identity.is_reused(dot) {
@@ -647,6 +678,9 @@ impl Replica {
         // If it is not here, its dot may belong to another write.
         if let Some(key) = find(contents, it).map(|(key, _)| Arc::clone(key)) {
             self.remove(contents, &key, it.dot);
+            if let Some(import) = self.imports.of(&key) {
+                import.removed.push(it.dot);
+            }
         }
         contents.watches.is_first_copy = false;
     }
@@ -659,6 +693,19 @@ fn with_left(writes: Vec<Write>, left: Vec<u64>) -> impl Iterator<Item = (Write,
 }
 
 impl Session {
+    fn new(with: &str, about: Purpose, todo: VecDeque<Step>) -> Self {
+        Self {
+            with: with.into(),
+            about,
+            todo,
+            wanted: BTreeSet::new(),
+            seen: None,
+            to_come: 0,
+            fruitless: 0,
+            rests: false,
+        }
+    }
+
     fn has_seen(&self, dot: Dot) -> bool {
         let numbers = self.seen.as_ref().and_then(|seen| seen.get(&dot.writer));
         numbers.is_some_and(|numbers| numbers.has_all(&(dot.number..dot.number + 1)))

@@ -12,19 +12,20 @@ use super::hash_tree::{self, HashRange, HashTree};
 use super::limits::{CONFLICTS_MAX, WRITE_COST};
 use super::watches::Watches;
 use super::write::{Dot, Kind, Payload, Write};
+use crate::copy_on_write::CopyOnWrite;
 use crate::digest::mix;
 use crate::time::Time;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Contents {
     /// The writes of each key, ordered by slot and then by age.
-    keys: BTreeMap<Arc<str>, Vec<Write>>,
-    by_hash: BTreeSet<(u64, Arc<str>)>,
+    keys: CopyOnWrite<BTreeMap<Arc<str>, Vec<Write>>>,
+    by_hash: CopyOnWrite<BTreeSet<(u64, Arc<str>)>>,
     sums: HashTree,
     /// Leases, by the local time at which they expire.
-    ending: BTreeSet<(Time, Arc<str>, Dot)>,
+    ending: CopyOnWrite<BTreeSet<(Time, Arc<str>, Dot)>>,
     /// The same, by key and dot.
-    ends: BTreeMap<(Arc<str>, Dot), Time>,
+    ends: CopyOnWrite<BTreeMap<(Arc<str>, Dot), Time>>,
     /// The time of this input, and the wall-clock time of time zero in milliseconds: the remaining time of
     /// leases follows from them.
     pub(super) now: Time,
@@ -134,7 +135,7 @@ impl Contents {
     /// Builds the index by hash after a restart.
     pub(crate) fn place(&mut self) {
         if self.by_hash.len() != self.keys.len() {
-            self.by_hash = self.keys.keys().map(|key| (hash_of(key), Arc::clone(key))).collect();
+            *self.by_hash = self.keys.keys().map(|key| (hash_of(key), Arc::clone(key))).collect();
         }
     }
 

@@ -8,12 +8,10 @@ use super::Kv;
 use super::command::{Action, Edit, KvAnswer, KvCommand, Status};
 use super::contents::{Contents, milliseconds};
 use super::entry::version;
-use super::limits::{
-    BYTES_MAX, COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, KEYS_MAX, NAME_BYTES_MAX, PARTS_MAX,
-    VALUE_BYTES_MAX, WRITE_COST,
-};
+use super::limits::{COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PARTS_MAX, WRITE_COST};
 use super::messages::{Change, is_key};
 use super::replica::Replica;
+use super::shared::{DIRECTORY_PREFIX, Scope, Terms};
 use super::write::{Dot, Kind, Payload, Write};
 use crate::command::Command;
 use crate::digest::mix;
@@ -117,6 +115,7 @@ impl Replica {
 
     /// Whether the edits can be applied one after the other.
     fn check(&self, contents: &Contents, edits: &[Edit]) -> Result<(), String> {
+        let Terms { name: store, keys_max, bytes_max, value_bytes_max, .. } = self.scope.terms();
         // The kind and the number of parts of each key, after the edits so far.
         let mut keys = BTreeMap::new();
         let (mut count, mut bytes) = (contents.len(), contents.bytes());
@@ -131,15 +130,20 @@ impl Replica {
                     "{key:?} is no key: it must have 1 to {KEY_BYTES_MAX} bytes and no control characters"
                 ));
             }
+            if self.scope == Scope::Fleet && key.starts_with(DIRECTORY_PREFIX) && *action != Action::Delete {
+                return Err(format!(
+                    "{key:?} belongs to the directory of cells; choose a key that does not begin with {DIRECTORY_PREFIX:?}"
+                ));
+            }
             let (name, value): (&str, &[u8]) = match action {
                 Action::Put(value) => ("", value),
                 Action::Insert(name) | Action::Remove(name) | Action::RemoveField(name) => (name, &[]),
                 Action::PutField(name, value) => (name, value),
                 Action::Delete | Action::Count(_) => ("", &[]),
             };
-            if value.len() > VALUE_BYTES_MAX {
+            if value.len() > value_bytes_max {
                 return Err(format!(
-                    "the value of {key:?} has {} bytes, but {VALUE_BYTES_MAX} are the most",
+                    "the value of {key:?} has {} bytes, but {value_bytes_max} are the most",
                     value.len()
                 ));
             }
@@ -187,12 +191,12 @@ impl Replica {
                 Action::Remove(_) | Action::RemoveField(_) => *before,
                 _ => (needed, before.1 + 1),
             };
-            if adds && (count > KEYS_MAX || bytes > BYTES_MAX && bytes > contents.bytes() + 64) {
+            if adds && (count > keys_max || bytes > bytes_max && bytes > contents.bytes() + 64) {
                 return Err(format!(
-                    "the store is full: {} keys of {KEYS_MAX}, and {} MiB of {}; delete what nobody needs",
+                    "{store} is full: {} keys of {keys_max}, and {} MiB of {}; delete what nobody needs",
                     contents.len(),
                     contents.bytes() >> 20,
-                    BYTES_MAX >> 20
+                    bytes_max >> 20
                 ));
             }
         }

@@ -34,3 +34,10 @@ pub const TURN_BYTES_MAX: usize = 512 << 10;
 pub const LISTED_MAX: usize = 32;
 /// Long values that are fetched at the same time.
 pub const FETCHES_MAX: usize = 16;
+
+/// As [`KEYS_MAX`], for the store that cells share.
+pub const SHARED_KEYS_MAX: usize = 1 << 16;
+/// As [`BYTES_MAX`], for the store that cells share.
+pub const SHARED_BYTES_MAX: u64 = 16 << 20;
+/// As [`VALUE_BYTES_MAX`], for the store that cells share.
+pub const SHARED_VALUE_BYTES_MAX: usize = 64 << 10;

@@ -11,9 +11,10 @@ use thane_wire::wire;
 use super::anti_entropy::AntiEntropy;
 use super::contents::{Contents, hash_of, milliseconds};
 use super::identity::{Identity, print_of, short};
-use super::limits::{BYTES_MAX, KEYS_MAX, WRITERS_MAX};
+use super::limits::WRITERS_MAX;
 use super::messages::{self, Change, ChangeId, Digests, Message, Part};
 use super::persistence::Persistence;
+use super::shared::{Imports, Scope, Terms};
 use super::timer;
 use super::version_vector::VersionVector;
 use super::write::{Dot, TIME_MAX, Write};
@@ -57,6 +58,8 @@ impl Rumor for News {
 
 #[derive(Debug, Default)]
 pub(super) struct Replica {
+    pub(super) scope: Scope,
+    pub(super) imports: Imports,
     pub(super) seen: VersionVector,
     pub(super) identity: Identity,
     /// The latest timestamp that was seen, in microseconds since 1970.
@@ -164,7 +167,8 @@ impl Replica {
         if lasts.is_some_and(|lasts| lasts.is_zero()) {
             return self.mark_seen(dot);
         }
-        if contents.bytes() > 2 * BYTES_MAX || contents.len() > 2 * KEYS_MAX {
+        let Terms { keys_max, bytes_max, .. } = self.scope.terms();
+        if contents.bytes() > 2 * bytes_max || contents.len() > 2 * keys_max {
             self.refuse(cx);
             return false;
         }
@@ -191,9 +195,10 @@ impl Replica {
 
     fn refuse(&mut self, cx: &mut LayerContext<'_>) {
         cx.counters().kv_refused += 1;
+        let Terms { name, keys_max, bytes_max, .. } = self.scope.terms();
         if !std::mem::replace(&mut self.leaves_out, true) {
             cx.notice(Level::Error, notice::Subsystem::Serf, "kv_full", || {
-                format!("the store has twice as much as it may ({KEYS_MAX} keys, {} MiB); what others write is left out here: delete keys", BYTES_MAX >> 20)
+                format!("{name} has twice as much as it may ({keys_max} keys, {} MiB); what others write is left out here: delete keys", bytes_max >> 20)
             });
         }
     }
@@ -293,6 +298,20 @@ impl Replica {
         }
         cx.counters().kv_changes_taken += 1;
         let hops = announced.or(by.map(|(_, hops)| hops)).unwrap_or_default();
+        self.gossip(cx, change, teller, hops);
+    }
+
+    // ---- gossip ----
+
+    /// Spreads a change that was new to this replica.
+    pub(super) fn gossip(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        change: &Change,
+        teller: Option<&str>,
+        hops: u32,
+    ) {
+        let Some(id) = change.id() else { return };
         let mut whole = Vec::new();
         wire::write_part(&Part::Change { hops, change: change.clone() }, &mut whole);
         let is_short = whole.len() <= WHOLE_MAX.min(cx.room().saturating_sub(BESIDE));
@@ -300,8 +319,6 @@ impl Replica {
         self.spread(cx, News { id, hash, change: is_short.then(|| change.clone()), size }, teller, hops);
         self.anti_entropy.has_news(cx);
     }
-
-    // ---- gossip ----
 
     /// Drops pending gossip: it belongs to a state from before the machine was set back.
     pub(super) fn forget_news(&mut self) {

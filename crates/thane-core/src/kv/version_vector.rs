@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use super::messages::SHORT;
 use super::write::Dot;
+use crate::copy_on_write::CopyOnWrite;
 use crate::digest::mix;
 use crate::interval_set::{GAPS_MAX, IntervalSet};
 
@@ -16,14 +17,14 @@ pub(crate) const PARTS: usize = 64;
 
 #[derive(Debug, Clone)]
 pub(crate) struct VersionVector {
-    by_writer: BTreeMap<u64, IntervalSet>,
+    by_writer: CopyOnWrite<BTreeMap<u64, IntervalSet>>,
     /// A hash of each part.
     sums: [u64; PARTS],
 }
 
 impl Default for VersionVector {
     fn default() -> Self {
-        Self { by_writer: BTreeMap::new(), sums: [0; PARTS] }
+        Self { by_writer: CopyOnWrite::default(), sums: [0; PARTS] }
     }
 }
 

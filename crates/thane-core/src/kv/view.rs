@@ -4,11 +4,13 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use super::contents::Contents;
 use super::entry::Entry;
 use super::limits::WATCHES_MAX;
 use super::watches::{Changed, Wanted};
+use crate::time::Time;
 
 /// Entries that are read under one lock.
 const AT_ONCE: usize = 256;
@@ -69,6 +71,25 @@ impl View {
             }
             read.pop_front()
         })
+    }
+
+    /// The number of keys with this prefix.
+    pub(crate) fn count(&self, prefix: &str) -> usize {
+        self.read().from(Bound::Included(prefix)).take_while(|(key, _)| key.starts_with(prefix)).count()
+    }
+
+    /// The entry at this index among those with this prefix.
+    pub(crate) fn nth(&self, prefix: &str, index: usize) -> Option<Entry> {
+        let contents = self.read();
+        let (key, writes) = contents.from(Bound::Included(prefix)).nth(index)?;
+        key.starts_with(prefix).then(|| contents.shown(key, writes))
+    }
+
+    /// The time until a key expires. Zero if it has no lease.
+    pub(crate) fn lease_left(&self, key: &str, now: Time) -> Duration {
+        let contents = self.read();
+        let ends = contents.entry(key).and_then(|entry| entry.ends).unwrap_or_default();
+        Duration::from_millis(ends.saturating_sub(contents.epoch)).saturating_sub(now.since_start())
     }
 
     /// The present entries with this prefix, and then each change. `None` if there are too many watches.

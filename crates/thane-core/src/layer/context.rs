@@ -83,7 +83,7 @@ impl LayerContext<'_> {
     }
 
     /// The table entries of live members that have the same layer.
-    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
         let all = self.cx.table.iter().map(|(_, entry)| entry);
         all.filter(|entry| entry.is_live() && has_layer(entry, self.number))
     }

@@ -14,6 +14,7 @@ mod push_pull;
 
 use self::newcomers::Newcomers;
 use self::own_roll::OwnRoll;
+pub(in crate::node) use self::push_pull::encode_record;
 use crate::event::Comparison;
 
 /// The state of anti-entropy. Merging a peer's state concerns all parts, so the node does that itself.

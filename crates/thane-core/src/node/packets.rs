@@ -27,12 +27,14 @@ impl Node {
                 if messages.len() > 1 {
                     self.cx.table.fetch(messages.iter().flatten().filter_map(whom));
                 }
-                let is_for_another = self.is_for_another(from, &messages);
+                self.cx.fleet.withholds_gossip = self.is_quarantined(from, &messages);
+                let is_for_another = self.is_for_another(from, &messages) || self.cx.fleet.withholds_gossip;
                 for message in messages {
                     if !is_for_another || message.as_ref().is_ok_and(|message| !is_gossip(message)) {
                         self.message_arrived(from, message);
                     }
                 }
+                self.cx.fleet.withholds_gossip = false;
                 self.detector.heard_from(&mut self.cx, from);
                 self.detector.speaks(&mut self.cx, from);
                 self.cx.told_by(from);
@@ -73,6 +75,8 @@ impl Node {
         };
         match decoded {
             Message::Ping(ping) => self.detector.ping_arrived(&mut self.cx, from, &ping),
+            // The relayed ack would carry gossip.
+            Message::IndirectPing(_) if self.cx.fleet.withholds_gossip => {}
             Message::IndirectPing(request) => {
                 self.detector.indirect_ping_arrived(&mut self.cx, from, &request);
             }
@@ -112,6 +116,9 @@ impl Node {
 
     /// Handles an announcement that a member is alive.
     pub(super) fn announced(&mut self, alive: &Alive<'_>, via: Path) {
+        if self.refuses_for_cell(alive, via) {
+            return;
+        }
         let announcement = self.detector.alive(&mut self.cx, alive, via);
         if announcement.is_first {
             self.joins_meet(alive.node, via);

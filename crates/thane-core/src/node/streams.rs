@@ -36,6 +36,12 @@ impl Node {
                 self.cx.rearm(id, self.cx.config.tcp_timeout);
                 return self.write_state(id, Role::Dialer, *join);
             }
+            Purpose::Survey { .. } => {
+                self.cx.rearm(id, self.cx.config.tcp_timeout);
+                let mut message = Vec::new();
+                PushPull::encode(false, 0, &[], &[], &mut message);
+                message
+            }
             Purpose::Ask { seq, target, .. } => {
                 self.cx.rearm(id, self.cx.config.tcp_timeout);
                 self.cx.encode_ping(*seq, target)
@@ -136,8 +142,12 @@ impl Node {
             Err(error) => return self.talk_failed(id, StreamError::from(error).into()),
         };
         let is_for_another = is_inbound && !turn.is_for(&self.cx.own_name());
+        let is_from_other_cell = is_inbound && self.is_from_other_cell(&turn);
         let next = if is_for_another {
             Ok(self.answer_for_another(peer))
+        } else if is_from_other_cell {
+            // In a full exchange it learns that this member has left it.
+            Ok(Move::Last(Body::Whole))
         } else if is_inbound {
             self.answer_turn(peer, turn.body)
         } else {
@@ -149,7 +159,7 @@ impl Node {
             Ok(Move::Over) => (None, true),
             Err(error) => return self.talk_failed(id, error),
         };
-        let heard = if is_for_another { &[][..] } else { &turn.sections };
+        let heard = if is_for_another || is_from_other_cell { &[][..] } else { &turn.sections };
         let sections = self.layers.answer_sections(&mut self.cx, heard);
         if let Some(talk) = self.cx.streams.get_mut(&id).and_then(|stream| stream.talk.as_mut()) {
             talk.is_complete = is_complete;
@@ -255,6 +265,12 @@ impl Node {
         }
         match (&stream.purpose, message) {
             (Purpose::Inbound, StreamMessage::PushPull(remote))
+                if self.answer_for_cell(id, stream.peer, &remote) => {}
+            (Purpose::Survey { joins, op }, StreamMessage::PushPull(remote)) => {
+                self.cx.close(id);
+                self.survey_over(stream, &remote, *joins, *op);
+            }
+            (Purpose::Inbound, StreamMessage::PushPull(remote))
                 if self.is_meant_for_another(stream.peer, &remote) =>
             {
                 // An error would be one in the peer's log; of an empty list it learns nothing.
@@ -306,13 +322,9 @@ impl Node {
                     Some(target.clone()),
                     || format!("{target} answers at {}", stream.peer),
                 );
-                self.cx.dial(
-                    stream.peer,
-                    Purpose::PushPull { join: true, op: *op },
-                    self.cx.config.tcp_timeout,
-                );
+                self.cx.dial(stream.peer, self.cx.join_purpose(*op), self.cx.config.tcp_timeout);
             }
-            (Purpose::Ask { op, .. }, answer) => {
+            (Purpose::Ask { op, .. } | Purpose::Survey { op, .. }, answer) => {
                 self.cx.close(id);
                 let error = match answer {
                     StreamMessage::Error(text) => ExchangeError::Remote(text),
@@ -342,6 +354,18 @@ impl Node {
                 self.cx.close(id);
                 self.exchange_failed(stream.peer, &ExchangeError::Unexpected);
             }
+        }
+    }
+
+    fn survey_over(&mut self, stream: &Stream, remote: &PushPull, joins: bool, op: Option<OpId>) {
+        let verdict = self.surveyed(stream.peer, remote, joins).and_then(|()| self.check_contact(remote, op));
+        match (verdict, op) {
+            (Ok(()), _) if joins => {
+                self.cx.dial(stream.peer, Purpose::PushPull { join: true, op }, self.cx.config.tcp_timeout);
+            }
+            // A seed in another cell is no fault of the network, so it is not counted as one.
+            (Err(veto), Some(op)) => self.join_exchange_over(op, stream.peer, Err(veto.into())),
+            _ => {}
         }
     }
 
@@ -391,6 +415,7 @@ impl Node {
 
     fn merge_reply(&mut self, stream: &Stream, remote: &PushPull) -> Result<(), ExchangeError> {
         let Purpose::PushPull { join, op } = &stream.purpose else { return Ok(()) };
+        self.guard_cell(remote, *join)?;
         self.admit_exchange(remote, *join)?;
         self.merge(stream.peer, remote, *op)?;
         if self.detector.missed_the_move(&self.cx, remote) {
@@ -468,7 +493,7 @@ impl Node {
             Purpose::Ask { target, op, .. } if error == StreamError::Ended(0).into() => {
                 self.exchange_over(stream, *op, Err(ExchangeError::Stranger { name: target.clone() }));
             }
-            Purpose::PushPull { op, .. } | Purpose::Ask { op, .. } => {
+            Purpose::PushPull { op, .. } | Purpose::Ask { op, .. } | Purpose::Survey { op, .. } => {
                 self.exchange_over(stream, *op, Err(error));
             }
             // A probe's silence is judged at its deadline, a look's not at all.
@@ -485,6 +510,8 @@ impl Node {
         self.cx.measure(Measure::StateExchange, self.cx.now.since(stream.begun).as_secs_f64());
         match (&result, op) {
             (Err(error), None) => self.exchange_failed(stream.peer, error),
+            // A member of a cell tries seeds and former contacts again and again. Their absence is no fault of the network.
+            (Err(_), Some(_)) if self.cx.config.cell.is_some() && !stream.connected => {}
             (Err(error), Some(_)) => self.count_failed_exchange(error),
             (Ok(()), _) if stream.compares() => self.layers_compared(),
             (Ok(()), _) => {}

@@ -104,6 +104,7 @@ settings! {
     topics,
     kv,
     services,
+    cell,
     abilities,
 }
 

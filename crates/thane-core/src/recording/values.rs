@@ -9,6 +9,7 @@ use bytes::Bytes;
 use thane_wire::{Key, Keyring};
 
 use crate::capabilities::Capabilities;
+use crate::cell::Cell;
 use crate::networks::Network;
 use crate::output::StreamId;
 use crate::query::{QueryId, QueryToken};
@@ -345,6 +346,7 @@ pub(super) use fields;
 
 fields! {
     Network { name, addr }
+    Cell { fleet, name, is_gateway }
     Marks { member, event, declined, query, incarnation }
     Peer { name, addr }
     SeenEvent { ltime, digest }

@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use domain::base::iana::Rcode;
+use thane::cells::Cells;
 use thane::services::Catalog;
 use tokio::time::timeout;
 
+use super::datacenters;
 use crate::lookup::Lookup;
 use crate::names::Asked;
 use crate::query::{Query, Transport};
@@ -27,6 +29,7 @@ const TURNS: usize = 256;
 pub(super) struct Responder {
     catalog: Catalog,
     zone: Zone,
+    cells: Option<Cells>,
     recursors: Recursors,
     turns: Turns,
 }
@@ -45,6 +48,8 @@ pub(super) enum Next {
 /// An answer that needs recursors.
 #[derive(Debug)]
 pub(super) enum Unfinished {
+    /// The question is for another cell.
+    Cell { query: Query, question: Vec<u8>, cells: Cells, cell: String },
     /// All of it: the question is about another domain.
     Whole { query: Query, question: Vec<u8> },
     /// The addresses of host names in it.
@@ -52,9 +57,9 @@ pub(super) enum Unfinished {
 }
 
 impl Responder {
-    pub(super) fn new(catalog: Catalog, zone: Zone) -> Self {
+    pub(super) fn new(catalog: Catalog, zone: Zone, cells: Option<Cells>) -> Self {
         let recursors = Recursors::new(zone.settings.recursors.clone());
-        Self { catalog, zone, recursors, turns: Turns::default() }
+        Self { catalog, zone, cells, recursors, turns: Turns::default() }
     }
 
     pub(super) fn begin(&self, question: &[u8], transport: Transport) -> Next {
@@ -62,6 +67,17 @@ impl Responder {
             Ok(query) => query,
             Err(refusal) => return refusal.map_or(Next::Nothing, Next::Answer),
         };
+        if let Some(cells) = self.cells.as_ref().filter(|cells| cells.own().is_some())
+            && let Asked::OtherDatacenter(cell) = Asked::read(&query.name, query.rtype, &self.zone)
+            && cells.get(&cell).is_some()
+        {
+            return Next::Ask(Box::new(Unfinished::Cell {
+                query,
+                question: question.to_vec(),
+                cells: cells.clone(),
+                cell,
+            }));
+        }
         let turn = self.turns.next(&query);
         let reply = Lookup { index: &self.catalog.read(), zone: &self.zone, turn }.reply(&query);
         if !self.recursors.is_empty() {
@@ -82,6 +98,10 @@ impl Responder {
 
     pub(super) async fn finish(&self, unfinished: Unfinished) -> Vec<u8> {
         match unfinished {
+            Unfinished::Cell { query, question, cells, cell } => {
+                let answer = datacenters::ask(&cells, &cell, &question, query.transport()).await;
+                answer.unwrap_or_else(|| Reply::failure(Rcode::SERVFAIL).encode(&query, &self.zone))
+            }
             Unfinished::Whole { query, question } => {
                 let answer = self.recursors.ask(&question, query.transport(), query.answer_bytes_max).await;
                 answer.unwrap_or_else(|| Reply::failure(Rcode::SERVFAIL).encode(&query, &self.zone))

@@ -86,7 +86,7 @@ pub(super) const PARAMETERS: [Parameter; 24] = [
     parameter("service", "string", "The name of a service, or a pattern for events."),
     parameter("tag", "texts", "Only services with this tag. Several: with all of them."),
     parameter("wait", "string", "How long to wait at most: 30s, 5m."),
-    parameter("dc", "string", "The datacenter, of which there is one."),
+    parameter("dc", "string", "The datacenter: the own one, or another cell."),
     parameter("stale", "there", "Has no effect: all answers are what this agent knows."),
 ];
 
@@ -200,7 +200,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     ),
     watch("/v1/catalog/nodes", "near node-meta filter", List("Node"), "The nodes"),
     watch("/v1/catalog/node/{name}", "filter", One("NodeServices"), "A node with its services"),
-    get("/v1/catalog/datacenters", "", Texts, "The datacenter"),
+    get("/v1/catalog/datacenters", "", Texts, "The datacenters, one for each cell"),
     put(
         "/v1/catalog/register",
         "",

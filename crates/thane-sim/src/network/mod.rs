@@ -36,6 +36,10 @@ pub struct Network {
     pub quality: Quality,
     /// How far apart hosts are.
     pub topology: Topology,
+    /// The site of each host of a fleet. Empty in other worlds.
+    pub(crate) sites: Vec<u32>,
+    /// Hosts that reach only their own site.
+    pub(crate) firewalled: BTreeSet<HostId>,
     /// The side of the partition each host is on; hosts on different sides cannot talk. Missing hosts are on side 0.
     sides: Vec<u32>,
     /// Pairs (from, to) that are cut in this one direction.
@@ -85,6 +89,8 @@ impl Network {
         Self {
             quality,
             topology: Topology::Flat,
+            sites: Vec::new(),
+            firewalled: BTreeSet::new(),
             sides: Vec::new(),
             cuts: BTreeSet::new(),
             faults: Vec::new(),
@@ -157,12 +163,29 @@ impl Network {
         from == to
             || (self.side(from) == self.side(to)
                 && !self.cuts.contains(&(from, to))
+                && !self.is_firewalled(from, to)
                 && !self.faults().any(is_cut))
     }
 
     /// Whether there is a way there and back, as a stream needs.
     pub fn connects(&self, a: HostId, b: HostId) -> bool {
         self.reaches(a, b) && self.reaches(b, a)
+    }
+
+    /// 10 to 60 ms one way, fixed for each pair of sites.
+    fn between_sites(&self, from: HostId, to: HostId) -> Duration {
+        match (self.sites.get(from.index()), self.sites.get(to.index())) {
+            (Some(a), Some(b)) if a != b => {
+                let pair = u64::from(*a.min(b)) << 16 | u64::from(*a.max(b));
+                Duration::from_micros(10_000 + (pair.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % 50_000)
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
+    fn is_firewalled(&self, from: HostId, to: HostId) -> bool {
+        (self.firewalled.contains(&from) || self.firewalled.contains(&to))
+            && self.sites[from.index()] != self.sites[to.index()]
     }
 
     fn side(&self, host: HostId) -> u32 {
@@ -185,7 +208,7 @@ impl Network {
         if from == to {
             return delay;
         }
-        delay += self.topology.delay(from, to, rng);
+        delay += self.topology.delay(from, to, rng) + self.between_sites(from, to);
         for (_, fault) in self.effects(from, to) {
             if let Effect::Delay(latency) = fault.effect {
                 delay += latency.draw(rng);

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::cells::{
+    AskCells, CellAnswers, CellEntry, ListCells, ReadSharedKeys, SharedKeysStatus, WatchSharedKeys,
+    WriteSharedKeys,
+};
 use super::consistent::{
     ChangeSession, ConsistentKey, ListSessions, LockTaken, ReadConsistentKeys, SessionEntry, TakeLock,
     WriteConsistentKeys,
@@ -174,6 +178,12 @@ commands! {
     "take-lock"           TakeLock          -> LockTaken, Long;
     "list-sessions"       ListSessions      -> Vec<SessionEntry> as "Sessions", Long;
     "page-address"        PageAddress       -> String as "URL";
+    "list-cells"          ListCells         -> Vec<CellEntry> as "Cells", Long;
+    "ask-cells"           AskCells          -> CellAnswers, Long;
+    "shared-read"         ReadSharedKeys    -> Vec<KeyEntry> as "Entries";
+    "shared-write"        WriteSharedKeys   -> Written, Long;
+    "shared-watch"        WatchSharedKeys   -> KeyUpdates, Long;
+    "shared-status"       SharedKeysStatus  -> BTreeMap<String, String>;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {

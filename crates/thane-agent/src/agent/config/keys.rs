@@ -293,7 +293,12 @@ pub(super) const KEYS: &[Key] = &[
     Key::new("dns_addr", Kind::Text, "Address for DNS, HOST:PORT: finds services. Consul has 127.0.0.1:8600. Thane only.")
         .flag("dns-addr"),
     Key::new("domain", Kind::Text, "Domain of services in DNS. Thane only.").flag("domain").default("consul"),
-    Key::new("datacenter", Kind::Text, "Name of this cluster for clients of Consul. Thane only.")
+    Key::new("cell", Kind::Text, "Cell of this member in a fleet of clusters: NAME, or NAME/COUNT for one of so many. Thane only.")
+        .flag("cell"),
+    Key::new("fleet", Kind::Text, "Fleet of the cell. Cells of different fleets never talk. Thane only.").flag("fleet"),
+    Key::new("cell_gateway", Kind::Bool, "If a cell has gateways, only they connect to other cells. Thane only.")
+        .flag("cell-gateway"),
+    Key::new("datacenter", Kind::Text, "Name of this cluster for clients of Consul, unless it is a cell. Thane only.")
         .flag("datacenter")
         .default("dc1"),
     Key::new("recursors", Kind::List, "DNS server for all other domains, ADDR or ADDR:PORT. Thane only.")

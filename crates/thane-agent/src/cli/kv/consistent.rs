@@ -1,7 +1,8 @@
 //! `thane kv -consistent`: keys that the voters decide.
 
+use super::{ask, connect};
 use crate::cli::Failure;
-use crate::cli::connection::{connect, failed};
+use crate::cli::connection::failed;
 use crate::client::{
     Client, ConsistentEdit, ConsistentKey, KeyEdit, KeyEntry, KeyValue, ReadConsistentKeys, ReadKeys,
     RpcError, WriteConsistentKeys,
@@ -19,7 +20,7 @@ fn entry(ConsistentKey { key, value, version, .. }: ConsistentKey) -> KeyEntry {
 /// Reads keys of the store, or with `-consistent` those that the voters decide.
 pub(super) fn read(parsed: &Parsed, client: &mut Client, read: ReadKeys) -> Result<Vec<KeyEntry>, RpcError> {
     if !parsed.bool("consistent") {
-        return client.call(&read);
+        return ask(parsed, client, read);
     }
     let ReadKeys { prefix, is_whole, after, .. } = read;
     // Only the first page waits for the voters.

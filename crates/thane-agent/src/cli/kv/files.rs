@@ -1,10 +1,15 @@
 //! `thane kv export` and `import`: one JSON document per line and key.
 
+use thane::cells::DIRECTORY_PREFIX;
+
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 
-use super::{consistent, for_each_page, the_prefix, with_consistent, with_consistent_reads};
-use crate::cli::connection::{connect, remedy, with_connection};
+use super::{
+    ask, connect, consistent, for_each_page, the_prefix, with_consistent, with_consistent_reads, with_shared,
+};
+use crate::cli::across::with_cell;
+use crate::cli::connection::{remedy, with_connection};
 use crate::cli::encoding::as_json_line;
 use crate::cli::{Failure, Output};
 use crate::client::{Client, KeyEdit, KeyEntry, RpcError, WriteKeys};
@@ -15,12 +20,12 @@ use crate::goflags::{FlagSet, Parsed};
 const AT_ONCE: (usize, usize) = (1000, 1 << 20);
 
 pub(super) fn export_flags() -> FlagSet {
-    with_consistent_reads(with_connection(FlagSet::new(
+    with_consistent_reads(with_cell(with_shared(with_connection(FlagSet::new(
         "kv export",
         "kv export [flags] [PREFIX]",
         "Writes the keys that begin so, or all, with their values: as JSON, one a line. 'thane kv import' reads it. Of values\n\
          that were written at the same time, the newest is written.",
-    )))
+    )))))
     .mixed()
     .example("thane kv export > store.jsonl")
 }
@@ -28,20 +33,25 @@ pub(super) fn export_flags() -> FlagSet {
 pub(super) fn export(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let prefix = the_prefix(parsed)?;
     for_each_page(parsed, &mut connect(parsed)?, prefix, |entries: &[KeyEntry]| {
-        let lines = entries.iter().map(|entry| as_json_line(&KeyDocument::exported(entry)));
+        // Cells write their own summaries, and an import would refuse them.
+        let is_summary = |entry: &KeyEntry| parsed.bool("shared") && entry.key.starts_with(DIRECTORY_PREFIX);
+        let lines = entries
+            .iter()
+            .filter(|entry| !is_summary(entry))
+            .map(|entry| as_json_line(&KeyDocument::exported(entry)));
         let lines: Vec<String> = lines.collect::<Result<_, Failure>>()?;
-        Ok(output.line(&lines.join("\n"))?)
+        if lines.is_empty() { Ok(()) } else { Ok(output.line(&lines.join("\n"))?) }
     })
 }
 
 pub(super) fn import_flags() -> FlagSet {
-    with_consistent(with_connection(FlagSet::new(
+    with_consistent(with_cell(with_shared(with_connection(FlagSet::new(
         "kv import",
         "kv import [flags] [FILE|-]",
         "Reads keys as 'thane kv export' writes them, and makes each one so, whatever it was. Other keys stay. If a line is\n\
          wrong, it says which, and the lines before it are written.\n\n\
          With -consistent it writes keys that the voters decide. These have no types: counters, sets and maps become JSON.",
-    )))
+    )))))
     .mixed()
     .example("thane kv import store.jsonl")
     .example("thane kv export | thane kv -consistent import")
@@ -57,7 +67,13 @@ pub(super) fn import(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
         _ => return Err(Failure::Usage("It takes one file.")),
     };
     let is_consistent = parsed.bool("consistent");
-    let mut import = Import { client: connect(parsed)?, is_consistent, waiting: Vec::new(), bytes: 0 };
+    let mut import = Import {
+        parsed: parsed.clone(),
+        client: connect(parsed)?,
+        is_consistent,
+        waiting: Vec::new(),
+        bytes: 0,
+    };
     let mut count = 0;
     for (number, line) in (1..).zip(input.lines()) {
         let line = line.map_err(|error| match error.kind() {
@@ -96,6 +112,7 @@ pub(super) fn import(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
 /// Batches edits for the agent.
 #[derive(Debug)]
 struct Import {
+    parsed: Parsed,
     client: Client,
     is_consistent: bool,
     /// Each with its line number. A key with many parts may need several requests.
@@ -128,7 +145,7 @@ impl Import {
             if is_consistent {
                 return consistent::write_all(&mut self.client, edits);
             }
-            self.client.call(&WriteKeys { edits }).map(drop)
+            ask(&self.parsed, &mut self.client, WriteKeys { edits }).map(drop)
         };
         match write(&waiting) {
             Ok(()) => return Ok(()),

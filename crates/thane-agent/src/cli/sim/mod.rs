@@ -6,6 +6,7 @@
 mod asked;
 mod compare;
 mod files;
+mod fleet;
 mod gallery;
 mod heal;
 mod page;
@@ -27,6 +28,12 @@ pub(super) const COMMANDS: &[Command] = &[
         synopsis: "Set two settings beside each other, over the same seeds",
         flags: compare::flags,
         run: Run::Parsed(compare::run),
+    },
+    Command {
+        name: "fleet",
+        synopsis: "Run 100,000 members in cells, calm or under faults",
+        flags: fleet::flags,
+        run: Run::Parsed(fleet::run),
     },
     Command {
         name: "heal",

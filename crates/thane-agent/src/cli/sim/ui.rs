@@ -28,6 +28,7 @@ pub(super) fn begin(
     let since = u64::try_from(begun_unix_ns / 1_000_000).unwrap_or_default();
     let about = About {
         name: name.to_owned(),
+        cell: None,
         version: env!("CARGO_PKG_VERSION"),
         since,
         played: Some(played),

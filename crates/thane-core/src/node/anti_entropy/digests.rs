@@ -114,6 +114,8 @@ impl Node {
                 Ok(Move::Say(Body::List { digest: ours, members }))
             }
             Body::Differ { state, .. } if self.is_meant_for_another(peer, &state) => Ok(Move::nothing()),
+            // A part of a list does not show whether the peer is of another cell.
+            Body::Differ { state, .. } if self.objection_to(&state).is_some() => Ok(Move::Last(Body::Whole)),
             Body::Differ { state, wanted, events } => {
                 // The answer comes first: it shows our table as it was before the merge, as memberlist does.
                 let wanted: BTreeSet<u32> = wanted.into_iter().collect();

@@ -123,6 +123,11 @@ impl Node {
             return None;
         }
         let news = self.anti_entropy.own_roll.news_in(&self.cx.table, message);
+        // The guard of a cell judges a list as a whole.
+        let cell = self.cx.config.cell.as_ref();
+        if cell.is_some_and(|own| news.iter().any(|listed| own.other_in(&listed.identity.meta).is_some())) {
+            return None;
+        }
         // An exchange is refused only if no record fits. A part of it cannot show that.
         let fits = |listed: &&Listed| {
             listed.state != State::Alive || self.cx.versions_fit(&listed.identity.versions)
@@ -305,6 +310,13 @@ impl Node {
                 };
                 self.announced(&alive, via);
             }
+            // Names are unique only within a cell.
+            _ if self
+                .cx
+                .config
+                .cell
+                .as_ref()
+                .is_some_and(|own| own.other_in(record.meta.unwrap_or_default()).is_some()) => {}
             NodeStateKind::Left => {
                 let dead = Dead { incarnation, node, from: node };
                 self.detector.dead(&mut self.cx, &dead, Cause::SaidGoodbye { via }, via);

@@ -61,6 +61,12 @@ struct Target {
     name: Option<Arc<str>>,
 }
 
+impl From<&Peer> for Target {
+    fn from(peer: &Peer) -> Self {
+        Self { addr: peer.addr, name: Some(peer.name.clone()) }
+    }
+}
+
 #[derive(Debug)]
 struct Joining {
     waiting: VecDeque<Target>,
@@ -115,7 +121,8 @@ impl Node {
             if let Some(timer) = op.timer {
                 self.cx.timers.cancel(timer);
             }
-            if self.rejoin_over(id, &outcome) || self.seeds_over(id, &outcome) {
+            let is_errand = self.cx.fleet.joining.take_if(|ours| *ours == id).is_some();
+            if is_errand || self.rejoin_over(id, &outcome) || self.seeds_over(id, &outcome) {
                 return;
             }
             self.cx.outputs.push_back(Output::Done { op: id, outcome });
@@ -182,8 +189,13 @@ impl Node {
 
     /// Joins those of these members that are still where they were. What happened meanwhile is delivered.
     pub(in crate::node) fn start_rejoin(&mut self, peers: &[Peer]) -> Result<OpId, CommandError> {
-        let target = |peer: &Peer| Target { addr: peer.addr, name: Some(peer.name.clone()) };
-        self.begin_join(peers.iter().map(target).collect(), Replay::Old)
+        self.begin_join(peers.iter().map(Target::from).collect(), Replay::Old)
+    }
+
+    /// The same for the contacts of the own cell. Only a member that has had company wants earlier events.
+    pub(in crate::node) fn start_join_by_name(&mut self, peers: &[Peer]) -> Result<OpId, CommandError> {
+        let replay = if self.cx.table.with_status() > 1 { Replay::Old } else { Replay::Ignore };
+        self.begin_join(peers.iter().map(Target::from).collect(), replay)
     }
 
     fn begin_join(&mut self, waiting: VecDeque<Target>, replay: Replay) -> Result<OpId, CommandError> {
@@ -210,7 +222,7 @@ impl Node {
                 joining.open += 1;
                 let purpose = match name {
                     Some(target) => Purpose::Ask { seq: self.cx.next_seq(), target, op: Some(id) },
-                    None => Purpose::PushPull { join: true, op: Some(id) },
+                    None => self.cx.join_purpose(Some(id)),
                 };
                 self.cx.dial(addr, purpose, self.cx.config.tcp_timeout);
                 continue;
@@ -245,7 +257,7 @@ impl Node {
         match result {
             Ok(()) => {
                 joining.contacted += 1;
-                if !self.is_rejoining(id) {
+                if !self.is_rejoining(id) && self.cx.fleet.joining != Some(id) {
                     self.joined_through(addr);
                 }
             }

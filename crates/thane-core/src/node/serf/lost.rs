@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use thane_wire::packet::Checksum;
 
-use crate::context::streams::Purpose;
 use crate::context::{Context, LifeState};
 use crate::member::Status;
 use crate::member_id::MemberId;
@@ -145,7 +144,7 @@ impl LostMembers {
             cx.notice(Level::Info, Subsystem::Serf, "reconnect", Some(name.clone()), || {
                 format!("{name}, forgotten as failed, answers at {to}; joining it again")
             });
-            cx.dial(to, Purpose::PushPull { join: true, op: None }, cx.config.tcp_timeout);
+            cx.dial(to, cx.join_purpose(None), cx.config.tcp_timeout);
         }
         true
     }

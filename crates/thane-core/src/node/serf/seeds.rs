@@ -30,6 +30,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(120);
 const HIDDEN_PAUSE: Duration = Duration::from_secs(600);
 /// The number of members that look for lost seeds in one second. It is enough if one of them finds them.
 const SEEKERS_A_SECOND: u32 = 8;
+/// How often one member of a cell visits the seeds. They may be in other cells, so their absence means nothing.
+const CELL_PERIOD: Duration = Duration::from_secs(60);
 /// Most addresses that are remembered as those of seeds.
 const PLACES_MAX: usize = 256;
 
@@ -102,7 +104,9 @@ impl Node {
             let others: Vec<SocketAddr> =
                 addrs.iter().copied().filter(|addr| !self.cx.is_own_address(*addr)).collect();
             let replay = if self.seeds.has_met_others { Replay::Old } else { Replay::Ignore };
-            if self.cx.detector_has_company() && self.knows_a_seed() {
+            if self.cx.config.cell.is_some() {
+                self.visit_seeds(others);
+            } else if self.cx.detector_has_company() && self.knows_a_seed() {
                 self.seeds_step();
             } else if others.is_empty() {
                 self.seeds_pause("they stand for no address but our own");
@@ -120,7 +124,9 @@ impl Node {
     pub fn has_joined(&self) -> bool {
         let is_first = !self.seeds.places.is_empty()
             && self.seeds.places.iter().all(|addr| self.cx.is_own_address(*addr));
-        is_first || self.has_met_somebody() && (self.seeds.has_compared || !self.layers_can_compare())
+        is_first
+            || self.cx.fleet.has_met_other_cell && self.cx.fleet.is_placed
+            || self.has_met_somebody() && (self.seeds.has_compared || !self.layers_can_compare())
     }
 
     /// Whether the layers, if there are any, can exchange state with a member that is known. Serf's members have no
@@ -181,6 +187,9 @@ impl Node {
             self.seeds_wait(PAUSE_MIN);
             return;
         }
+        if self.cx.config.cell.is_some() {
+            return self.cell_seeds_step();
+        }
         let has_company = self.cx.detector_has_company();
         if has_company {
             self.seeds.has_met_others = true;
@@ -227,6 +236,10 @@ impl Node {
         }
         let Outcome::Join { contacted, failed } = outcome else { return true };
         self.seeds.failed = if *contacted > 0 { Vec::new() } else { failed.clone() };
+        if self.cx.config.cell.is_some() {
+            self.seeds_visited(failed);
+            return true;
+        }
         if *contacted > 0 && self.cx.detector_has_company() {
             let level = if self.seeds.pause < HIDDEN_PAUSE { Level::Info } else { Level::Debug };
             self.cx.notice(level, Subsystem::Serf, "seeds_joined", None, || {
@@ -285,5 +298,53 @@ impl Node {
             next
         };
         self.seeds.step = Step::Waiting(self.cx.timers.set(check, Timer::SeedsTick));
+    }
+}
+
+/// The same for a member of a cell.
+impl Node {
+    fn cell_seeds_step(&mut self) {
+        let is_turn = self.seeds.pause < CELL_PERIOD
+            || self.cx.config.cell.as_ref().is_some_and(|own| own.is_gateway)
+            || self.cx.rng.unit() * (self.cx.live_with_cell().count() as f64) < 1.0
+                && !self.cx.is_behind_gateways();
+        if is_turn {
+            self.seeds.step = Step::LookingUp;
+            self.cx.outputs.push_back(Output::LookUpSeeds);
+        } else {
+            self.cell_seeds_wait(CELL_PERIOD);
+        }
+    }
+
+    /// Joins the seeds that are no live members. Those of other cells refuse, and introduce their fleet.
+    fn visit_seeds(&mut self, mut seeds: Vec<SocketAddr>) {
+        seeds.retain(|seed| {
+            !self.cx.live_members().any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(seed))
+        });
+        if seeds.is_empty() {
+            return self.seeds_visited(&[]);
+        }
+        let replay = if self.cx.table.with_status() > 1 { Replay::Old } else { Replay::Ignore };
+        self.seeds.step = self.start_join(&seeds, replay).map_or(Step::Off, Step::Joining);
+    }
+
+    fn seeds_visited(&mut self, failed: &[JoinFailure]) {
+        let has_all = failed.is_empty() && !self.seeds.places.is_empty();
+        if has_all || self.cx.fleet.has_met_other_cell || self.cx.is_behind_gateways() {
+            return self.cell_seeds_wait(CELL_PERIOD);
+        }
+        if let Some(failure) = failed.first().filter(|_| self.seeds.pause < CELL_PERIOD) {
+            let level = if self.cx.detector_has_company() { Level::Info } else { Level::Warn };
+            self.cx.notice(level, Subsystem::Serf, "seeds_failed", None, || {
+                format!("A seed leads to no cell of this fleet: {failure}")
+            });
+        }
+        self.cell_seeds_wait((self.seeds.pause * 2).clamp(PAUSE_MIN, CELL_PERIOD));
+    }
+
+    fn cell_seeds_wait(&mut self, pause: Duration) {
+        self.seeds.pause = pause;
+        let next = self.cx.now + pause.mul_f64(0.75 + 0.5 * self.cx.rng.unit());
+        self.seeds.step = Step::Waiting(self.cx.timers.set(next, Timer::SeedsTick));
     }
 }

@@ -262,7 +262,7 @@ impl Serf {
         }
     }
 
-    fn erase_unless_live(cx: &mut Context, id: MemberId) {
+    pub(in crate::node) fn erase_unless_live(cx: &mut Context, id: MemberId) {
         if id != cx.own && !cx.table[id].is_live() {
             Self::erase(cx, id, Cause::Pruned);
         }
@@ -362,7 +362,7 @@ impl Serf {
         let purpose = if says_its_name {
             Purpose::Ask { seq: cx.next_seq(), target: name, op: None }
         } else {
-            Purpose::PushPull { join: true, op: None }
+            cx.join_purpose(None)
         };
         cx.dial(to, purpose, cx.config.tcp_timeout);
     }

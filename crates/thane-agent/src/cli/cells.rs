@@ -1,0 +1,71 @@
+//! `thane cells`: the cells of the fleet.
+
+use std::time::Duration;
+
+use super::connection::{call, with_connection};
+use super::encoding::{Format, as_json, with_format};
+use super::progress::Progress;
+use crate::client::{CellEntry, ListCells};
+use crate::documents::Fleet;
+use crate::format::span;
+use crate::goflags::{FlagSet, Parsed};
+use crate::output::{Failure, Output};
+use crate::terminal::Style;
+
+const STATUS: usize = 1;
+
+pub(super) fn flags() -> FlagSet {
+    with_format(with_connection(FlagSet::new(
+        "cells",
+        "cells [flags]",
+        "Lists the cells of the fleet: their live and failed members, when they were last heard of, and how far away they\n\
+         are. Each one is asked. A cell that does not answer is unreachable, and after an hour silent; its numbers are\n\
+         the last that it gave, right to about an eighth.",
+    )))
+    .bool("cached", false, "Ask no cell: show at once what this agent knows.")
+    .example("thane cells")
+}
+
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let (format, progress) = (Format::of(parsed)?, Progress::start("asking the cells"));
+    let cells = call(parsed, "listing the cells", &ListCells { pings: !parsed.bool("cached") })?;
+    drop(progress);
+    let fleet = Fleet::of(&cells);
+    if format == Format::Json {
+        return Ok(output.line(&as_json(&fleet)?)?);
+    }
+    let head = ["cell", "status", "live", "failed", "heard", "round trip"].map(str::to_owned);
+    let count = if cells.len() == 1 { "1 cell".to_owned() } else { format!("{} cells", cells.len()) };
+    let sum = [
+        count,
+        String::new(),
+        fleet.live.to_string(),
+        fleet.failed.to_string(),
+        String::new(),
+        String::new(),
+    ];
+    let rows: Vec<_> = [head].into_iter().chain(cells.iter().map(row)).chain([sum]).collect();
+    let style = |column, text: &str| {
+        (column == STATUS && matches!(text, "silent" | "unreachable")).then_some(Style::Bad)
+    };
+    Ok(output.table(&rows, 0, style)?)
+}
+
+fn row(cell: &CellEntry) -> [String; 6] {
+    let heard = match cell.age_ms / 1000 {
+        0 => "now".to_owned(),
+        seconds => format!("{} ago", span(Duration::from_secs(seconds))),
+    };
+    let round_trip = match cell.round_trip_ns {
+        0 => "-".to_owned(),
+        ns => format!("{:.1} ms", ns as f64 / 1e6),
+    };
+    [
+        cell.name.clone(),
+        cell.status.clone(),
+        cell.live.to_string(),
+        cell.failed.to_string(),
+        heard,
+        round_trip,
+    ]
+}

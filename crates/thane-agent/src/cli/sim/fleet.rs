@@ -1,0 +1,188 @@
+//! `thane sim fleet`: many cells, calm and under faults.
+
+use std::time::{Duration, Instant};
+
+use thane::cells::CELLS_MAX;
+use thane_sim::Crash;
+use thane_sim::fleet::{Fault, Fleet, Reach, Shape, Violation, drill};
+
+use super::asked::{count, no_arguments, none_of, number};
+use super::room;
+use crate::cli::progress::Progress;
+use crate::cli::{Failure, Output};
+use crate::goflags::{FlagSet, Parsed};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Members announce themselves for so many seconds after their start.
+const ANNOUNCING: u64 = 5;
+/// The default size for `-faults`.
+const DRILLED: Shape = Shape { cells: 20, members: 50 };
+/// The memory of a member: by itself, for each member of its cell, and for each cell once the directory changes.
+const MEMBER_BYTES: u64 = 20_000;
+const PEER_BYTES: u64 = 100;
+const SUMMARY_BYTES: u64 = 1_200;
+
+pub(super) fn flags() -> FlagSet {
+    FlagSet::new(
+        "sim fleet",
+        "sim fleet [flags]",
+        "Runs a fleet of cells, 100,000 members by default: an event to all of them, a search by name, and a calm minute.\n\
+         That takes 4 GiB and some minutes. Round trips between cells take 20 to 120 ms. All promises of cells are\n\
+         checked meanwhile.",
+    )
+    .int("cells", 500, "The number of cells; 20 with -faults.")
+    .int("members", 200, "The members of each cell; 50 with -faults.")
+    .int("seconds", 60, "How long the calm lasts.")
+    .int("seed", 1, "The same seed gives the same run.")
+    .bool("cold", false, "Members start within a minute, and know only three seeds.")
+    .bool("aged", false, "The fleet has run for hours, so cells renew their summaries during the calm.")
+    .bool("shared", false, "After the calm, a shared key is written.")
+    .int("end", 0, "At last, this percentage of the processes ends at once, and another event is sent.")
+    .int("faults", 0, "Instead, run so many faults, each drawn from a seed.")
+    .example("thane sim fleet")
+    .example("thane sim fleet -cells=20 -members=500 -end=80")
+    .example("thane sim fleet -faults=28")
+}
+
+impl From<Violation> for Failure {
+    fn from(violation: Violation) -> Self {
+        Self::Aside(format!("A promise of cells does not hold. {violation}."))
+    }
+}
+
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    no_arguments(parsed)?;
+    let (seed, seconds, end) =
+        (number(parsed, "seed")?, count(parsed, "seconds")? as u64, number(parsed, "end")?);
+    if end > 99 {
+        return Err(Failure::mendable(format!("-end is {end}."), "It is a percentage from 0 to 99."));
+    }
+    let shape = shape(parsed)?;
+    if parsed.is_set("faults") {
+        none_of(parsed, &["seconds", "cold", "aged", "shared", "end"], "beside -faults")?;
+        return drills(seed, count(parsed, "faults")?, shape, output);
+    }
+    let members = shape.cells * shape.members;
+    output.line(&format!("{members} members in {} cells, seed {seed}", shape.cells))?;
+    let progress = Progress::start("starting");
+    let mut say = |line: String| {
+        progress.clear();
+        output.line(&line)
+    };
+    let run = |fleet: &mut Fleet, seconds, what| {
+        (0..seconds).try_for_each(|second| {
+            progress.note(&format!("{what}: {second} of {seconds} s"));
+            fleet.run_for(SECOND);
+            fleet.verdict()
+        })
+    };
+    let mut fleet = Fleet::new(seed, shape, |_, _| ());
+    if parsed.bool("cold") {
+        fleet.start_cold(60 * SECOND);
+        say(format!(
+            "start   all cells are whole {:.1?} after the last start",
+            fleet.become_whole(600 * SECOND)?
+        ))?;
+    } else {
+        fleet.is_aged = parsed.bool("aged");
+        fleet.start_warm(|cells| progress.note(&format!("starting: {cells} of {} cells", shape.cells)));
+    }
+    run(&mut fleet, ANNOUNCING, "members announce themselves")?;
+
+    let (before, begun) = (fleet.bytes_sent(), Instant::now());
+    run(&mut fleet, seconds, "calm")?;
+    let rate = (fleet.bytes_sent() - before) / members as u64 / seconds;
+    say(format!(
+        "calm    a member sends {rate} bytes a second; {seconds} virtual seconds took {:.0?}",
+        begun.elapsed()
+    ))?;
+
+    progress.note("an event, and a search");
+    say(format!("event   {}", event(&mut fleet)?))?;
+    let (asker, sought) = (fleet.any_member(), fleet.any_member());
+    let name = fleet.world.name(sought).to_owned();
+    let search = fleet.search(asker, &name)?;
+    say(format!(
+        "search  {name} is in {}; all cells have answered after {:.0?}",
+        search.found_in.join(", "),
+        search.took
+    ))?;
+    if parsed.bool("shared") {
+        fleet.edit_shared(asker, "color", thane::kv::Action::Put("blue".into()));
+        say(format!("shared  all members have a key after {:.1?}", fleet.agree_on("color", Some("blue"))?))?;
+    }
+    if end > 0 {
+        progress.note("members end");
+        fleet.crash_share(end as f64 / 100.0, Crash::Process);
+        say(format!("loss    {end} % end; an event of that moment {}", event(&mut fleet)?))?;
+    }
+    Ok(say("All promises hold.".to_owned())?)
+}
+
+fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
+    let is_drill = parsed.is_set("faults");
+    let size =
+        |flag, drilled| if is_drill && !parsed.is_set(flag) { Ok(drilled) } else { count(parsed, flag) };
+    let (cells, members) = (size("cells", DRILLED.cells)?, size("members", DRILLED.members)?);
+    if !(2..=CELLS_MAX).contains(&cells) || !(3..=10_000).contains(&members) {
+        return Err(Failure::mendable(
+            format!("There is no fleet of {cells} cells with {members} members each."),
+            format!("-cells is 2 to {CELLS_MAX}, and -members 3 to 10000."),
+        ));
+    }
+    // Members share one copy of the directory until it changes.
+    let changes_for_all = is_drill
+        || ["cold", "aged", "shared"].iter().any(|flag| parsed.bool(flag))
+        || parsed.int("seconds") > 3000;
+    let percent = if changes_for_all { 100 } else { (100 - parsed.int("end") as u64) % 100 };
+    let each = MEMBER_BYTES + PEER_BYTES * members as u64 + SUMMARY_BYTES * cells as u64 * percent / 100;
+    let needed = each * (cells * members) as u64;
+    match room::of_this_process() {
+        Some(room) if room.bytes < needed => Err(Failure::mendable(
+            format!(
+                "This fleet needs about {} of memory, and there are {}.",
+                room::told(needed),
+                room::told(room.bytes)
+            ),
+            "Take fewer -cells or -members.",
+        )),
+        _ => Ok(Shape { cells, members }),
+    }
+}
+
+fn event(fleet: &mut Fleet) -> Result<String, Violation> {
+    let sender = fleet.any_member();
+    let broadcast = fleet.broadcast(sender);
+    let Reach { delays, missed } = fleet.deliver(broadcast)?;
+    let [half, most, last] = [500, 999, 1000].map(|share| {
+        let delay = delays.get(delays.len().saturating_sub(1) * share / 1000);
+        delay.copied().unwrap_or_default().as_secs_f64()
+    });
+    let missed = if missed.is_empty() { String::new() } else { format!("; missed: {}", missed.join(", ")) };
+    Ok(format!(
+        "reaches {} members: half after {half:.2} s, 99.9 % after {most:.2} s, the last after {last:.2} s{missed}",
+        delays.len()
+    ))
+}
+
+fn drills(first: u64, count: usize, shape: Shape, output: &mut Output) -> Result<(), Failure> {
+    let mut failed = 0;
+    for seed in (first..).take(count) {
+        let fault = Fault::of_seed(seed);
+        let Err(violation) = drill(seed, shape, fault) else {
+            output.line(&format!("seed {seed}, {fault:?}: all promises hold"))?;
+            continue;
+        };
+        failed += 1;
+        let Shape { cells, members } = shape;
+        output.line(&format!("seed {seed}, {fault:?}: {violation}"))?;
+        output.line(&format!(
+            "  again: thane sim fleet -cells={cells} -members={members} -faults=1 -seed={seed}"
+        ))?;
+    }
+    if failed == 0 {
+        Ok(())
+    } else {
+        Err(Failure::Aside(format!("{failed} of {count} faults broke a promise.")))
+    }
+}

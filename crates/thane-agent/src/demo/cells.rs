@@ -1,0 +1,129 @@
+//! `thane demo cells`: three cells find each other through one seed, stay apart, share an event and a key, and lose one of them.
+
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use super::ports;
+use super::process::Scratch;
+use super::stage::{Stage, expect, failed, perform};
+use crate::client::{KeyEdit, ListCells, ReadKeys, Request, ResponseBody, Shared, WriteKeys};
+use crate::goflags::{FlagSet, Parsed};
+use crate::output::{Failure, Output};
+
+const CELLS: [&str; 3] = ["eu", "us", "asia"];
+/// Three for each cell, of which the last one is a database.
+const NAMES: [&str; 9] = ["ash", "birch", "cedar", "elm", "fir", "hazel", "larch", "maple", "oak"];
+const EVENT_MAX: Duration = Duration::from_secs(40);
+
+pub(crate) fn flags() -> FlagSet {
+    FlagSet::new(
+        "demo cells",
+        "demo cells",
+        "Shows clusters that know of each other: starts nine agents in three cells on 127.0.0.1, sends an event and a key to\n\
+         all, and ends one cell. Takes about ten seconds and leaves nothing behind. Exits with 0 only if everything happened\n\
+         as it should.",
+    )
+}
+
+pub(crate) fn run(_parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    perform(output, tell)
+}
+
+fn tell(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
+    let agents = ports::find(NAMES.len()).map_err(|error| failed("find free ports on 127.0.0.1", error))?;
+    let seed = format!("{}:{}", Ipv4Addr::LOCALHOST, agents[0].gossip);
+    let stage = &mut Stage::begin_named(scratch, output, &NAMES, &agents, |agent| {
+        let role = if agent % 3 == 2 { "db" } else { "web" };
+        vec![
+            format!("-cell={}", CELLS[agent / 3]),
+            format!("-tag=role={role}"),
+            format!("-retry-join={seed}"),
+        ]
+    })?;
+    stage.say("Nine agents start in the cells eu, us and asia. All have one seed: ash, in eu.")?;
+    stage.wait("find their cells", |stage| {
+        let mut lists =
+            stage.clients.iter_mut().map(|client| client.call(&ListCells::default()).unwrap_or_default());
+        Ok(lists.all(|cells| cells.len() == 3 && cells.iter().all(|cell| cell.live == 3)))
+    })?;
+    stage.say("Each lists the three members of its own cell, and has one line for each other cell:")?;
+    show_cells(stage)?;
+
+    let refusal = stage.clients[3].join(&[seed], false).err().map(|it| it.to_string()).unwrap_or_default();
+    let reason = refusal.trim().rsplit(": ").next().unwrap_or_default();
+    expect(reason.contains("never merge"), "two cells have merged")?;
+    stage.say(&format!("By mistake elm is told to join ash. It refuses: {reason}."))?;
+
+    send_event(stage)?;
+    expect(find_databases(stage)? == 3, "a database is missing")?;
+    share_key(stage)?;
+
+    for process in &mut stage.processes[6..] {
+        process.kill().map_err(|error| failed("stop an agent", error))?;
+    }
+    stage.say("All of asia is killed. The other cells go on, and commands name the one that they miss:")?;
+    show_cells(stage)?;
+    expect(find_databases(stage)? == 2, "the remaining cells do not answer")
+}
+
+fn show_cells(stage: &mut Stage<'_>) -> Result<(), Failure> {
+    let cells =
+        stage.clients[0].call(&ListCells { pings: true }).map_err(|error| failed("list the cells", error))?;
+    cells.iter().try_for_each(|it| {
+        stage.line(&format!("           {:6}{:13}{}", it.name, it.status, it.contacts.join(", ")))
+    })
+}
+
+fn send_event(stage: &mut Stage<'_>) -> Result<(), Failure> {
+    for client in &mut stage.clients {
+        client.stream_at_once("user:deploy").map_err(|error| failed("listen for events", error))?;
+    }
+    let since = Instant::now();
+    let event = Request::Event { name: "deploy".to_owned(), payload: Some(b"v42".to_vec()), coalesce: false };
+    stage.clients[0].ask_cells(&event, |_cell, _sent| ()).map_err(|error| failed("send an event", error))?;
+    for client in &mut stage.clients {
+        let heard = client
+            .next_record(Some(since + EVENT_MAX))
+            .map_err(|error| failed("listen for events", error))?;
+        expect(heard.is_some(), "an agent has missed the event")?;
+    }
+    stage.say(&format!(
+        "thane event -all-cells deploy v42: all nine have it after {} ms.",
+        since.elapsed().as_millis()
+    ))
+}
+
+/// Returns how many there are.
+fn find_databases(stage: &mut Stage<'_>) -> Result<usize, Failure> {
+    let tags = Some([("role".to_owned(), "db".to_owned())].into());
+    let request = Request::MembersFiltered { tags, status: String::new(), name: String::new() };
+    let (mut lines, mut found) = (Vec::new(), 0);
+    let asked =
+        stage.clients[0].ask_cells(&request, |cell, answer| match answer.map(|it| it.response.body) {
+            Ok(Some(ResponseBody::Members(members))) => {
+                found += members.len();
+                lines.extend(members.iter().map(|it| format!("           {cell:6}{}", it.name)));
+            }
+            Ok(_) => {}
+            Err(error) => lines.push(format!("           {cell:6}missed: {error}")),
+        });
+    asked.map_err(|error| failed("ask the cells", error))?;
+    lines.sort();
+    stage.say(&format!("thane members -all-cells -tag role=db:\n{}", lines.join("\n")))?;
+    Ok(found)
+}
+
+fn share_key(stage: &mut Stage<'_>) -> Result<(), Failure> {
+    let (key, since) = ("config/color".to_owned(), Instant::now());
+    let read = Shared(ReadKeys { prefix: key.clone(), is_whole: true, ..ReadKeys::default() });
+    let edits =
+        vec![KeyEdit { key, action: "put".to_owned(), value: b"blue".to_vec(), ..KeyEdit::default() }];
+    stage.clients[4].call(&Shared(WriteKeys { edits })).map_err(|error| failed("write a key", error))?;
+    stage.wait("share a key", |stage| {
+        Ok(stage.clients.iter_mut().all(|it| it.call(&read).is_ok_and(|it| it.len() == 1)))
+    })?;
+    let seconds = since.elapsed().as_secs_f64();
+    stage.say(&format!(
+        "thane kv -shared put config/color blue, on fir: all nine have it after {seconds:.1} s."
+    ))
+}

@@ -1,0 +1,96 @@
+//! Cells that are silent or too large, and members that are in the wrong one or in none.
+
+use std::time::Duration;
+
+use thane::cells::CELL_TAG;
+
+use super::finding::{Finding, Severity};
+use super::view::View;
+use crate::format::span;
+
+/// Beyond this size, churn in a cell is a burden for all its members.
+const MEMBERS_MAX: u64 = 5000;
+const NAMED_MAX: usize = 8;
+
+pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
+    let numbers = |section| view.section(section).keys().map(move |cell| (cell, view.number(section, cell)));
+    let silent = numbers("cells_silent").map(|(cell, seconds)| {
+        let what = format!("not heard of for {}", span(Duration::from_secs(seconds)));
+        let remedy = format!("Look at its members and the network. If it is gone for good: 'thane kv -shared delete cells/{cell}'.");
+        Finding::new(Severity::Warning, "cell-silent", format!("cell {cell}"), what, remedy)
+    });
+    let large = numbers("cells_live").filter(|(_, live)| *live > MEMBERS_MAX).map(|(cell, live)| {
+        let remedy = format!("Divide it into cells of about 1,000: -cell={cell}/{}.", live.div_ceil(1000));
+        Finding::new(
+            Severity::Warning,
+            "cell-large",
+            format!("cell {cell}"),
+            format!("has {live} members"),
+            remedy,
+        )
+    });
+    silent.chain(large).chain(mixing(view)).chain(without_cell(view)).chain(not_found(view)).collect()
+}
+
+fn mixing(view: &View) -> Option<Finding> {
+    let refused = view.number("recent", "cell_merges_refused");
+    (refused > 0).then(|| {
+        let what =
+            format!("members of other cells were refused {refused} times within {}", span(view.window()));
+        let remedy = "The log names them. Look for a wrong join, or a member that has moved without a leave.";
+        Finding::new(Severity::Warning, "cells-mixing", view.name(), what, remedy)
+    })
+}
+
+fn not_found(view: &View) -> Option<Finding> {
+    (view.text("cell", "has_fleet") == "false").then(|| {
+        let remedy =
+            "The log says why. A seed must be reachable, and have the same -fleet and a key of this agent.";
+        Finding::new(
+            Severity::Warning,
+            "fleet-not-found",
+            view.name(),
+            "no seed has led to its fleet",
+            remedy,
+        )
+    })
+}
+
+fn without_cell(view: &View) -> Option<Finding> {
+    let live = view.members.iter().filter(|it| it.status == "alive");
+    let (with, without): (Vec<_>, Vec<_>) = live.partition(|it| it.tags.contains_key(CELL_TAG));
+    let tag = &with.first().filter(|_| !without.is_empty())?.tags[CELL_TAG];
+    let names: Vec<_> = without.iter().take(NAMED_MAX).map(|it| it.name.as_str()).collect();
+    let more = if without.len() > NAMED_MAX {
+        format!(" and {} more", without.len() - NAMED_MAX)
+    } else {
+        String::new()
+    };
+    let remedy = format!(
+        "Any cell admits them. Start Thane's agents with -cell, and give Serf's the tag {CELL_TAG}={tag}."
+    );
+    Some(Finding::new(
+        Severity::Note,
+        "no-cell",
+        "cluster",
+        format!("without a cell: {}{more}", names.join(", ")),
+        remedy,
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_and_large_cells_and_attempts_to_mix_are_found() {
+        let found = |section: &str, key: &str, value: &str| {
+            let diagnosis = [(section.to_owned(), [(key.to_owned(), value.to_owned())].into())].into();
+            format!("{:?}", of_fleet(&View::new("", diagnosis, Vec::new())))
+        };
+        assert!(found("cells_silent", "us", "7200").contains("delete cells/us"));
+        assert!(found("cells_live", "us", "5001").contains("-cell=us/6"));
+        assert_eq!(found("cells_live", "us", "5000"), "[]");
+        assert!(found("recent", "cell_merges_refused", "2").contains("cells-mixing"));
+    }
+}

@@ -1,0 +1,168 @@
+//! Cells between real agents: commands, HTTP and DNS across them, and members that move.
+
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream, UdpSocket};
+
+use serde_json::{Value, json};
+
+use crate::handlers::Scratch;
+use crate::harness::{Agent, DEADLINE};
+use crate::topics::agent;
+use crate::voters::{Folders, said, wait_until_said};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn succeeds(agent: &Agent, line: &str) -> String {
+    let (is_done, text) = said(agent, &words(line));
+    assert!(is_done, "{line}: {text}");
+    text
+}
+
+fn fails(agent: &Agent, line: &str, reason: &str) {
+    let (is_done, text) = said(agent, &words(line));
+    assert!(!is_done && text.contains(reason), "{line}: {text}");
+}
+
+fn document(agent: &Agent, line: &str) -> Value {
+    serde_json::from_str(&succeeds(agent, line)).unwrap()
+}
+
+fn wait_for(agent: &Agent, line: &str, wanted: &str) {
+    wait_until_said(agent, &words(line), wanted);
+}
+
+#[test]
+fn commands_run_in_other_cells_and_name_those_that_they_miss() {
+    let (handled, folders) = (Scratch::new("cells"), Folders::new("cells"));
+    let handler =
+        format!("-event-handler=user,shared:config/*=echo \"$SERF_EVENT $(cat)\" >> {}", handled.path());
+    let data = format!("-data-dir={}", folders.of("b"));
+    let a = agent("a", None, &["-cell=eu"]);
+    let flags =
+        ["-cell=us", "-tag=role=db", &handler, "-event-handler=query=echo up", "-order-voters=b", &data];
+    let mut b = agent("b", Some(&a), &flags);
+    wait_for(&a, "cells", "2 cells");
+    wait_for(&b, "cells", "2 cells");
+
+    let found = document(&a, "members -all-cells -tag role=db -format=json");
+    assert_eq!((&found["members"][0]["cell"], &found["members"][1]), (&json!("us"), &Value::Null));
+    assert_eq!(succeeds(&a, "members").lines().count(), 1);
+    assert!(
+        succeeds(&a, "event -all-cells -coalesce=false deploy v42")
+            .contains("\nus  Event 'deploy' dispatched")
+    );
+    assert!(succeeds(&a, "query -cell=us uptime").contains("us  Response from 'b': up\n"));
+    assert_eq!(document(&a, "info -all-cells -format=json")[1]["agent"]["name"], "b");
+    succeeds(&a, "topics create -all-cells deploys");
+    assert_eq!(document(&a, "publish -cell=us -format=json deploys v1")["cell"], "us");
+    succeeds(&a, "kv -cell=us put limit 100");
+    assert_eq!(succeeds(&a, "kv get -cell=us -raw limit"), "100");
+    fails(&a, "kv get -all-cells limit", "us  100\neu: There is no key");
+    assert_eq!(succeeds(&a, "lock -cell=us backup echo held"), "held\n");
+    succeeds(&a, "kv -shared put config/color blue");
+    assert_eq!(handled.wait_for("shared blue\n"), "user v42\nshared blue\n");
+    assert_eq!(succeeds(&b, "kv -shared export").lines().count(), 1);
+
+    fails(&a, &format!("join {}", b.address("Bind addr")), "b is in cell us and a is in cell eu");
+    fails(&a, "kv -shared put cells/us x", "belongs to the directory");
+    fails(&a, &format!("kv -shared put long {}", "x".repeat(65_537)), "65536 are the most");
+    fails(&a, "members -cell=mars", "no cell is named \"mars\"");
+    fails(&a, "event -cell= deploy", "no cell is named \"\"");
+    b.kill();
+    fails(&a, "members -all-cells", "us: Error retrieving members: none of its contacts answers");
+    assert_eq!(document(&a, "cells -format=json")["cells"][1]["status"], "unreachable");
+
+    // Without a seed and at another address, it finds the fleet by its disk, and gets what it has missed.
+    succeeds(&a, "kv -shared put config/color red");
+    let (status, refusal) = Agent::spawn(&["-node=b", "-cell=us", "-fleet=test", &data]).wait();
+    assert!(!status.success() && refusal.contains("shared keys of the fleet \"\""), "{refusal}");
+    let b = agent("b", None, &flags);
+    wait_for(&b, "kv -shared get config/color", "red");
+    wait_for(&a, "members -cell=us", "alive");
+}
+
+#[test]
+fn an_agent_without_a_fleet_does_not_take_its_own_cell_for_all() {
+    let a = agent("a", None, &["-cell=eu", "-fleet=test"]);
+    let b = agent("b", None, &["-cell=eu", &format!("-retry-join={}", a.address("Bind addr"))]);
+    fails(&b, "event -all-cells deploy", "has not found its fleet");
+    fails(&b, "doctor", "no seed has led to its fleet");
+    b.wait_for("a is in cell eu of fleet test and b is in cell eu;");
+    let plain = agent("c", None, &[]);
+    for line in ["cells", "members -all-cells", "kv -shared list"] {
+        fails(&plain, line, "has no cell");
+    }
+}
+
+#[test]
+fn a_cluster_is_divided_while_it_runs() {
+    let folders = Folders::new("divided");
+    let data = format!("-data-dir={}", folders.of("c"));
+    let rest = agent("rest", None, &[]);
+    let a = agent("a", Some(&rest), &["-cell=eu"]);
+    let c = agent("c", Some(&rest), &[&data]);
+    succeeds(&c, "kv put color blue");
+    wait_for(&a, "doctor", "without a cell: c, rest");
+    succeeds(&c, "leave");
+    c.wait();
+    let c = agent("c", None, &["-cell=us", &data, &format!("-retry-join={}", rest.address("Bind addr"))]);
+    wait_for(&a, "kv get -all-cells color", "eu  blue\nus  blue\n");
+    assert_eq!(succeeds(&c, "members").lines().count(), 1);
+    assert_eq!(succeeds(&rest, "members -status=alive").lines().count(), 2);
+}
+
+fn http(address: &str, request: &str, body: &str) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    write!(stream, "{request} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
+}
+
+#[test]
+fn a_cell_is_a_datacenter_also_through_a_gateway() {
+    let free = [(); 2].map(|()| TcpListener::bind("127.0.24.1:0").unwrap());
+    let [web, dns] = free.map(|listener| listener.local_addr().unwrap().to_string());
+    let gateway = agent("gateway", None, &["-cell=eu", "-cell-gateway"]);
+    let a =
+        agent("a", Some(&gateway), &["-cell=eu", &format!("-http-addr={web}"), &format!("-dns-addr={dns}")]);
+    let b = agent("b", Some(&gateway), &["-cell=us", "-services"]);
+    succeeds(&b, "services register -name=web -address=10.1.2.3 -port=8080");
+    wait_for(&a, "cells", "2 cells");
+    for (request, body, wanted) in [
+        ("GET /v1/catalog/datacenters", "", r#"["eu","us"]"#),
+        ("GET /v1/health/service/web?dc=us", "", r#""Datacenter":"us""#),
+        ("GET /v1/health/service/web", "", "\r\n\r\n[]"),
+        ("GET /v1/health/service/web?dc=mars", "", "No path to datacenter"),
+        ("GET /v1/agent/self?dc=us", "", r#""NodeName":"a""#),
+        ("PUT /v1/kv/color?dc=us", "blue", "true"),
+        ("GET /v1/thane/cells", "", r#""name":"us","status":"alive""#),
+        ("GET /v1/thane/cells/members?name=b", "", r#""cell":"us","name":"b""#),
+        ("POST /v1/thane/cells/events/deploy", "v42", r#""cells":["eu","us"]"#),
+        ("PUT /v1/thane/shared/size", "large", "204"),
+    ] {
+        let answer = http(&web, request, body);
+        assert!(answer.contains(wanted), "{request}: {answer}");
+    }
+    wait_for(&b, "kv -shared get size", "large");
+
+    let first = http(&web, "GET /v1/kv/color?dc=us", "").to_lowercase();
+    let index = first.lines().find_map(|line| line.strip_prefix("x-consul-index: ")).unwrap();
+    std::thread::scope(|threads| {
+        let blocked = threads.spawn(|| http(&web, &format!("GET /v1/kv/color?dc=us&raw&index={index}"), ""));
+        succeeds(&b, "kv put color red");
+        assert!(blocked.join().unwrap().ends_with("red"));
+    });
+
+    let socket = UdpSocket::bind("127.0.24.1:0").unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
+    socket
+        .send_to(b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x02us\x06consul\0\0\x01\0\x01", dns)
+        .unwrap();
+    let mut answer = [0; 512];
+    let length = socket.recv(&mut answer).unwrap();
+    assert!(answer[..length].windows(4).any(|it| it == [10, 1, 2, 3]), "{:?}", &answer[..length]);
+}

@@ -1,0 +1,164 @@
+//! Anti-entropy of the shared store between cells.
+//!
+//! The contacts of a cell share the work. At rest they compare with one other cell a minute, silent ones
+//! included, which is how a divided fleet heals. After news they compare three times a second, until enough
+//! cells had the same contents.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use thane_wire::wire;
+
+use super::directory::Summary;
+use super::messages::{Intent, Message};
+use super::placement::heal;
+use super::{Cells, STREAMS_MAX, directory, jitter, set_timer, store, timer};
+use crate::kv::{self, Digests};
+use crate::layer::LayerContext;
+use crate::notice::{Level, Subsystem};
+use crate::output::StreamId;
+use crate::time::Time;
+
+/// Time between two comparisons of a whole cell: after news, and at rest.
+const HOT_PERIOD: Duration = Duration::from_millis(333);
+const REST_PERIOD: Duration = Duration::from_secs(60);
+/// Equal digests that end the comparisons of a whole cell. Cells at rest do not pull, so news miss a cell with a
+/// probability of about e to the power of minus this.
+const SAME_MIN: usize = 16;
+/// Most comparisons of a whole cell after the last news.
+const ATTEMPTS_MAX: usize = 8 * SAME_MIN;
+/// Greetings that wait for their replies.
+const GREETINGS_MAX: usize = 32;
+
+#[derive(Debug, Default)]
+pub(super) struct Federation {
+    /// The number of the cell's contacts, if this member is one. Otherwise 0.
+    contacts: usize,
+    greetings: BTreeMap<StreamId, Intent>,
+    /// The digest of the contents at the last tick.
+    contents: Option<u64>,
+    /// Equal digests that are still wanted, and comparisons that are left for them.
+    wanted: usize,
+    attempts: usize,
+    /// Walks the directory from a random place (quasirandom rumor spreading), so a small fleet is covered whole.
+    cursor: usize,
+    rests_until: Time,
+}
+
+impl Federation {
+    pub(super) fn owns(&self, stream: StreamId) -> bool {
+        self.greetings.contains_key(&stream)
+    }
+
+    pub(super) fn streams(&self) -> usize {
+        self.greetings.len()
+    }
+
+    /// This member is one of so many contacts, or none.
+    pub(super) fn represent(&mut self, cx: &mut LayerContext<'_>, contacts: usize) {
+        match (std::mem::replace(&mut self.contacts, contacts), contacts) {
+            (_, 0) => cx.cancel_timer(timer::FEDERATE),
+            (0, _) => set_timer(cx, timer::FEDERATE, Duration::ZERO),
+            _ => {}
+        }
+    }
+}
+
+impl Cells {
+    pub(super) fn federate(&mut self, cx: &mut LayerContext<'_>) {
+        let it = &mut self.federation;
+        let contacts = it.contacts.max(1);
+        let period = jitter(cx, HOT_PERIOD * contacts as u32);
+        set_timer(cx, timer::FEDERATE, period);
+        let digests = store(cx, |kv, _| kv.digests());
+        if it.contents.replace(digests.contents) != Some(digests.contents) {
+            it.wanted = SAME_MIN.div_ceil(contacts).min(directory(cx).len().saturating_sub(1));
+            it.attempts = ATTEMPTS_MAX.div_ceil(contacts);
+            it.cursor = cx.random() as usize;
+            self.placement.store_changed(cx);
+        }
+        if it.wanted > 0 && it.attempts > 0 {
+            it.attempts -= 1;
+        } else if cx.now() < it.rests_until {
+            return;
+        }
+        // Uniform from zero on, so that contacts that fall quiet together leave no long pause.
+        let rest = REST_PERIOD * contacts as u32;
+        it.rests_until = cx.now() + jitter(cx, rest * 2).saturating_sub(rest);
+        if let Some(addr) = self.next_peer(cx) {
+            self.greet(cx, addr, Intent::Compare(digests));
+        }
+    }
+
+    /// A random contact of the next other cell.
+    fn next_peer(&mut self, cx: &mut LayerContext<'_>) -> Option<SocketAddr> {
+        let (directory, cursor) = (directory(cx), &mut self.federation.cursor);
+        let cells = directory.len();
+        let listing = (0..cells).find_map(|_| {
+            *cursor = (*cursor % cells + 1) % cells;
+            directory.nth(*cursor, cx.now()).filter(|it| it.name != self.own.name)
+        })?;
+        let contacts = listing.summary.contacts;
+        Some(contacts[(cx.random() as usize).checked_rem(contacts.len())?].addr)
+    }
+
+    pub(super) fn compare_with_seed(&mut self, cx: &mut LayerContext<'_>, seed: SocketAddr) {
+        if !cx.is_behind_gateways() {
+            let digests = store(cx, |kv, _| kv.digests());
+            self.greet(cx, seed, Intent::Compare(digests));
+        }
+    }
+
+    pub(super) fn greet(&mut self, cx: &mut LayerContext<'_>, addr: SocketAddr, intent: Intent) {
+        if self.federation.streams() < GREETINGS_MAX && self.streams() < STREAMS_MAX {
+            let stream = cx.open_to(addr, &self.hello(intent.clone()));
+            self.federation.greetings.insert(stream, intent);
+        }
+    }
+
+    pub(super) fn hello(&self, intent: Intent) -> Vec<u8> {
+        wire::encode(&Message::Hello { fleet: self.own.fleet.clone(), cell: self.own.name.clone(), intent })
+    }
+
+    pub(super) fn peer_replied(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        reply: Option<Message>,
+    ) {
+        match (self.federation.greetings.remove(&stream), reply) {
+            (Some(Intent::LookUp), Some(Message::Summary(text))) => {
+                heal(cx, &Summary::parse(text.as_bytes()).unwrap_or_default());
+            }
+            (Some(Intent::Compare(ours)), Some(Message::Compared { cell, digests })) => {
+                cx.counters().cell_comparisons += 1;
+                if Some(digests.contents) == self.federation.contents {
+                    self.federation.wanted = self.federation.wanted.saturating_sub(1);
+                }
+                if digests != ours {
+                    cx.hand_over(stream, kv::SHARED_NUMBER);
+                    return store(cx, |kv, cx| kv.open_session(cx, stream, &cell));
+                }
+                store(cx, |kv, _| kv.caught_up());
+            }
+            (_, Some(Message::Refused(reason))) => {
+                cx.notice(Level::Info, Subsystem::Serf, "cell_refuses", || {
+                    format!("a contact of another cell refuses to compare shared keys: {reason:.200}")
+                });
+            }
+            _ => {}
+        }
+        cx.close(stream);
+    }
+
+    pub(super) fn answer_comparison(&self, cx: &mut LayerContext<'_>, stream: StreamId, theirs: Digests) {
+        let digests = store(cx, |kv, _| kv.digests());
+        _ = cx.answer(stream, &wire::encode(&Message::Compared { cell: self.own.name.clone(), digests }));
+        if digests == theirs {
+            return cx.close(stream);
+        }
+        cx.hand_over(stream, kv::SHARED_NUMBER);
+        store(cx, |kv, cx| kv.accept_session(cx, stream));
+    }
+}

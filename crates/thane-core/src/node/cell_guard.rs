@@ -1,0 +1,262 @@
+//! Keeps cells apart. None of this runs on a member without a cell.
+//!
+//! * An announcement with the tag of another cell is never admitted.
+//! * A join begins with a *survey*: a state exchange that reveals the peer's list, and teaches the peer nothing.
+//!   Serf merges whatever it is sent, so it would be too late to refuse its reply.
+//! * A list with a live member of another cell is refused as a whole, since its members without a tag belong
+//!   there too. If it has this member, it is of a former cell, which is sent a goodbye.
+//! * After a start, gossip from unknown addresses is in quarantine.
+
+use std::net::SocketAddr;
+
+use thane_wire::DecodeError;
+use thane_wire::exchange::Turn;
+use thane_wire::gossip::{Alive, Dead, Message, ip_bytes};
+use thane_wire::packet::Checksum;
+use thane_wire::stream::{self, PushPull, Role};
+
+use super::Node;
+use super::anti_entropy::encode_record;
+use super::serf::Serf;
+use crate::capabilities::Capabilities;
+use crate::cell::{self, CellId};
+use crate::context::fleet::Errand;
+use crate::context::streams::Purpose;
+use crate::delegate::{Candidate, Veto};
+use crate::event::{Cause, Path};
+use crate::member::{State, Status};
+use crate::notice::{Level, Subsystem};
+use crate::output::{OpId, StreamId};
+
+/// Members on the list of a peer without a cell that are surveyed in turn.
+const REFERRALS_MAX: usize = 8;
+
+impl Node {
+    /// Whether a seed or a join has led to another cell of this node's fleet. The node then finds its own cell by itself.
+    pub fn has_met_other_cell(&self) -> bool {
+        self.cx.fleet.has_met_other_cell
+    }
+
+    /// Whether this node has found or founded its cell, and has copied the directory of cells if there is one.
+    pub fn is_placed(&self) -> bool {
+        self.cx.fleet.is_placed
+    }
+
+    // ---- lists ----
+
+    /// The live members on a peer's list, without this one.
+    fn others_in<'a>(&self, remote: &'a PushPull) -> impl Iterator<Item = Candidate<'a>> {
+        self.listed_in(remote)
+            .filter(|it| matches!(it.state, State::Alive | State::Suspect) && !self.is_us(it))
+    }
+
+    fn listed_in<'a>(&self, remote: &'a PushPull) -> impl Iterator<Item = Candidate<'a>> {
+        remote.nodes().flatten().filter_map(|record| Candidate::recorded(&record, self.cx.config.bind_port))
+    }
+
+    fn is_us(&self, member: &Candidate<'_>) -> bool {
+        member.name == self.cx.config.name && member.addr == self.cx.own_addr()
+    }
+
+    /// The objection to a list that has a live member of another cell.
+    pub(super) fn objection_to(&self, remote: &PushPull) -> Option<Veto> {
+        let own = self.cx.config.cell.as_ref()?;
+        let (name, theirs) = self.others_in(remote).find_map(|it| Some((it.name, own.other_in(it.meta)?)))?;
+        let (own_name, ours) = (&self.cx.config.name, own.id());
+        Some(Veto::new(format!("{name} is in {theirs} and {own_name} is in {ours}; cells never merge")))
+    }
+
+    /// Whether a list may be merged. A routine exchange within the cell may, without its members of other cells:
+    /// Serf's members list whoever has joined them.
+    pub(super) fn guard_cell(&mut self, remote: &PushPull, join: bool) -> Result<(), Veto> {
+        let Some(veto) = self.objection_to(remote) else { return Ok(()) };
+        let is_shared = |it: Candidate<'_>| {
+            let entry = self.cx.table.find(it.name).map(|id| &self.cx.table[id]);
+            entry.is_some_and(|entry| entry.is_live() && entry.addr() == it.addr && entry.meta == it.meta)
+        };
+        if !join && self.others_in(remote).any(is_shared) {
+            return Ok(());
+        }
+        self.cx.counters.cell_merges_refused += 1;
+        self.cx.quarantine();
+        Err(veto)
+    }
+
+    /// Answers a survey, or a list of another cell. False: it is an ordinary exchange.
+    pub(super) fn answer_for_cell(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) -> bool {
+        if self.cx.config.cell.is_none() {
+            return false;
+        }
+        let mut reply = Vec::new();
+        if remote.header.nodes == 0 && remote.user_state.is_empty() {
+            // A member with a cell vouches for its whole list.
+            reply = self.own_record(self.cx.table[self.cx.own].incarnation, State::Alive);
+        } else if let Err(veto) = self.guard_cell(remote, remote.header.join) {
+            match self.listed_in(remote).find(|it| self.is_us(it)) {
+                _ if remote.header.join => stream::encode_error(veto.reason(), &mut reply),
+                Some(former) => reply = self.own_record(former.incarnation, State::Left),
+                // An error would be one in the peer's log.
+                None => PushPull::encode(false, 0, &[], &[], &mut reply),
+            }
+            self.cx.notice(Level::Warn, Subsystem::Memberlist, "other_cell", None, || {
+                format!("refused the members of {peer}: {veto}")
+            });
+        } else {
+            return false;
+        }
+        self.cx.write(id, Role::Acceptor, &reply);
+        self.cx.close(id);
+        true
+    }
+
+    /// A state exchange with nothing but this member.
+    fn own_record(&self, incarnation: u32, state: State) -> Vec<u8> {
+        let (mut record, mut message) = (Vec::new(), Vec::new());
+        encode_record(self.cx.table[self.cx.own].identity(), incarnation, state, &mut record);
+        PushPull::encode(false, 1, &record, &[], &mut message);
+        message
+    }
+
+    /// Handles the reply to a survey. Members of another cell of the fleet are introduced to the layers.
+    pub(super) fn surveyed(&mut self, peer: SocketAddr, remote: &PushPull, joins: bool) -> Result<(), Veto> {
+        let (Some(veto), Some(own)) = (self.objection_to(remote), self.cx.config.cell.clone()) else {
+            return Ok(());
+        };
+        let is_of_fleet =
+            |it: &Candidate<'_>| own.other_in(it.meta).is_some_and(|theirs| theirs.fleet == own.id().fleet);
+        let mut listed: Vec<_> = self.others_in(remote).collect();
+        let has_layer = |versions| Capabilities::announced(versions).has(Capabilities::layer(cell::LAYER));
+        if let [member] = &listed[..]
+            && remote.nodes().flatten().all(|record| has_layer(record.versions))
+        {
+            self.moved_away(member, Path::PushPull(member.addr));
+            if is_of_fleet(member) {
+                self.cx.fleet.has_met_other_cell = true;
+                self.layers.call(&mut self.cx, cell::LAYER, |it, cx| it.other_cell_met(cx, peer));
+            }
+        } else if joins {
+            // Serf's lists do not show which of these run Thane.
+            listed.retain(is_of_fleet);
+            self.cx.rng.shuffle(&mut listed);
+            for member in listed.iter().take(REFERRALS_MAX) {
+                self.cx.dial(
+                    member.addr,
+                    Purpose::Survey { joins: false, op: None },
+                    self.cx.config.tcp_timeout,
+                );
+            }
+        }
+        Err(veto)
+    }
+
+    /// A contact that the layer joins must still have its cell. It may have left for a cluster without cells.
+    pub(super) fn check_contact(&self, remote: &PushPull, op: Option<OpId>) -> Result<(), Veto> {
+        let is_contact = op.is_some() && op == self.cx.fleet.joining;
+        if is_contact && self.others_in(remote).any(|it| CellId::announced(it.meta).is_none()) {
+            return Err(Veto::new("it has no cell any more"));
+        }
+        Ok(())
+    }
+
+    /// Whether a state exchange that begins with a digest comes from another cell.
+    pub(super) fn is_from_other_cell(&self, turn: &Turn) -> bool {
+        self.cx.config.cell.as_ref().is_some_and(|own| {
+            turn.sections.iter().any(|(layer, theirs)| *layer == cell::LAYER && **theirs != own.fingerprint())
+        })
+    }
+
+    // ---- announcements ----
+
+    /// Refuses the announcement of a member of another cell. False: it is none.
+    pub(super) fn refuses_for_cell(&mut self, alive: &Alive<'_>, via: Path) -> bool {
+        let Some(own) = &self.cx.config.cell else { return false };
+        let Some(theirs) = own.other_in(alive.meta.unwrap_or_default()) else { return false };
+        let Some(member) = Candidate::announced(alive, self.cx.config.bind_port) else { return false };
+        if self.is_us(&member) {
+            // An echo of an earlier life, which is refuted as usual.
+            return false;
+        }
+        if !self.moved_away(&member, via) {
+            self.cx.counters.cell_merges_refused += 1;
+            self.cx.notice(Level::Warn, Subsystem::Memberlist, "other_cell", None, || {
+                format!("refused to admit {} at {}: it is in {theirs}", member.name, member.addr)
+            });
+        }
+        true
+    }
+
+    /// Marks a member as left that has moved to another cell without a leave. False: it is none of ours.
+    fn moved_away(&mut self, member: &Candidate<'_>, via: Path) -> bool {
+        let Some(id) = self.cx.table.find(member.name).filter(|id| *id != self.cx.own) else { return false };
+        let entry = &self.cx.table[id];
+        if entry.addr() != member.addr {
+            return false;
+        }
+        let is_first_hand = matches!(via, Path::Packet(from) | Path::PushPull(from) if from == entry.addr() || from == entry.reached_at());
+        if !is_first_hand && member.incarnation <= entry.incarnation {
+            return true;
+        }
+        if entry.is_live() {
+            let goodbye = Dead { incarnation: entry.incarnation, node: member.name, from: member.name };
+            self.detector.dead(&mut self.cx, &goodbye, Cause::SaidGoodbye { via }, via);
+        } else if entry.status == Some(Status::Failed) {
+            self.cx.member_left(id, Cause::SaidGoodbye { via });
+        }
+        if !is_first_hand && self.cx.table[id].status.is_some() {
+            // Members without a cell list it as alive, and each exchange with them would make it refute its leave.
+            Serf::erase_unless_live(&mut self.cx, id);
+        }
+        true
+    }
+
+    // ---- packets ----
+
+    /// Whether a packet falls under the quarantine. A stranger that probes this member is shown its cell.
+    pub(super) fn is_quarantined(
+        &mut self,
+        from: SocketAddr,
+        messages: &[Result<Message<'_>, DecodeError>],
+    ) -> bool {
+        let own = self.cx.config.cell.as_ref().filter(|_| self.cx.now < self.cx.fleet.quarantine_until);
+        let Some(own) = own else { return false };
+        let is_of_cell = |message: &Message<'_>| {
+            matches!(message, Message::Alive(alive) if alive.node != self.cx.config.name
+                && CellId::announced(alive.meta.unwrap_or_default()) == Some(own.id()))
+        };
+        let is_ack = |message: &Message<'_>| matches!(message, Message::Ack(_) | Message::ShortAck(_));
+        if messages.iter().flatten().all(is_ack)
+            || messages.iter().flatten().any(is_of_cell)
+            || self.cx.table.iter().any(|(_, entry)| entry.reached_at() == from)
+        {
+            return false;
+        }
+        self.cx.counters.cell_packets_quarantined += 1;
+        if messages.iter().flatten().any(|message| matches!(message, Message::ShortPing(_))) {
+            let entry = &self.cx.table[self.cx.own];
+            let ((addr, addr_len), mut message) = (ip_bytes(entry.ip), Vec::new());
+            // With incarnation 0 no member admits it, and a former cell still reads its tags.
+            let alive = Alive {
+                incarnation: 0,
+                node: &entry.name,
+                addr: &addr[..addr_len],
+                port: entry.port,
+                meta: Some(&entry.meta),
+                versions: &entry.versions,
+            };
+            alive.encode(&mut message);
+            self.cx.send(from, Checksum::Omit, &[message]);
+        }
+        true
+    }
+
+    // ---- for the layer ----
+
+    pub(super) fn run_errands(&mut self) {
+        for errand in std::mem::take(&mut self.cx.fleet.errands) {
+            match errand {
+                Errand::Exchange => self.push_pull_with_somebody(),
+                Errand::Join(peers) => self.cx.fleet.joining = self.start_join_by_name(&peers).ok(),
+            }
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Each cell is a datacenter: a question for `web.service.NAME.consul` is answered by a contact of that cell.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::Node;
+use thane::cells::{Cells, Serving, service};
+
+use super::responder::{Next, Responder};
+use crate::query::Transport;
+use crate::zone::{Settings, SettingsError, Zone};
+
+/// Resolvers give up after five seconds.
+const PATIENCE: Duration = Duration::from_secs(4);
+
+/// The question goes as it came, behind a byte for its transport, which decides how long the answer may be.
+pub(super) async fn ask(cells: &Cells, cell: &str, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    let request = [&[u8::from(transport == Transport::Tcp)], question].concat();
+    let answer = cells.call(cell, service::DNS, request, PATIENCE).await;
+    let answer =
+        answer.inspect_err(|error| tracing::debug!(target: "agent.dns", "cannot ask cell {cell}: {error}"));
+    answer.ok().map(Vec::from)
+}
+
+/// Answers the questions that other cells forward, until the result is dropped. It needs no socket.
+///
+/// # Errors
+/// If the settings make no zone.
+pub fn answer_cells(node: &Node, settings: Settings) -> Result<Serving, SettingsError> {
+    let responder = Arc::new(Responder::new(node.services().catalog().clone(), Zone::new(settings)?, None));
+    Ok(node.cells().serve(service::DNS, move |request| {
+        let responder = Arc::clone(&responder);
+        async move {
+            let (transport, question) = request.split_first().ok_or("the question is empty")?;
+            match responder.begin(question, if *transport == 0 { Transport::Udp } else { Transport::Tcp }) {
+                Next::Nothing => Err("this is no question of DNS".to_owned()),
+                Next::Answer(answer) => Ok(answer.into()),
+                Next::Ask(unfinished) => Ok(responder.finish(*unfinished).await.into()),
+            }
+        }
+    }))
+}

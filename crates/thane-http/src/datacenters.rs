@@ -1,0 +1,134 @@
+//! To Consul's clients each cell is a datacenter: a request with `?dc=NAME` is answered by a contact of that cell.
+
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use thane::cells::{BODY_BYTES_MAX, CallError, Serving, service};
+use tower_service::Service as _;
+
+use crate::{Api, ApiError, Params};
+
+/// Longer than any blocking query. A cell that goes silent is noticed within seconds.
+const PATIENCE: Duration = Duration::from_secs(660);
+/// The paths that concern a whole datacenter. Consul ignores `dc` for those of one agent.
+const FORWARDED: [&str; 9] = [
+    "/v1/catalog/",
+    "/v1/coordinate/node",
+    "/v1/event/fire/",
+    "/v1/health/",
+    "/v1/kv",
+    "/v1/sd/",
+    "/v1/session/",
+    "/v1/status/",
+    "/v1/txn",
+];
+
+#[derive(Serialize, Deserialize)]
+struct RequestHead {
+    method: String,
+    uri: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ResponseHead {
+    status: u16,
+    headers: Vec<(String, String)>,
+}
+
+/// A line of JSON, and then the body as it is.
+fn encode(head: &impl Serialize, body: &[u8]) -> Result<Bytes, String> {
+    let head = serde_json::to_vec(head).map_err(|error| error.to_string())?;
+    Ok([&head[..], b"\n", body].concat().into())
+}
+
+fn decode<H: DeserializeOwned>(message: &Bytes) -> Result<(H, Body), String> {
+    let end = message.iter().position(|byte| *byte == b'\n').ok_or("a forwarded message has no head")?;
+    let head = serde_json::from_slice(&message[..end]).map_err(|error| error.to_string())?;
+    Ok((head, message.slice(end + 1..).into()))
+}
+
+fn is_forwarded(path: &str) -> bool {
+    FORWARDED.iter().any(|prefix| path.starts_with(prefix))
+}
+
+impl Api {
+    /// The own datacenter first, as Consul has the nearest one first.
+    pub(crate) fn datacenters(&self) -> Vec<String> {
+        let own = &self.settings().datacenter;
+        let others = self.node().cells().list().into_iter().map(|it| it.name).filter(|name| name != own);
+        [own.clone()].into_iter().chain(others).collect()
+    }
+
+    /// The other cell that has to answer a request, if any.
+    pub(crate) fn other_datacenter(&self, path: &str, params: &Params) -> Result<Option<String>, ApiError> {
+        let Some(name) = params.get("dc").filter(|it| !it.is_empty() && *it != self.settings().datacenter)
+        else {
+            return Ok(None);
+        };
+        let cell =
+            self.node().cells().get(name).ok_or_else(|| ApiError::internal("No path to datacenter"))?;
+        Ok(is_forwarded(path).then_some(cell.name))
+    }
+
+    pub(crate) async fn forward(
+        &self,
+        cell: &str,
+        request: &Parts,
+        body: Body,
+    ) -> Result<Response, ApiError> {
+        let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_too_long_or_broken| {
+            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "A request to another datacenter may have 1 MiB")
+        })?;
+        // The token is this agent's secret.
+        let query = request.uri.query().unwrap_or_default().split('&').filter(|it| !it.starts_with("token="));
+        let uri = format!("{}?{}", request.uri.path(), query.collect::<Vec<_>>().join("&"));
+        let message = encode(&RequestHead { method: request.method.to_string(), uri }, &body)
+            .map_err(ApiError::internal)?;
+        let answer =
+            self.node().cells().call(cell, service::HTTP, message, PATIENCE).await.map_err(|error| {
+                match error {
+                    CallError::Unreached(reason) => {
+                        ApiError::internal(format!("No path to datacenter: {reason}"))
+                    }
+                    other => ApiError::internal(format!("Datacenter {cell}: {other}")),
+                }
+            })?;
+        let (ResponseHead { status, headers }, body) = decode(&answer).map_err(ApiError::internal)?;
+        let response =
+            headers.into_iter().fold(Response::builder(), |it, (name, value)| it.header(name, value));
+        response.status(status).body(body).map_err(ApiError::internal)
+    }
+
+    /// Answers the requests that other cells forward, until the result is dropped.
+    pub fn answer_cells(&self) -> Serving {
+        let routes = self.router();
+        self.node().cells().serve(service::HTTP, move |message| {
+            let mut routes = routes.clone();
+            async move {
+                let (RequestHead { method, uri }, body) = decode(&message)?;
+                let request = Request::builder().method(&*method).uri(uri).body(body).ok();
+                let request = request
+                    .filter(|it| is_forwarded(it.uri().path()))
+                    .ok_or("this is no request for a datacenter")?;
+                let Ok(response) = routes.call(request).await;
+                let (parts, body) = response.into_parts();
+                let body = to_bytes(body, BODY_BYTES_MAX).await;
+                let body = body.map_err(
+                    |_too_long| "the answer has more than 1 MiB; ask for less, or ask an agent there",
+                )?;
+                let headers = parts
+                    .headers
+                    .iter()
+                    .filter_map(|(name, it)| Some((name.to_string(), it.to_str().ok()?.to_owned())));
+                encode(&ResponseHead { status: parts.status.as_u16(), headers: headers.collect() }, &body)
+            }
+        })
+    }
+}

@@ -1,0 +1,150 @@
+//! The application on each member: it resolves seeds, calls other cells, and answers their calls.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::cells::{self, CallError, Command, Request, Told};
+use thane_core::{Output, Time};
+
+use super::{Fleet, Promise, Violation, cell_name};
+use crate::world::HostId;
+
+/// Services. The body is the name of an event, or of a member.
+const EVENT: u8 = 1;
+const FIND: u8 = 2;
+/// As the library waits for new contacts of a cell.
+const EVENT_RETRY: Duration = Duration::from_secs(30);
+/// By then each member has had a routine exchange of state, also in a cell of thousands.
+const DELIVERY_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Debug)]
+pub(super) struct Ended {
+    at: Time,
+    answer: Result<Bytes, CallError>,
+}
+
+/// An event on its way to all cells.
+#[derive(Debug)]
+pub struct Broadcast {
+    name: String,
+    begun: Time,
+    /// The id and the cell of each call.
+    calls: Vec<(u64, String)>,
+}
+
+/// How far an event came.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reach {
+    /// The time until each member had it, the shortest first.
+    pub delays: Vec<Duration>,
+    /// The cells that the sender names as missed.
+    pub missed: Vec<String>,
+}
+
+/// The result of asking all cells for a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Search {
+    /// The cells that list it.
+    pub found_in: Vec<String>,
+    /// The time until the last cell had answered.
+    pub took: Duration,
+}
+
+impl Fleet {
+    pub(super) fn serve(&mut self) {
+        while let Some((host, output)) = self.world.observer.inbox.pop_front() {
+            let Output::Told { what, .. } = output else {
+                self.world.command(host, |node, now| node.handle_seeds_looked_up(now, &self.seeds));
+                continue;
+            };
+            match Told::decode(&what) {
+                Ok(Told::Called { stream, service, body }) => {
+                    let answer = self.execute(host, service, &String::from_utf8_lossy(&body));
+                    self.command(host, &Command::Answer { stream, answer });
+                }
+                Ok(Told::Ended { id, answer, .. }) => {
+                    _ = self.calls.insert(id, Ended { at: self.world.now(), answer });
+                }
+                Ok(Told::Abandoned { .. }) | Err(_) => {}
+            }
+        }
+    }
+
+    fn command(&mut self, host: HostId, command: &Command) {
+        self.world.command(host, |node, now| node.command_layer(now, cells::NUMBER, &command.encode()));
+    }
+
+    fn execute(&mut self, host: HostId, service: u8, name: &str) -> Result<Bytes, CallError> {
+        let done = self.world.command(host, |node, now| match service {
+            EVENT => node.user_event(now, name, &[], false).map(|_ltime| Bytes::new()),
+            _ => Ok(node.member(name).map(|it| it.addr.to_string().into()).unwrap_or_default()),
+        });
+        done.ok_or(CallError::Uncertain)?.map_err(|refused| CallError::Failed(refused.to_string()))
+    }
+
+    fn call_all(&mut self, from: HostId, service: u8, name: &str, retry_for: Duration) -> Vec<(u64, String)> {
+        let (now, own) = (self.world.now(), cell_name(self.world.observer.cell_of(from)));
+        let mut calls = Vec::new();
+        for listing in self.directory(from).all(now) {
+            self.next_call += 1;
+            let (id, cell) = (self.next_call, listing.name);
+            calls.push((id, cell.clone()));
+            if cell == own {
+                let answer = self.execute(from, service, name);
+                self.calls.insert(id, Ended { at: now, answer });
+            } else {
+                let request = Request { cell, service, body: name.to_owned().into(), retry_for };
+                self.command(from, &Command::Call { id, request });
+            }
+        }
+        calls
+    }
+
+    fn wait_for_calls(&mut self, calls: &[(u64, String)]) -> Result<(), Violation> {
+        let pending = |fleet: &Self| {
+            let (_, cell) = calls.iter().find(|(id, _)| !fleet.calls.contains_key(id))?;
+            Some(format!("the call to {cell} never ends"))
+        };
+        self.demand(Promise::DeliversOnce, EVENT_RETRY * 3, pending).map(drop)
+    }
+
+    /// Sends a user event to all cells.
+    pub fn broadcast(&mut self, from: HostId) -> Broadcast {
+        let (name, begun) = (format!("event-{}", self.next_call), self.world.now());
+        Broadcast { calls: self.call_all(from, EVENT, &name, EVENT_RETRY), name, begun }
+    }
+
+    /// Runs until an event has reached all members that have lived since it was sent, but for the cells that its sender names.
+    ///
+    /// # Errors
+    /// If it does not, or another promise is broken meanwhile.
+    pub fn deliver(&mut self, Broadcast { name, begun, calls }: Broadcast) -> Result<Reach, Violation> {
+        self.wait_for_calls(&calls)?;
+        let missed = calls.into_iter().filter(|(id, _)| self.calls[id].answer.is_err());
+        let missed: Vec<_> = missed.map(|(_, cell)| cell).collect();
+        self.demand(Promise::DeliversOnce, DELIVERY_MAX, |fleet| {
+            let auditor = &fleet.world.observer;
+            let is_named = |host| missed.contains(&cell_name(auditor.cell_of(host)));
+            let (_, node) =
+                fleet.living().find(|(host, _)| auditor.is_owed(*host, &name, begun) && !is_named(*host))?;
+            Some(format!("{} lacks {name}, and its cell is not named", node.config().name))
+        })?;
+        let mut delays: Vec<_> = self.world.observer.deliveries(&name).map(|at| at.since(begun)).collect();
+        delays.sort_unstable();
+        Ok(Reach { delays, missed })
+    }
+
+    /// Asks all cells for the member of this name.
+    ///
+    /// # Errors
+    /// If a promise is broken meanwhile.
+    pub fn search(&mut self, from: HostId, member: &str) -> Result<Search, Violation> {
+        let begun = self.world.now();
+        let calls = self.call_all(from, FIND, member, Duration::ZERO);
+        self.wait_for_calls(&calls)?;
+        let took = calls.iter().map(|(id, _)| self.calls[id].at.since(begun)).max().unwrap_or_default();
+        let found =
+            calls.into_iter().filter(|(id, _)| self.calls[id].answer.as_ref().is_ok_and(|it| !it.is_empty()));
+        Ok(Search { found_in: found.map(|(_, cell)| cell).collect(), took })
+    }
+}

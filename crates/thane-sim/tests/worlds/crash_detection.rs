@@ -1,0 +1,230 @@
+//! How soon a crash is known, to the first member and to the last, by Serf's rules and by ours, and how often a member that lives is
+//! taken for failed. `docs/failure-detection.md` says why the faster rules are safe. Here it is measured.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use thane_core::{Config, Detector, Event, Output, Replay, Time};
+use thane_sim::{Crash, HostId, Loss, Observer, ProcessId, Quality, World};
+
+/// Who was declared failed, where and when.
+#[derive(Debug, Default)]
+struct Failures {
+    told: Vec<(Time, HostId, String)>,
+    /// Until when members are paused.
+    paused: BTreeMap<String, Time>,
+    /// Failures of members that were not paused when they were told.
+    of_running: usize,
+}
+
+impl Observer for Failures {
+    fn output(&mut self, at: Time, process: ProcessId, output: &Output) {
+        if let Output::Event(Event::Failed(change)) = output {
+            let name = change.member.name.to_string();
+            self.of_running += usize::from(self.paused.get(&name).is_none_or(|until| *until < at));
+            self.told.push((at, process.host, name));
+        }
+    }
+}
+
+type Cluster = World<Failures>;
+
+fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// A cluster at rest in which everybody knows everybody; node `i` follows the rules that `rules` gives for it.
+fn cluster(seed: u64, nodes: usize, quality: Quality, rules: impl Fn(usize) -> Detector) -> Cluster {
+    let mut world = World::observed(seed, Quality::good(), Failures::default());
+    let hosts: Vec<HostId> = (0..nodes)
+        .map(|number| {
+            let mut config = Config::lan(format!("n{number}"), world.next_addr());
+            config.detector = rules(number);
+            config.compression = false;
+            world.add_host(config)
+        })
+        .collect();
+    let first = world.addr(hosts[0]);
+    for &host in &hosts {
+        world.start(host);
+        if host != hosts[0] {
+            world.command(host, |node, now| node.join(now, &[first], Replay::Ignore).unwrap()).unwrap();
+        }
+        world.run_for(ms(37));
+    }
+    let all_know = |world: &Cluster| all_hold(world, nodes, &[]);
+    assert!(world.run_until(ms(200_000), all_know), "{nodes} nodes find each other");
+    world.run_for(ms(5_000 + seed * 37 % 1000));
+    assert_eq!(world.observer().told, [], "nobody fails in a healthy cluster");
+    world.network_mut().quality = quality;
+    world
+}
+
+fn hosts(world: &Cluster, nodes: usize) -> Vec<HostId> {
+    world.hosts().take(nodes).collect()
+}
+
+/// Whether all running nodes take so many for alive or suspect.
+fn all_hold(world: &Cluster, live: usize, down: &[HostId]) -> bool {
+    let running = hosts(world, live + down.len()).into_iter().filter(|host| !down.contains(host));
+    running.filter_map(|host| world.node(host)).all(|node| node.stats().live == live)
+}
+
+/// After how long the first and the last member knew of the crash of the last node.
+fn crash(seed: u64, nodes: usize, how: Crash, rules: impl Fn(usize) -> Detector) -> (Duration, Duration) {
+    let mut world = cluster(seed, nodes, Quality::good(), rules);
+    let victim = world.hosts().last().unwrap();
+    let begun = world.now();
+    world.crash(victim, how);
+    let known = world.run_until(ms(60_000), |world| all_hold(world, nodes - 1, &[victim]));
+    assert!(known, "seed {seed}: a crash among {nodes} is found in a minute");
+    let told = &world.observer().told;
+    let of_victim: BTreeSet<HostId> = told.iter().map(|(_, host, _)| *host).collect();
+    assert!(told.iter().all(|(_, _, name)| *name == format!("n{}", nodes - 1)), "seed {seed}: {told:?}");
+    assert_eq!(of_victim.len(), nodes - 1);
+    let after = |at: Option<&Time>| at.unwrap().since(begun);
+    let times: Vec<Time> = told.iter().map(|(at, ..)| *at).collect();
+    (after(times.iter().min()), after(times.iter().max()))
+}
+
+/// The medians, over the seeds, of the times to the first and to the last member.
+fn medians(
+    nodes: usize,
+    seeds: u64,
+    how: Crash,
+    rules: impl Fn(usize) -> Detector + Copy,
+) -> (Duration, Duration) {
+    let median = |mut times: Vec<Duration>| {
+        times.sort_unstable();
+        times[times.len() / 2]
+    };
+    let (first, last) = (0..seeds).map(|seed| crash(seed, nodes, how, rules)).unzip();
+    let (first, last) = (median(first), median(last));
+    println!("{nodes} nodes, {how:?}, {seeds} seeds: first after {first:?}, last after {last:?}");
+    (first, last)
+}
+
+/// Every other node follows Serf's rules.
+fn mixed(at: usize) -> Detector {
+    if at.is_multiple_of(2) { Detector::lifeguard() } else { Detector::thane() }
+}
+
+/// Measured over 22 batches of other seeds each, the share of Serf's time: 0.21 ± 0.01 for 2 nodes, 0.17 ± 0.01 for 3 and 5 (of 60 seeds), 0.22 ± 0.02
+/// for 10 (of 60), 0.16 ± 0.04 for 50 (of 10) and 0.14 ± 0.03 for 100 (of 5). A quarter is to be promised, so there are as many seeds as it takes to
+/// tell these from it by four standard deviations or more. Half of them Serf's: 1.000 ± 0.002 for 2 nodes, where the one that is left
+/// follows Serf's rules, and at most 0.43 for more.
+fn a_killed_process_is_known_to_all(nodes: usize, seeds: u64) {
+    let (_, serf) = medians(nodes, seeds, Crash::Process, |_| Detector::lifeguard());
+    let (_, thane) = medians(nodes, seeds, Crash::Process, |_| Detector::thane());
+    let (_, both) = medians(nodes, seeds, Crash::Process, mixed);
+    assert!(thane * 4 <= serf, "{nodes} nodes: {thane:?} is more than a quarter of Serf's {serf:?}");
+    assert!(
+        both * 10 <= serf * 11,
+        "{nodes} nodes: half of them Serf's, {both:?}, is later than Serf's {serf:?}"
+    );
+}
+
+#[test]
+fn a_killed_process_is_known_to_few_in_a_quarter_of_serfs_time() {
+    for (nodes, seeds) in [(2, 60), (3, 60), (5, 60), (10, 300)] {
+        a_killed_process_is_known_to_all(nodes, seeds);
+    }
+}
+
+#[test]
+fn a_killed_process_is_known_to_many_in_a_quarter_of_serfs_time() {
+    a_killed_process_is_known_to_all(50, 32);
+    a_killed_process_is_known_to_all(100, 12);
+}
+
+#[test]
+fn a_machine_that_dies_silently_is_found_as_by_serf() {
+    let (_, serf) = medians(10, 60, Crash::Machine, |_| Detector::lifeguard());
+    let (_, thane) = medians(10, 60, Crash::Machine, |_| Detector::thane());
+    assert!(thane.abs_diff(serf) < ms(700), "{thane:?}, with Serf's rules {serf:?}");
+}
+
+#[test]
+fn the_eager_find_a_silent_machine_in_half_of_serfs_time() {
+    for nodes in [5, 10] {
+        let (_, serf) = medians(nodes, 40, Crash::Machine, |_| Detector::lifeguard());
+        let (_, eager) = medians(nodes, 40, Crash::Machine, |_| Detector::eager());
+        assert!(eager * 2 <= serf, "{nodes} nodes: {eager:?}, with Serf's rules {serf:?}");
+    }
+}
+
+#[test]
+fn where_no_connection_is_tried_a_killed_process_is_as_silent_as_a_machine() {
+    let deaf = Detector { refusals: false, ..Detector::thane() };
+    let (first, _) = medians(10, 20, Crash::Process, |_| deaf);
+    assert!(first > ms(4_000), "no suspicion may end before its shortest time: {first:?}");
+}
+
+/// How often members that live were declared failed, by anybody, in two minutes in which members are paused for 1 to 8 s or starved (paused
+/// again and again for part of a second) at random, and packets are lost. Of them, the second number are those of members that were not
+/// paused at that moment.
+fn false_alarms(seed: u64, loss: f64, rules: Detector) -> (usize, usize) {
+    const NODES: usize = 16;
+    let quality = Quality { loss: Loss::Uniform(loss), ..Quality::good() };
+    let mut world = cluster(seed, NODES, quality, |_| rules);
+    let all: Vec<HostId> = world.hosts().collect();
+    let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let mut draw = move |below: u64| {
+        random ^= random << 13;
+        random ^= random >> 7;
+        random ^= random << 17;
+        random % below
+    };
+    let end = world.now() + ms(120_000);
+    let mut starved = all[0];
+    while world.now() < end {
+        match draw(10) {
+            0 => {
+                let (host, span) = (all[draw(NODES as u64) as usize], ms(1_000 + draw(7_000)));
+                world.pause(host, span);
+                let (name, until) = (world.name(host).to_owned(), world.now() + span);
+                let paused = &mut world.observer_mut().paused;
+                paused.entry(name).and_modify(|known| *known = until.max(*known)).or_insert(until);
+            }
+            1 => starved = all[draw(NODES as u64) as usize],
+            _ => world.pause(starved, ms(50 + draw(350))),
+        }
+        world.run_for(ms(100 + draw(400)));
+    }
+    (world.observer().told.len(), world.observer().of_running)
+}
+
+#[test]
+fn paused_and_starved_members_are_failed_no_more_often_than_by_serfs_rules() {
+    let mut sums = [(0, 0); 2];
+    for loss in [0.0, 0.05, 0.2] {
+        for (sum, rules) in sums.iter_mut().zip([Detector::lifeguard(), Detector::thane()]) {
+            let runs = (0..16).map(|seed| false_alarms(seed, loss, rules));
+            let (all, of_running) = runs.fold((0, 0), |(a, b), (all, running)| (a + all, b + running));
+            println!("loss {loss}: {all} false alarms in 16 runs, {of_running} of running members");
+            *sum = (sum.0 + all, sum.1 + of_running);
+        }
+    }
+    let [serf, thane] = sums;
+    println!("all false alarms, and those of running members: Serf's rules {serf:?}, ours {thane:?}");
+    // Who is paused for longer than a suspicion lasts is failed by either, with chances that differ from run to run. Over 16 batches of other
+    // seeds ours were 0.96 to 1.14 times Serf's in all, 1.05 on average with a standard deviation of 0.05, and 0.52 to 0.72 times of running members.
+    assert!(thane.0 * 10 <= serf.0 * 13, "{thane:?}, by Serf's rules {serf:?}");
+    assert!(thane.1 <= serf.1, "{thane:?}, by Serf's rules {serf:?}");
+}
+
+/// With its program down for a fifth of a second, a member is not failed.
+#[test]
+fn a_fast_restart_is_no_failure() {
+    for seed in 0..20 {
+        let mut world = cluster(seed, 8, Quality::good(), |_| Detector::thane());
+        let all: Vec<HostId> = world.hosts().collect();
+        world.crash(all[7], Crash::Process);
+        world.run_for(ms(200));
+        world.start(all[7]);
+        let seed_addr = world.addr(all[0]);
+        world.command(all[7], |node, now| node.join(now, &[seed_addr], Replay::Ignore).unwrap()).unwrap();
+        world.run_for(ms(20_000));
+        assert_eq!(world.observer().told, [], "seed {seed}");
+    }
+}

@@ -1,0 +1,193 @@
+//! Cells under faults, and a planted bug for each of their promises.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use thane_core::cells::{self, CELL_TAG, Directory};
+use thane_core::kv::command::Action;
+use thane_core::{Event, Output, Replay, Time};
+use thane_sim::fleet::{Fault, Fleet, Promise, Shape, Violation, drill};
+use thane_sim::{Crash, HostId, ProcessId, Saboteur};
+
+const SMALL: Shape = Shape { cells: 4, members: 10 };
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn running(shape: Shape) -> Fleet {
+    let mut fleet = Fleet::new(7, shape, |_, _| ());
+    fleet.start_warm(|_| ());
+    fleet.run_for(Duration::from_secs(10));
+    fleet
+}
+
+#[test]
+fn all_promises_hold_under_each_fault() {
+    for seed in 0..2 * Fault::ALL.len() as u64 {
+        if let Err(violation) = drill(seed, Shape { cells: 6, members: 15 }, Fault::of_seed(seed)) {
+            panic!("{violation}\nagain: thane sim fleet -cells=6 -members=15 -faults=1 -seed={seed}");
+        }
+    }
+}
+
+#[test]
+fn a_fleet_is_one_again_after_three_days_in_two_parts() {
+    assert_eq!(drill(1, Shape { cells: 3, members: 3 }, Fault::FleetDivided(3 * 24 * 60 * MINUTE)), Ok(()));
+}
+
+#[test]
+fn members_that_start_within_a_minute_are_whole_half_a_minute_later() {
+    let mut fleet = Fleet::new(3, Shape { cells: 20, members: 20 }, |_, _| ());
+    fleet.start_cold(MINUTE);
+    fleet.become_whole(MINUTE / 2).unwrap();
+}
+
+#[test]
+fn an_event_of_the_moment_in_which_most_end_reaches_all_survivors_within_30_seconds() {
+    let mut fleet = running(Shape { cells: 8, members: 100 });
+    fleet.crash_share(0.8, Crash::Process);
+    let sender = fleet.any_member();
+    let event = fleet.broadcast(sender);
+    let reach = fleet.deliver(event).unwrap();
+    assert_eq!((reach.delays.len(), &reach.missed[..]), (160, &[][..]));
+    assert!(reach.delays[159] < MINUTE / 2, "{:?}", reach.delays[159]);
+}
+
+#[test]
+fn more_cells_than_streams_are_all_asked() {
+    let mut fleet = running(Shape { cells: cells::STREAMS_MAX + 60, members: 1 });
+    let search = fleet.search(HostId::numbered(0), "n698").unwrap();
+    assert_eq!(search.found_in, ["cell-699"]);
+    assert!(search.took < Duration::from_secs(1), "{search:?}");
+}
+
+#[test]
+fn a_cell_that_has_ended_is_named_and_silent_after_an_hour() {
+    let mut fleet = running(Shape { cells: 3, members: 2 });
+    for host in fleet.hosts_of(2) {
+        fleet.world.crash(host, Crash::Machine);
+    }
+    let event = fleet.broadcast(HostId::numbered(0));
+    assert_eq!(fleet.deliver(event).unwrap().missed, ["cell-3"]);
+    fleet.run_for(70 * MINUTE);
+    let directory = fleet.directory(HostId::numbered(0));
+    let silent: Vec<_> = directory.all(fleet.world.now()).map(|it| it.is_silent()).collect();
+    assert_eq!(silent, [false, false, true]);
+}
+
+#[test]
+fn a_contact_that_restarts_alone_does_not_swallow_an_event() {
+    let mut fleet = running(Shape { cells: 2, members: 8 });
+    for host in fleet.hosts_of(1).into_iter().skip(1) {
+        fleet.world.crash(host, Crash::Process);
+        fleet.world.start(host);
+    }
+    let event = fleet.broadcast(HostId::numbered(0));
+    assert!(fleet.deliver(event).unwrap().delays[8] < Duration::from_secs(2));
+}
+
+#[test]
+fn churn_in_a_cell_costs_others_a_few_summaries_a_minute() {
+    let mut fleet = running(SMALL);
+    let observer = fleet.hosts_of(0)[5];
+    let changes = |fleet: &Fleet| {
+        let counters = fleet.world.node(observer).unwrap().counters();
+        counters.kv_changes_taken + counters.kv_changes_caught_up
+    };
+    let writer = fleet.directory(observer).get("cell-4", Time::ZERO).unwrap().summary.contacts[0].addr;
+    let flapping: Vec<_> =
+        fleet.hosts_of(3).into_iter().filter(|it| fleet.world.addr(*it) != writer).take(5).collect();
+    for _ in 0..30 {
+        for host in &flapping {
+            fleet.world.crash(*host, Crash::Process);
+        }
+        fleet.run_for(Duration::from_secs(5));
+        for host in &flapping {
+            fleet.start(*host);
+        }
+        fleet.run_for(Duration::from_secs(5));
+    }
+    assert_eq!(fleet.verdict(), Ok(()));
+    assert!((1..=30).contains(&changes(&fleet)), "{} in five minutes", changes(&fleet));
+}
+
+// ---- planted bugs ----
+
+#[derive(Debug, Clone, Copy)]
+enum Bug {
+    ExecutesTwice,
+    SwallowsEvents,
+    GossipsTo(SocketAddr),
+    WritesNothing,
+    /// Sends no packet until then, after each call.
+    BlocksOnCalls(Time),
+}
+
+impl Saboteur for Bug {
+    fn puts_out(&mut self, at: Time, _process: ProcessId, output: Output) -> Vec<Output> {
+        match (self, &output) {
+            (Self::ExecutesTwice, Output::Told { layer: cells::NUMBER, .. }) => vec![output.clone(), output],
+            (Self::SwallowsEvents, Output::Event(Event::User(_)))
+            | (Self::WritesNothing, Output::Write { .. }) => vec![],
+            (Self::GossipsTo(to), Output::Send { packet, .. }) => {
+                vec![Output::Send { to: *to, packet: packet.clone() }, output]
+            }
+            (Self::BlocksOnCalls(until), Output::Send { .. }) if at < *until => vec![],
+            (Self::BlocksOnCalls(until), Output::Told { .. }) => {
+                *until = at + Duration::from_secs(2);
+                vec![output]
+            }
+            _ => vec![output],
+        }
+    }
+}
+
+fn use_with(bug: Bug) -> Result<(), Violation> {
+    let mut fleet = running(SMALL);
+    for host in fleet.hosts_of(1) {
+        fleet.world.sabotage(host, bug);
+    }
+    let event = fleet.broadcast(HostId::numbered(0));
+    fleet.deliver(event)?;
+    fleet.edit_shared(HostId::numbered(0), "color", Action::Put("blue".into()));
+    fleet.agree_on("color", Some("blue"))?;
+    fleet.run_for(MINUTE);
+    fleet.verdict()
+}
+
+#[test]
+fn planted_bugs_break_their_promises() {
+    for (bug, promise) in [
+        (Bug::ExecutesTwice, Promise::DeliversOnce),
+        (Bug::SwallowsEvents, Promise::DeliversOnce),
+        (Bug::GossipsTo(([10, 0, 0, 1], 7946).into()), Promise::ContainsTrouble),
+        (Bug::WritesNothing, Promise::SharesKeys),
+        (Bug::BlocksOnCalls(Time::ZERO), Promise::ProbesOnTime),
+    ] {
+        assert_eq!(use_with(bug).map_err(|it| it.promise), Err(promise), "{bug:?}");
+    }
+}
+
+#[test]
+fn members_with_the_tag_but_without_the_guard_are_caught() {
+    let mut fleet = Fleet::new(7, SMALL, |config, place| {
+        if let Some(cell) = config.cell.take_if(|_| place == 0) {
+            config.tags.insert(CELL_TAG.to_owned(), format!("/{}", cell.name));
+        }
+    });
+    fleet.start_warm(|_| ());
+    let other = fleet.world.addr(fleet.hosts_of(1)[0]);
+    fleet.world.command(HostId::numbered(0), |node, now| node.join(now, &[other], Replay::Ignore));
+    fleet.run_for(MINUTE);
+    assert_eq!(fleet.verdict().map_err(|it| it.promise), Err(Promise::StaysApart));
+}
+
+#[test]
+fn cells_that_forget_each_other_in_a_partition_are_caught() {
+    let mut fleet = running(Shape { cells: 2, members: 3 });
+    let part = fleet.hosts_of(0);
+    fleet.world.partition(&part);
+    fleet.edit_shared(part[0], &Directory::key("cell-2"), Action::Delete);
+    fleet.edit_shared(fleet.hosts_of(1)[0], &Directory::key("cell-1"), Action::Delete);
+    fleet.run_for(MINUTE);
+    fleet.world.network_mut().heal();
+    assert_eq!(fleet.become_whole(15 * MINUTE).map_err(|it| it.promise), Err(Promise::FindsOthers));
+}

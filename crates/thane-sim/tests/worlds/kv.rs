@@ -1,0 +1,663 @@
+//! The store in simulated clusters: whatever happens, members end with the same, nothing deleted returns, and nothing written is lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::panic::{self, AssertUnwindSafe};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::kv::command::{Action, Edit, KvAnswer};
+use thane_core::kv::{Entry, Memory, NUMBER, Value, View};
+use thane_core::{Capabilities, Config, Node, Replay, Time};
+use thane_sim::check::{Seen, StoreHistory, contents, values};
+use thane_sim::{Crash, HostId, Latency, Loss, Quality, Rows, SimRng, World};
+
+/// How long before its end a member may have done something that nobody heard of. Who has been there for longer knows the rest.
+const UNHEARD: Duration = Duration::from_secs(60);
+/// How long after a cut members may take to find each other, and to compare.
+const MENDING: Duration = Duration::from_secs(90);
+/// How long a record may take to the disk, with one before it.
+const UNWRITTEN: Duration = Duration::from_millis(100);
+
+fn put(key: &str, value: &str) -> Edit {
+    let action: Action = Action::Put(Bytes::copy_from_slice(value.as_bytes()));
+    Edit { key: key.to_owned(), action, expects: None, lasts: None }
+}
+
+fn edit(key: &str, action: Action) -> Edit {
+    Edit { key: key.to_owned(), action, expects: None, lasts: None }
+}
+
+struct Cluster {
+    world: World,
+    hosts: Vec<HostId>,
+    has_disk: Vec<bool>,
+    history: StoreHistory,
+    seen: Vec<Seen>,
+    /// From when until when some members could not reach the others.
+    cut: Option<(Time, Option<Time>)>,
+    /// Since when each member runs.
+    begun: Vec<Time>,
+    written: u64,
+}
+
+impl Cluster {
+    /// `has_disk` says it for each member.
+    fn new(seed: u64, quality: Quality, has_disk: &[bool]) -> Self {
+        let mut world: World = World::new(seed, quality);
+        let add = |(at, has_disk): (usize, &bool)| {
+            let config: Config = Config::lan(format!("n{at}"), world.next_addr());
+            let host: HostId = world.add_host(Config { kv: true, ..config });
+            if *has_disk {
+                world.add_disk(host, false);
+            }
+            host
+        };
+        let hosts: Vec<HostId> = has_disk.iter().enumerate().map(add).collect();
+        let count: usize = hosts.len();
+        let mut cluster: Self = Self {
+            world,
+            hosts,
+            has_disk: has_disk.to_vec(),
+            history: StoreHistory::default(),
+            seen: (0..count).map(|_| Seen::default()).collect(),
+            cut: None,
+            begun: vec![Time::ZERO; count],
+            written: 0,
+        };
+        for at in 0..count {
+            cluster.world.start(cluster.hosts[at]);
+            cluster.join(at);
+        }
+        cluster
+    }
+
+    fn join(&mut self, at: usize) {
+        let host: HostId = self.hosts[at];
+        let is_alone = |world: &World| world.node(host).is_none_or(|node: &Node| node.members().count() < 2);
+        let others: Vec<SocketAddr> = self
+            .hosts
+            .iter()
+            .filter(|it: &&HostId| **it != host && self.world.node(**it).is_some())
+            .map(|it: &HostId| self.world.addr(*it))
+            .collect();
+        for _ in 0..5 {
+            if others.is_empty() || !is_alone(&self.world) {
+                return;
+            }
+            self.world.command(host, |node, now| node.join(now, &others, Replay::Ignore));
+            self.world.run_until(Duration::from_secs(12), |world: &World| !is_alone(world));
+        }
+    }
+
+    fn view(&self, at: usize) -> &View {
+        self.world.store(self.hosts[at]).unwrap()
+    }
+
+    fn is_up(&self, at: usize) -> bool {
+        self.world.node(self.hosts[at]).is_some()
+    }
+
+    fn write(&mut self, at: usize, edits: Vec<Edit>) -> Result<KvAnswer, String> {
+        self.world.write_store(self.hosts[at], edits).unwrap()
+    }
+
+    /// Writes another value, or deletes the key.
+    fn change(&mut self, at: usize, key: &str, deletes: bool) {
+        if !self.is_up(at) {
+            return;
+        }
+        let saw: BTreeSet<String> = self.view(at).get(key).as_ref().map(values).unwrap_or_default();
+        self.written += 1;
+        let value: String = format!("{} by n{at}", self.written);
+        let now: Time = self.world.now();
+        let edit: Edit = if deletes { edit(key, Action::Delete) } else { put(key, &value) };
+        self.write(at, vec![edit]).unwrap();
+        self.history.wrote(&format!("n{at}"), now, key, (!deletes).then_some(&value), saw);
+        self.look(at);
+    }
+
+    fn look(&mut self, at: usize) {
+        if let Some(back) = self.seen[at].look(self.world.store(self.hosts[at]).unwrap()) {
+            panic!("seed {}: {back:?} is back at n{at}", self.world.seed());
+        }
+    }
+
+    fn crash(&mut self, at: usize, crash: Crash) {
+        if !self.is_up(at) {
+            return;
+        }
+        let now: Time = self.world.now();
+        let is_whole: bool = match self.cut {
+            Some((_, healed)) => healed.is_some_and(|healed: Time| now.since(healed) > MENDING),
+            None => true,
+        };
+        let is_witness =
+            |other: &usize| *other != at && self.is_up(*other) && now.since(self.begun[*other]) > UNHEARD;
+        let is_elsewhere: bool = is_whole && (0..self.hosts.len()).any(|it: usize| is_witness(&it));
+        if !self.has_disk[at] && !is_elsewhere {
+            // What only its memory has would be lost for good.
+            return;
+        }
+        let unsure: Duration = if self.has_disk[at] { UNWRITTEN } else { UNHEARD };
+        let since: Time = Time::from_start(now.since_start().saturating_sub(unsure));
+        self.history.ended(&format!("n{at}"), since);
+        self.world.crash(self.hosts[at], crash);
+        self.seen[at] = Seen::default();
+    }
+
+    fn restart(&mut self, at: usize) {
+        if !self.is_up(at) {
+            self.world.restart(self.hosts[at]);
+            self.begun[at] = self.world.now();
+            self.join(at);
+        }
+    }
+
+    fn cut(&mut self, some: &[usize]) {
+        let hosts: Vec<HostId> = some.iter().map(|at: &usize| self.hosts[*at]).collect();
+        self.world.partition(&hosts);
+        let since: Time = self.cut.map_or(self.world.now(), |(since, _)| since);
+        self.cut = Some((since, None));
+    }
+
+    fn heal(&mut self) {
+        self.world.network_mut().heal();
+        if let Some((since, None)) = self.cut {
+            self.cut = Some((since, Some(self.world.now())));
+        }
+    }
+
+    fn all(&self) -> BTreeMap<String, BTreeMap<String, BTreeSet<String>>> {
+        (0..self.hosts.len()).map(|at: usize| (format!("n{at}"), contents(self.view(at)))).collect()
+    }
+
+    /// Waits until all have the same; gives how long it took.
+    fn settle(&mut self, most: Duration) -> Duration {
+        let since: Time = self.world.now();
+        let versions = |cluster: &Self, at: usize| {
+            cluster.view(at).all("").map(|it: Entry| (it.key, it.version)).collect::<Vec<_>>()
+        };
+        while (1..self.hosts.len()).any(|at: usize| versions(self, at) != versions(self, 0)) {
+            assert!(
+                self.world.now().since(since) < most,
+                "seed {}: they do not agree after {most:?}: {:?}; {:?}",
+                self.world.seed(),
+                self.all(),
+                self.hosts
+                    .iter()
+                    .map(|it: &HostId| self.world.node(*it).map(|it: &Node| it.stats().live))
+                    .collect::<Vec<_>>()
+            );
+            self.world.run_for(Duration::from_millis(100));
+        }
+        self.world.now().since(since)
+    }
+
+    fn judge(&mut self) {
+        self.settle(Duration::from_secs(180));
+        let wrong: Vec<String> = self.history.judge(&self.all());
+        assert!(wrong.is_empty(), "seed {}: {wrong:#?}", self.world.seed());
+    }
+}
+
+fn lossy() -> Quality {
+    Quality {
+        latency: Latency::Uniform { from: Duration::from_millis(1), to: Duration::from_millis(80) },
+        loss: Loss::Uniform(0.25),
+        duplication: 0.05,
+        ..Quality::good()
+    }
+}
+
+/// Something that goes wrong, and that the checker must find.
+type Plant = fn(&mut Cluster, usize);
+
+/// A cluster to which everything happens that can happen.
+fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
+    let mut rng: SimRng = SimRng::new(seed, "store", 0);
+    let members: usize = rng.between(3, 7);
+    let has_disk: Vec<bool> = (0..members).map(|_| rng.chance(0.6)).collect();
+    let quality: Quality = if rng.chance(0.7) { lossy() } else { Quality::good() };
+    let mut cluster: Cluster = Cluster::new(seed, quality, &has_disk);
+    let mut backups: Vec<Option<Rows>> = vec![None; members];
+    let mut memories: Vec<Option<Memory>> = vec![None; members];
+    for _ in 0..steps {
+        let at: usize = rng.below(members);
+        let key: String = format!("key/{}", rng.below(8));
+        match rng.below(100) {
+            0..=64 => cluster.change(at, &key, rng.chance(0.35)),
+            65..=68 => cluster.cut(&(0..members).filter(|_| rng.chance(0.5)).collect::<Vec<usize>>()),
+            69..=74 => {
+                cluster.heal();
+                cluster.world.run_for(Duration::from_secs(3));
+            }
+            75..=78 => {
+                cluster.crash(at, if rng.chance(0.5) { Crash::Process } else { Crash::Machine });
+                memories[at] = memories[at].take().filter(|_| cluster.is_up(at));
+            }
+            79..=84 => {
+                if !cluster.is_up(at) {
+                    if let Some(plant) = plant {
+                        plant(&mut cluster, at);
+                    }
+                    cluster.restart(at);
+                }
+            }
+            // A disk is copied, and put back another day.
+            85 if has_disk[at] => backups[at] = Some(cluster.world.rows(cluster.hosts[at]).clone()),
+            86 if has_disk[at] && backups[at].is_some() && members > 3 => {
+                // What only this disk had would be lost.
+                cluster.heal();
+                cluster.world.run_for(Duration::from_secs(40));
+                if (0..members).filter(|other: &usize| cluster.is_up(*other)).count() == members {
+                    cluster.settle(Duration::from_secs(180));
+                    cluster.crash(at, Crash::Process);
+                    *cluster.world.rows(cluster.hosts[at]) = backups[at].take().unwrap();
+                    cluster.restart(at);
+                }
+            }
+            // A virtual machine goes back to a snapshot of its memory.
+            87 if !has_disk[at] && cluster.is_up(at) => {
+                memories[at] = Some(cluster.world.store_memory(cluster.hosts[at]));
+            }
+            88 if memories[at].is_some() => {
+                cluster.heal();
+                cluster.world.run_for(Duration::from_secs(40));
+                if (0..members).all(|other| cluster.is_up(other)) {
+                    cluster.settle(Duration::from_secs(180));
+                    cluster.world.set_store_back(cluster.hosts[at], memories[at].take().unwrap());
+                    cluster.seen[at] = Seen::default();
+                }
+            }
+            _ => cluster.world.run_for(rng.span(Duration::from_millis(5), Duration::from_secs(2))),
+        }
+        (0..members)
+            .filter(|at: &usize| cluster.is_up(*at))
+            .collect::<Vec<usize>>()
+            .into_iter()
+            .for_each(|at| cluster.look(at));
+    }
+    cluster.heal();
+    for at in 0..members {
+        cluster.restart(at);
+    }
+    // Who began while it was cut off knows nobody.
+    (0..members).for_each(|at: usize| cluster.join(at));
+    cluster
+}
+
+fn seeds(most: u64) -> std::ops::Range<u64> {
+    let asked: String = std::env::var("THANE_SEEDS").unwrap_or_default();
+    let (count, first): (&str, &str) = asked.split_once('@').unwrap_or((&asked, "0"));
+    let first: u64 = first.parse().unwrap_or_default();
+    first..first + count.parse().unwrap_or(most)
+}
+
+#[test]
+fn members_end_with_what_the_whole_history_says() {
+    for seed in seeds(60) {
+        trouble(seed, 120, None).judge();
+    }
+}
+
+/// Whether the checker finds fault with one of the first seeds.
+fn is_found(plant: Plant) -> bool {
+    (0..400).any(|seed: u64| {
+        panic::catch_unwind(AssertUnwindSafe(|| trouble(seed, 120, Some(plant)).judge())).is_err()
+    })
+}
+
+#[test]
+fn numbers_that_are_used_twice_are_found() {
+    assert!(is_found(|cluster: &mut Cluster, at: usize| cluster
+        .world
+        .reuse_store_writer(cluster.hosts[at], at as u64 + 1)));
+}
+
+/// A virtual machine goes back to a snapshot of its memory and writes on. Gives what is wrong in the end.
+fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
+    let mut rng = SimRng::new(seed, "set back", 0);
+    let mut cluster =
+        Cluster::new(seed, if rng.chance(0.5) { lossy() } else { Quality::good() }, &[false; 4]);
+    let mut sum = 0;
+    let mut writes = |cluster: &mut Cluster, at: usize, rng: &mut SimRng, most: usize| {
+        for _ in 0..rng.below(most) {
+            let key = format!("key/{}", rng.below(30));
+            match rng.below(4) {
+                0 => {
+                    let by = rng.below(100) as i64;
+                    sum += by;
+                    cluster.write(at, vec![edit("hits", Action::Count(by))]).unwrap();
+                }
+                1 => cluster.change(at, &key, true),
+                _ => cluster.change(at, &key, false),
+            }
+            if rng.chance(0.3) {
+                cluster.world.run_for(rng.span(Duration::from_millis(1), Duration::from_millis(300)));
+            }
+        }
+    };
+    for at in 0..4 {
+        writes(&mut cluster, at, &mut rng, 20);
+    }
+    let host = cluster.hosts[1];
+    if is_blind {
+        cluster.world.blind_store(host);
+    }
+    // What nobody has heard of yet, and is replaced at once, nobody can tell from what was written afterwards.
+    cluster.settle(Duration::from_secs(180));
+    let memory = cluster.world.store_memory(host);
+    writes(&mut cluster, 1, &mut rng, 40);
+    writes(&mut cluster, 2, &mut rng, 10);
+    cluster.settle(Duration::from_secs(180));
+    cluster.world.run_for(Duration::from_secs(10));
+    cluster.world.set_store_back(host, memory);
+    cluster.seen[1] = Seen::default();
+    writes(&mut cluster, 1, &mut rng, 60);
+    writes(&mut cluster, 3, &mut rng, 10);
+    cluster.world.run_for(Duration::from_secs(60));
+    cluster.settle(Duration::from_secs(180));
+    let mut all = cluster.all();
+    for keys in all.values_mut() {
+        keys.remove("hits");
+    }
+    let mut wrong = cluster.history.judge(&all);
+    for at in 0..4 {
+        let found = cluster.view(at).get("hits").map_or(0, |it| match it.value {
+            Value::Counter(sum) => sum,
+            _ => i64::MIN,
+        });
+        if found != sum {
+            wrong.push(format!("n{at} has counted {found} and not {sum}"));
+        }
+    }
+    wrong
+}
+
+#[test]
+fn a_machine_that_does_not_notice_its_way_back_is_found() {
+    assert!((0..20).any(|seed| {
+        panic::catch_unwind(AssertUnwindSafe(|| set_back(seed, true))).map_or(true, |wrong| !wrong.is_empty())
+    }));
+}
+
+/// A machine is restored to snapshots of its memory while all members write. Returns what is wrong in the end.
+fn set_back_under_load(seed: u64) -> Vec<String> {
+    let mut rng = SimRng::new(seed, "back under load", 0);
+    let members = rng.between(3, 5);
+    let quality = if rng.chance(0.5) { lossy() } else { Quality::good() };
+    let mut cluster = Cluster::new(seed, quality, &vec![false; members]);
+    let keys = rng.between(2, 20);
+    let write = |cluster: &mut Cluster, rng: &mut SimRng, most: usize| {
+        for _ in 0..rng.below(most) {
+            // Half of all writes are those of the machine that goes back.
+            let at = if rng.chance(0.5) { 1 } else { rng.below(members) };
+            // Until its new writer id is known, writes of others may hit its own ones, which come back then.
+            cluster.seen[1] = Seen::default();
+            cluster.change(at, &format!("key/{}", rng.below(keys)), rng.chance(0.25));
+            if rng.chance(0.4) {
+                cluster.world.run_for(rng.span(Duration::from_millis(1), Duration::from_millis(300)));
+            }
+        }
+    };
+    for _ in 0..rng.between(1, 3) {
+        write(&mut cluster, &mut rng, 20);
+        cluster.settle(Duration::from_secs(180));
+        let memory = cluster.world.store_memory(cluster.hosts[1]);
+        write(&mut cluster, &mut rng, 40);
+        // What only this memory had would be lost for good.
+        cluster.settle(Duration::from_secs(180));
+        cluster.world.set_store_back(cluster.hosts[1], memory);
+        cluster.seen[1] = Seen::default();
+        write(&mut cluster, &mut rng, 40);
+        cluster.world.run_for(rng.span(Duration::from_millis(1), Duration::from_secs(40)));
+    }
+    cluster.world.run_for(Duration::from_secs(60));
+    cluster.settle(Duration::from_secs(180));
+    cluster.history.judge(&cluster.all())
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_when_a_machine_goes_back() {
+    for seed in seeds(40) {
+        let wrong = set_back_under_load(seed);
+        assert!(wrong.is_empty(), "seed {seed}: {wrong:#?}");
+    }
+}
+
+/// A member takes over what another one has seen, before it has what that one has.
+#[test]
+fn what_was_seen_and_is_taken_over_too_early_is_found() {
+    assert!(is_found(|cluster: &mut Cluster, at: usize| {
+        let disks: Vec<HostId> =
+            (0..cluster.hosts.len()).filter(|it| cluster.has_disk[*it]).map(|it| cluster.hosts[it]).collect();
+        if !cluster.has_disk[at] {
+            return;
+        }
+        for other in disks {
+            let seen =
+                cluster.world.rows(other).of(NUMBER).clone().into_iter().filter(|(key, _)| key[0] == b's');
+            cluster.world.rows(cluster.hosts[at]).of(NUMBER).extend(seen.collect::<Vec<(Bytes, Bytes)>>());
+        }
+    }));
+}
+
+/// As in stores whose tombstones expire: a member was away, and meanwhile the others forget what was deleted.
+#[test]
+fn what_was_deleted_and_is_forgotten_is_found() {
+    for forgets in [false, true] {
+        let mut cluster: Cluster = Cluster::new(1, Quality::good(), &[true; 3]);
+        cluster.change(0, "key", false);
+        cluster.settle(Duration::from_secs(60));
+        cluster.world.run_for(Duration::from_secs(1));
+        cluster.crash(2, Crash::Machine);
+        cluster.change(1, "key", true);
+        cluster.world.run_for(Duration::from_secs(5));
+        for at in [0, 1] {
+            cluster.crash(at, Crash::Machine);
+            if forgets {
+                cluster.world.rows(cluster.hosts[at]).of(NUMBER).retain(|key, _| key[0] != b's');
+            }
+        }
+        (0..3).for_each(|at: usize| cluster.restart(at));
+        cluster.settle(Duration::from_secs(180));
+        let wrong: Vec<String> = cluster.history.judge(&cluster.all());
+        assert_eq!(wrong.iter().any(|it: &String| it.contains("is back")), forgets, "{wrong:?}");
+    }
+}
+
+/// A month is nothing to a member that was away: there is nothing that expires.
+#[test]
+fn who_was_away_for_a_month_brings_nothing_back() {
+    let mut cluster: Cluster = Cluster::new(2, Quality::good(), &[true, false, true]);
+    for key in ["old", "new"] {
+        cluster.change(0, key, false);
+    }
+    cluster.settle(Duration::from_secs(60));
+    cluster.world.run_for(Duration::from_secs(1));
+    cluster.crash(2, Crash::Machine);
+    cluster.change(1, "old", true);
+    cluster.change(0, "new", false);
+    cluster.world.run_for(Duration::from_secs(30 * 24 * 3600));
+    cluster.restart(2);
+    cluster.judge();
+}
+
+#[test]
+fn counters_sets_and_maps_have_what_both_halves_did() {
+    for seed in seeds(20) {
+        let mut cluster: Cluster = Cluster::new(seed, lossy(), &[true, false, true, false]);
+        let text = |text: &str| text.to_owned();
+        cluster
+            .write(
+                0,
+                vec![
+                    edit("hits", Action::Count(5)),
+                    edit("hosts", Action::Insert(text("gone"))),
+                    edit("hosts", Action::Insert(text("kept"))),
+                ],
+            )
+            .unwrap();
+        cluster.settle(Duration::from_secs(60));
+        cluster.cut(&[0, 1]);
+        for at in 0..4 {
+            let field: String = format!("n{at}");
+            let action: Action = Action::PutField(field.clone(), Bytes::from_static(b"here"));
+            let answer = cluster.write(
+                at,
+                vec![
+                    edit("hits", Action::Count(at as i64 + 1)),
+                    edit("seen", action),
+                    edit("hosts", Action::Insert(field)),
+                ],
+            );
+            let Ok(KvAnswer::Written { sums, .. }) = answer else { panic!("{answer:?}") };
+            assert!(sums[0] > 5, "seed {seed}: {sums:?}");
+        }
+        cluster.write(0, vec![edit("hosts", Action::Remove(text("gone")))]).unwrap();
+        // Who adds while another one removes wins.
+        cluster.write(3, vec![edit("hosts", Action::Insert(text("kept")))]).unwrap();
+        cluster.write(1, vec![edit("hosts", Action::Remove(text("kept")))]).unwrap();
+        cluster.world.run_for(Duration::from_secs(20));
+        cluster.heal();
+        cluster.settle(Duration::from_secs(180));
+        let value = |key: &str| cluster.view(2).get(key).unwrap().value;
+        assert_eq!(value("hits"), Value::Counter(15), "seed {seed}");
+        assert_eq!(
+            value("hosts"),
+            Value::Set(["kept", "n0", "n1", "n2", "n3"].map(text).into()),
+            "seed {seed}"
+        );
+        assert!(matches!(value("seen"), Value::Map(fields) if fields.len() == 4), "seed {seed}");
+    }
+}
+
+#[test]
+fn values_end_everywhere_and_long_ones_reach_everybody() {
+    let mut cluster: Cluster = Cluster::new(3, Quality::good(), &[false; 5]);
+    cluster.write(0, vec![Edit { lasts: Some(Duration::from_secs(20)), ..put("lease", "mine") }]).unwrap();
+    let long: String = "long ".repeat(200_000);
+    cluster.write(1, vec![put("long", &long)]).unwrap();
+    let took: Duration = cluster.settle(Duration::from_secs(60));
+    assert!(took < Duration::from_secs(2), "{took:?}");
+    assert_eq!(cluster.view(4).get("long").unwrap().value.bytes().unwrap().len(), long.len());
+    cluster.write(2, vec![edit("long", Action::Delete)]).unwrap();
+    cluster.world.run_for(Duration::from_secs(21));
+    assert!((0..5).all(|at: usize| cluster.view(at).is_empty()), "{:?}", cluster.all());
+}
+
+const HOUR: i64 = 3_600_000;
+
+/// Leases last as long as they should, whatever the clocks of members show, and whenever these are set.
+#[test]
+fn no_clock_ends_the_leases_of_others_or_keeps_its_own() {
+    let has_disk = [true, false, true, false, true];
+    let mut cluster = Cluster::new(6, Quality::good(), &has_disk);
+    let clocks = [0, HOUR, -HOUR, 30_000, -(1 << 40)];
+    for (at, ahead) in clocks.into_iter().enumerate() {
+        cluster.world.set_wall_clock(cluster.hosts[at], ahead);
+    }
+    let keys = |cluster: &Cluster| {
+        let keys = |at: usize| cluster.view(at).all("").map(|it| it.key.to_string()).collect::<Vec<_>>();
+        (0..5).map(keys).collect::<Vec<_>>()
+    };
+    let all = ["lease/0", "lease/1", "lease/2", "lease/3", "lease/4"].map(str::to_owned).to_vec();
+    // In the first round nobody has heard of the others' clocks. Then one more lease is renewed in time.
+    for round in 0..3 {
+        for at in 0..5 {
+            let lease = Edit { lasts: Some(Duration::from_secs(60)), ..put(&format!("lease/{at}"), "mine") };
+            cluster.write(at, vec![lease]).unwrap();
+        }
+        cluster.world.run_for(Duration::from_secs(40));
+        assert_eq!(keys(&cluster), vec![all.clone(); 5], "round {round}");
+    }
+    // Members that come back have wrong clocks too, one of them another one than before.
+    cluster.world.set_wall_clock(cluster.hosts[0], HOUR);
+    for at in [0, 1, 4] {
+        cluster.crash(at, Crash::Process);
+        cluster.restart(at);
+    }
+    cluster.world.run_for(Duration::from_secs(5));
+    assert_eq!(keys(&cluster), vec![all; 5], "after restarts");
+    cluster.world.run_for(Duration::from_secs(17));
+    assert!([2, 3].iter().all(|at| cluster.view(*at).is_empty()), "{:?}", cluster.all());
+    // Who does not know how long it was away hears it from the others.
+    cluster.world.run_for(Duration::from_secs(30));
+    assert_eq!(keys(&cluster), vec![Vec::<String>::new(); 5]);
+}
+
+/// Two halves write a lot while they are apart. They compare, and have the same.
+#[test]
+fn two_halves_with_ten_thousand_keys_each_become_one() {
+    let mut cluster: Cluster = Cluster::new(4, Quality::good(), &[false; 4]);
+    cluster.cut(&[0, 1]);
+    cluster.world.run_for(Duration::from_secs(10));
+    for (at, half) in [(0, "left"), (2, "right")] {
+        for part in 0..10 {
+            let edits = (0..1000).map(|key: u32| put(&format!("{half}/{part}/{key}"), "value"));
+            cluster.write(at, edits.collect()).unwrap();
+        }
+    }
+    cluster.world.run_for(Duration::from_secs(20));
+    cluster.heal();
+    let is_whole = |world: &World| {
+        world.hosts().all(|host: HostId| world.node(host).is_some_and(|it: &Node| it.stats().live == 4))
+    };
+    assert!(cluster.world.run_until(Duration::from_secs(120), is_whole));
+    let took: Duration = cluster.settle(Duration::from_secs(60));
+    assert_eq!(cluster.view(3).len(), 20_000);
+    assert!(took < Duration::from_secs(60), "{took:?}");
+}
+
+/// A few keys with many elements name more writes than fit one message.
+#[test]
+fn a_few_sets_with_thousands_of_elements_reach_who_comes_later() {
+    let mut cluster = Cluster::new(5, Quality::good(), &[false; 2]);
+    cluster.crash(1, Crash::Process);
+    for set in 0..14 {
+        let add = |element| edit(&format!("set/{set}"), Action::Insert(format!("{element}")));
+        cluster.write(0, (0..4090).map(add).collect()).unwrap();
+    }
+    let fields = (0..300)
+        .map(|field| edit("map", Action::PutField(format!("{field}"), Bytes::from(vec![b'x'; 12_000]))));
+    cluster.write(0, fields.collect()).unwrap();
+    cluster.restart(1);
+    let took = cluster.settle(Duration::from_secs(60));
+    assert_eq!(cluster.view(1).len(), 15);
+    // Both sides of a comparison know the sets now, and few of their elements differ.
+    cluster.cut(&[0]);
+    cluster.world.run_for(Duration::from_secs(10));
+    let [gone, new] = ["7", "new"].map(str::to_owned);
+    cluster.write(0, vec![edit("set/3", Action::Remove(gone)), edit("set/3", Action::Insert(new))]).unwrap();
+    cluster.world.run_for(Duration::from_secs(20));
+    cluster.heal();
+    let again = cluster.settle(Duration::from_secs(120));
+    assert!(took < Duration::from_secs(30), "{took:?}, then {again:?}");
+}
+
+/// A thousand members, half of them Serf's. The others have a store all the same.
+#[test]
+fn the_store_works_across_members_that_do_not_have_it() {
+    let mut world: World = World::new(5, Quality::good());
+    let add = |at: usize| {
+        let config: Config = Config::lan(format!("n{at}"), world.next_addr());
+        let has_store: bool = at.is_multiple_of(2);
+        let abilities: Capabilities = if has_store { config.abilities } else { Capabilities::NONE };
+        world.add_host(Config { kv: has_store, abilities, ..config })
+    };
+    let hosts: Vec<HostId> = (0..1000).map(add).collect();
+    world.start_as_cluster(&hosts);
+    world.run_for(Duration::from_secs(5));
+    let long: String = "long ".repeat(2000);
+    for (at, value) in [(0, "blue"), (500, "red"), (998, &long)] {
+        world.write_store(hosts[at], vec![put("config/color", value)]).unwrap().unwrap();
+        let has_it = |world: &World, host: &HostId| {
+            let entry: Option<Entry> = world.store(*host).and_then(|it: &View| it.get("config/color"));
+            entry.is_some_and(|entry: Entry| entry.value.bytes().is_some_and(|it| it == value))
+        };
+        let all_have_it = |world: &World| hosts.iter().step_by(2).all(|host: &HostId| has_it(world, host));
+        assert!(world.run_until(Duration::from_secs(10), all_have_it), "{} bytes", value.len());
+    }
+    assert!(hosts.iter().skip(1).step_by(2).all(|host: &HostId| world.store(*host).is_none()));
+}

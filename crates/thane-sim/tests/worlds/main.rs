@@ -1,0 +1,32 @@
+//! Tests in simulated worlds. They are one program, since each program would compile the generic world anew.
+
+#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::print_stdout, reason = "a test names its seeds, and tells what it measured")]
+
+mod both_ways;
+mod bursts;
+mod byzantine;
+mod checkers;
+mod crash_detection;
+mod disks;
+mod fleet;
+mod gate;
+mod healing;
+mod joins;
+mod kv;
+mod lab;
+mod leaving;
+mod moved;
+mod near;
+mod network;
+mod ordered;
+mod partition;
+mod planted;
+mod rejoin;
+mod services;
+mod shrink;
+mod steady;
+mod strangers;
+mod sweep;
+mod thousand;
+mod topics;

@@ -1,0 +1,178 @@
+//! A host that is made anew at another address, and two that bear one name, over many seeds.
+//!
+//! `THANE_SIM_BASE` repeats the seeds of a number that was printed.
+
+use std::collections::hash_map::RandomState;
+use std::hash::{BuildHasher as _, Hasher as _};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::{Config, Output, Replay, State, Status, Time};
+use thane_sim::sweep::seeds;
+use thane_sim::{Crash, HostId, ProcessId, Quality, Saboteur, World};
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+/// The time within which everybody must have found a member that has moved.
+const BACK_WITHIN: Duration = Duration::from_secs(5);
+/// The same for a member that everybody had forgotten. It comes like any newcomer: somebody may miss the gossip about it, and learns of it by the
+/// next exchange of state.
+const NEW_WITHIN: Duration = Duration::from_secs(40);
+
+/// Numbers that nobody has tried yet, unless some are asked for.
+fn some_seeds(count: usize) -> Vec<u64> {
+    let given = std::env::var("THANE_SIM_BASE").ok().map(|text| text.parse().unwrap());
+    let base = given.unwrap_or_else(|| RandomState::new().build_hasher().finish() >> 24);
+    println!("seeds from THANE_SIM_BASE={base}");
+    seeds(base, count)
+}
+
+fn join(world: &mut World, host: HostId, seed: HostId) {
+    let to = world.addr(seed);
+    world.command(host, |node, now| node.join(now, &[to], Replay::Ignore).unwrap()).unwrap();
+}
+
+/// A cluster of 3 to 18 members that know each other.
+fn cluster(seed: u64) -> (World, Vec<HostId>) {
+    let mut world = World::new(seed, Quality::good());
+    let hosts: Vec<HostId> = (0..3 + seed as usize % 16)
+        .map(|number| {
+            // The planted bug reads what is sent.
+            let config = Config::lan(format!("n{number}"), world.next_addr());
+            world.add_host(Config { compression: false, ..config })
+        })
+        .collect();
+    for host in &hosts {
+        world.start(*host);
+        if *host != hosts[0] {
+            join(&mut world, *host, hosts[0]);
+        }
+    }
+    let count = hosts.len();
+    let formed = world.run_until(SECOND * 180, |world| {
+        hosts.iter().all(|host| world.node(*host).unwrap().stats().live == count)
+    });
+    assert!(formed, "seed {seed}: the cluster did not form");
+    (world, hosts)
+}
+
+/// Whether all who run hold the member for alive where it is.
+fn is_found(world: &World, moved: HostId) -> bool {
+    let (name, at) = (world.name(moved), world.addr(moved));
+    world.hosts().filter_map(|host| world.node(host)).all(|node| {
+        node.member(name).is_some_and(|member| member.status == Status::Alive && member.addr == at)
+    })
+}
+
+/// Crashes the second host and makes it anew elsewhere, before its death is noticed or after it. Gives how long it took until it was found,
+/// and whatever went wrong.
+fn recreate(seed: u64, bug: Option<fn() -> Box<dyn Saboteur>>) -> Result<Duration, String> {
+    let (mut world, hosts) = cluster(seed);
+    let moved = hosts[1];
+    let crash = if seed & 32 == 0 { Crash::Process } else { Crash::Machine };
+    world.crash(moved, crash);
+    let pause = if seed & 64 == 0 { MS * (100 + seed as u32 % 800) } else { SECOND * (2 + seed as u32 % 40) };
+    world.run_for(pause);
+    let is_forgotten = world
+        .hosts()
+        .filter_map(|host| world.node(host)?.member(world.name(moved)))
+        .all(|member| member.state == State::Forgotten);
+    let within = if is_forgotten { NEW_WITHIN } else { BACK_WITHIN };
+    world.move_host(moved);
+    if let Some(bug) = bug {
+        world.sabotage(moved, Boxed(bug()));
+    }
+    world.start(moved);
+    join(&mut world, moved, hosts[0]);
+    let from = world.now();
+    let what = format!("seed {seed}: {} hosts, {crash:?}, made anew after {pause:?}", hosts.len());
+    if !world.run_until(within, |world| is_found(world, moved)) {
+        return Err(format!("{what}: not found in time"));
+    }
+    let took = world.now().since(from);
+    world.run_for(SECOND * 60);
+    if world.hosts().any(|host| world.node(host).is_none()) {
+        return Err(format!("{what}: somebody has stopped"));
+    }
+    if !hosts.iter().all(|host| is_found(&world, *host)) {
+        return Err(format!("{what}: somebody was lost later"));
+    }
+    Ok(took)
+}
+
+#[test]
+fn who_is_made_anew_elsewhere_is_found_by_all_within_seconds() {
+    let results: Vec<Result<Duration, String>> =
+        some_seeds(200).into_iter().map(|seed| recreate(seed, None)).collect();
+    let wrong: Vec<&String> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+    assert!(wrong.is_empty(), "{} of {}: {wrong:#?}", wrong.len(), results.len());
+    let mut took: Vec<Duration> = results.into_iter().flatten().collect();
+    took.sort_unstable();
+    println!("found after {:?} in the middle, {:?} at most", took[took.len() / 2], took.last().unwrap());
+}
+
+#[derive(Debug)]
+struct Boxed(Box<dyn Saboteur>);
+
+impl Saboteur for Boxed {
+    fn puts_out(&mut self, at: Time, process: ProcessId, output: Output) -> Vec<Output> {
+        self.0.puts_out(at, process, output)
+    }
+}
+
+/// Announces itself without the goodbye that frees its name.
+#[derive(Debug)]
+struct Rude;
+
+impl Saboteur for Rude {
+    fn puts_out(&mut self, _: Time, _: ProcessId, output: Output) -> Vec<Output> {
+        // `From` is the first word of a goodbye, and of no announcement.
+        let says_goodbye = |bytes: &[u8]| bytes.windows(6).any(|part| part == b"\x83\xa4From");
+        match &output {
+            Output::Send { packet, .. } if says_goodbye(packet) => Vec::new(),
+            Output::Write { bytes, .. } if left_in(bytes) => Vec::new(),
+            _ => vec![output],
+        }
+    }
+}
+
+/// Whether a list of members has one that has left.
+fn left_in(bytes: &Bytes) -> bool {
+    bytes.windows(7).any(|part| part == b"\xa5State\x03")
+}
+
+#[test]
+fn a_member_that_does_not_free_its_name_is_found_out() {
+    // Before its death is noticed, by all of 18 hosts: nothing but the goodbye can help.
+    let seeds = (0..20).map(|n| 128 * n + 15);
+    let wrong = seeds.filter(|seed| recreate(*seed, Some(|| Box::new(Rude))).is_err()).count();
+    assert!(wrong > 10, "only {wrong} of 20 runs with the bug are found wrong");
+}
+
+/// Two living hosts of one name: one stays, the other stops, and nobody else is disturbed.
+#[test]
+fn of_two_namesakes_one_stays() {
+    for seed in some_seeds(150) {
+        let (mut world, hosts) = cluster(seed);
+        let at: SocketAddr = world.next_addr();
+        let twin = world.add_host(Config::lan("n1", at));
+        world.start(twin);
+        join(&mut world, twin, hosts[0]);
+        if seed & 32 == 0 {
+            // The one that was there stands still just then.
+            world.pause(hosts[1], MS * (seed as u32 % 6_000));
+        }
+        let ended = world.run_until(SECOND * 60, |world| {
+            [hosts[1], twin].iter().filter(|host| world.node(**host).is_some()).count() == 1
+        });
+        assert!(ended, "seed {seed}: both go on, or none");
+        world.run_for(SECOND * 60);
+        let stays = if world.node(twin).is_some() { twin } else { hosts[1] };
+        assert!(world.node(stays).is_some(), "seed {seed}: both have stopped");
+        assert!(seed & 32 == 0 || stays == hosts[1], "seed {seed}: the one that everybody knew has to go");
+        for host in hosts.iter().filter(|host| **host != hosts[1]).chain([&stays]) {
+            assert!(is_found(&world, *host), "seed {seed}: {} is not known to all", world.name(*host));
+        }
+    }
+}

@@ -1,0 +1,620 @@
+//! The directory of services in simulated clusters: what an owner says of its services is the same everywhere in the end, nobody else can
+//! change it, and a check that flaps floods nobody.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::layer::{Heard, Layer, LayerContext, Talk};
+use thane_core::services::command::{OwnRecord, ServicesAnswer};
+use thane_core::services::limits::{RECORD_BYTES_MAX, RECORDS_MAX};
+use thane_core::services::{Change, Memory, NUMBER, Services};
+use thane_core::{Config, Event, Node, Replay, Status, StreamId, Time};
+use thane_sim::{Crash, HostId, Latency, Loss, Quality, Rows, SimRng, World};
+
+/// How long a record may take to the disk, with one before it.
+const UNWRITTEN: Duration = Duration::from_millis(100);
+/// How long failed members are remembered.
+const REMEMBERED: Duration = Duration::from_secs(600);
+/// The most time until all have the same, once all can reach each other.
+const SETTLED_MAX: Duration = Duration::from_secs(180);
+
+type Records = BTreeMap<Arc<str>, Bytes>;
+
+/// The catalog of one member, from the changes that its view tells.
+#[derive(Debug, Clone, Default)]
+struct Catalog {
+    members: BTreeMap<Arc<str>, Status>,
+    records: BTreeMap<Arc<str>, Records>,
+}
+
+impl Catalog {
+    fn apply(&mut self, changes: Vec<Change>) {
+        for change in changes {
+            match change {
+                Change::Member(member) => _ = self.members.insert(Arc::clone(&member.name), member.status),
+                Change::MemberGone(name) => {
+                    self.members.remove(&name);
+                    self.records.remove(&name);
+                }
+                Change::Written { owner, id, record } => {
+                    assert!(self.members.contains_key(&owner), "a record of {owner}, who is no member");
+                    self.records.entry(owner).or_default().insert(id, record);
+                }
+                Change::Removed { owner, id } => {
+                    let records = self.records.entry(Arc::clone(&owner)).or_default();
+                    records.remove(&id);
+                    if records.is_empty() {
+                        self.records.remove(&owner);
+                    }
+                }
+            }
+        }
+    }
+}
+
+struct Cluster {
+    world: World,
+    hosts: Vec<HostId>,
+    has_disk: Vec<bool>,
+    /// What each owner says, and when it last changed that.
+    said: Vec<(Records, Time)>,
+    /// Whether the disk of each ended process has all that it said.
+    is_kept: Vec<bool>,
+    catalogs: Vec<Catalog>,
+    written: u64,
+}
+
+fn own(id: &str, record: Option<Bytes>) -> OwnRecord {
+    let private = record.clone().map(|it| it.slice(..it.len().min(3))).unwrap_or_default();
+    OwnRecord { id: id.into(), record, private }
+}
+
+impl Cluster {
+    fn new(seed: u64, quality: Quality, has_disk: &[bool]) -> Self {
+        let mut world = World::new(seed, quality);
+        let add = |(at, has_disk): (usize, &bool)| {
+            let config = Config::lan(format!("n{at}"), world.next_addr());
+            let host = world.add_host(Config {
+                services: true,
+                reconnect_timeout: REMEMBERED,
+                tombstone_timeout: REMEMBERED,
+                ..config
+            });
+            if *has_disk {
+                world.add_disk(host, false);
+            }
+            host
+        };
+        let hosts: Vec<_> = has_disk.iter().enumerate().map(add).collect();
+        let count = hosts.len();
+        let mut cluster = Self {
+            world,
+            hosts,
+            has_disk: has_disk.to_vec(),
+            said: vec![(Records::new(), Time::ZERO); count],
+            is_kept: vec![true; count],
+            catalogs: vec![Catalog::default(); count],
+            written: 0,
+        };
+        for at in 0..count {
+            cluster.world.start(cluster.hosts[at]);
+            cluster.join(at);
+        }
+        cluster
+    }
+
+    fn join(&mut self, at: usize) {
+        let host = self.hosts[at];
+        let is_alone = |world: &World| world.node(host).is_none_or(|node| node.members().count() < 2);
+        let others: Vec<SocketAddr> = self
+            .hosts
+            .iter()
+            .filter(|it| **it != host && self.world.node(**it).is_some())
+            .map(|it| self.world.addr(*it))
+            .collect();
+        for _ in 0..5 {
+            if others.is_empty() || !is_alone(&self.world) {
+                return;
+            }
+            self.world.command(host, |node, now| node.join(now, &others, Replay::Ignore));
+            self.world.run_until(Duration::from_secs(12), |world| !is_alone(world));
+        }
+    }
+
+    fn is_up(&self, at: usize) -> bool {
+        self.world.node(self.hosts[at]).is_some()
+    }
+
+    fn write(&mut self, at: usize, id: &str, record: Option<Bytes>) {
+        let answer = self.world.write_services(self.hosts[at], vec![own(id, record.clone())]);
+        assert!(matches!(answer, Some(Ok(ServicesAnswer::Written { .. }))), "{answer:?}");
+        let (said, changed) = &mut self.said[at];
+        match record {
+            Some(record) => _ = said.insert(id.into(), record),
+            None => _ = said.remove(id),
+        }
+        *changed = self.world.now();
+    }
+
+    /// Registers a service with another record, a short or a long one, or removes it.
+    fn change(&mut self, at: usize, rng: &mut SimRng) {
+        if !self.is_up(at) {
+            return;
+        }
+        self.written += 1;
+        let mut record = format!("{} of n{at} ", self.written);
+        if rng.chance(0.2) {
+            record = record.repeat(rng.between(50, 2000));
+        }
+        let id = format!("web-{}", rng.below(5));
+        self.write(at, &id, (!rng.chance(0.3)).then(|| record.into()));
+    }
+
+    fn crash(&mut self, at: usize, crash: Crash) {
+        if self.is_up(at) {
+            self.is_kept[at] = self.world.now().since(self.said[at].1) > UNWRITTEN;
+        }
+        self.world.crash(self.hosts[at], crash);
+        self.catalogs[at] = Catalog::default();
+    }
+
+    /// Starts a process, and takes what it has found on the disk for what this owner says.
+    fn restart(&mut self, at: usize) {
+        if self.is_up(at) {
+            return;
+        }
+        self.world.restart(self.hosts[at]);
+        let found: Records = self.own(at);
+        if !self.has_disk[at] {
+            assert!(found.is_empty());
+        } else if self.is_kept[at] {
+            assert_eq!(
+                found,
+                self.said[at].0,
+                "seed {}: n{at} has lost what it had written",
+                self.world.seed()
+            );
+        }
+        self.said[at].0 = found;
+        self.join(at);
+    }
+
+    fn own(&self, at: usize) -> Records {
+        let own = self.world.services(self.hosts[at]).view().own();
+        own.into_iter().map(|it| (it.id, it.record.unwrap())).collect()
+    }
+
+    fn leave(&mut self, at: usize) {
+        if self.is_up(at) {
+            let host = self.hosts[at];
+            self.is_kept[at] = self.world.now().since(self.said[at].1) > UNWRITTEN;
+            self.world.leave(host);
+            self.world.run_until(Duration::from_secs(30), |world| world.node(host).is_none());
+            self.catalogs[at] = Catalog::default();
+        }
+    }
+
+    fn look(&mut self, at: usize) {
+        let changes = self.world.services(self.hosts[at]).view().take_changes();
+        self.catalogs[at].apply(changes);
+    }
+
+    /// What all owners say, without those who have nothing.
+    fn all_said(&self) -> BTreeMap<Arc<str>, Records> {
+        let said = self.said.iter().enumerate().filter(|(_, (records, _))| !records.is_empty());
+        said.map(|(at, (records, _))| (format!("n{at}").into(), records.clone())).collect()
+    }
+
+    fn is_settled(&mut self) -> bool {
+        let said = self.all_said();
+        (0..self.hosts.len()).all(|at| {
+            self.look(at);
+            self.catalogs[at].records == said
+        })
+    }
+
+    /// Waits until each catalog has what the owners say, and nothing else. Returns how long that took.
+    fn settle(&mut self, most: Duration) -> Duration {
+        let since = self.world.now();
+        while !self.is_settled() {
+            assert!(
+                self.world.now().since(since) < most,
+                "seed {}: they do not agree after {most:?}: {:?}; but the owners say {:?}",
+                self.world.seed(),
+                self.catalogs.iter().map(short).collect::<Vec<_>>(),
+                self.all_said().keys().collect::<Vec<_>>()
+            );
+            self.world.run_for(Duration::from_millis(100));
+        }
+        self.world.now().since(since)
+    }
+
+    fn counters(&self, count: impl Fn(&Node) -> u64) -> u64 {
+        self.hosts.iter().filter_map(|host| self.world.node(*host)).map(count).sum()
+    }
+}
+
+/// The beginning of each record, for a message that people can read.
+fn short(catalog: &Catalog) -> Vec<String> {
+    let records =
+        catalog.records.iter().flat_map(|(owner, records)| records.iter().map(move |it| (owner, it)));
+    let text = |record: &Bytes| String::from_utf8_lossy(&record[..record.len().min(12)]).into_owned();
+    records.map(|(owner, (id, record))| format!("{owner}/{id}={}", text(record))).collect()
+}
+
+fn lossy() -> Quality {
+    Quality {
+        latency: Latency::Uniform { from: Duration::from_millis(1), to: Duration::from_millis(80) },
+        loss: Loss::Uniform(0.25),
+        duplication: 0.05,
+        ..Quality::good()
+    }
+}
+
+/// A cluster to which everything happens that can happen. `plant` gives its processes a bug.
+fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
+    let mut rng = SimRng::new(seed, "services", 0);
+    let members = rng.between(3, 7);
+    let has_disk: Vec<_> = (0..members).map(|_| rng.chance(0.6)).collect();
+    let quality = if rng.chance(0.7) { lossy() } else { Quality::good() };
+    let mut cluster = Cluster::new(seed, quality, &has_disk);
+    let mut backups: Vec<Option<Rows>> = vec![None; members];
+    let mut memories: Vec<Option<(Memory, Records)>> = vec![None; members];
+    for _ in 0..steps {
+        let at = rng.below(members);
+        let host = cluster.hosts[at];
+        if cluster.is_up(at) {
+            plant(&mut cluster.world.services(host));
+        }
+        match rng.below(100) {
+            0..=54 => cluster.change(at, &mut rng),
+            55..=58 => {
+                let some: Vec<_> = cluster.hosts.iter().filter(|_| rng.chance(0.5)).copied().collect();
+                cluster.world.partition(&some);
+            }
+            59..=64 => {
+                cluster.world.network_mut().heal();
+                cluster.world.run_for(Duration::from_secs(3));
+            }
+            65..=69 => cluster.crash(at, if rng.chance(0.5) { Crash::Process } else { Crash::Machine }),
+            70..=76 => cluster.restart(at),
+            77 => cluster.leave(at),
+            // A disk is copied, and put back another day.
+            78 if has_disk[at] => backups[at] = Some(cluster.world.rows(host).clone()),
+            79 if backups[at].is_some() => {
+                cluster.crash(at, Crash::Process);
+                *cluster.world.rows(host) = backups[at].take().unwrap();
+                cluster.is_kept[at] = false;
+                cluster.restart(at);
+            }
+            // A virtual machine goes back to a snapshot of its memory.
+            80..=81 if cluster.is_up(at) => {
+                let said = cluster.own(at);
+                memories[at] = Some((cluster.world.services(host).memory(), said));
+            }
+            82..=83 if cluster.is_up(at) && !has_disk[at] => {
+                if let Some((memory, said)) = memories[at].take() {
+                    cluster.world.services(host).set_back(memory);
+                    cluster.said[at].0 = said;
+                    cluster.catalogs[at] = Catalog::default();
+                }
+            }
+            // A member is wrong about another one.
+            84..=85 if cluster.is_up(at) => {
+                let other = format!("n{}", rng.below(members));
+                if other != format!("n{at}") {
+                    cluster.world.services(host).claim(&other, "web-1", "wrong".into());
+                }
+            }
+            _ => cluster.world.run_for(rng.span(Duration::from_millis(5), Duration::from_secs(2))),
+        }
+        (0..members)
+            .filter(|at| cluster.is_up(*at))
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|at| cluster.look(at));
+    }
+    cluster.world.network_mut().heal();
+    (0..members).for_each(|at| cluster.restart(at));
+    // Who began while it was cut off knows nobody.
+    (0..members).for_each(|at| cluster.join(at));
+    cluster
+}
+
+fn seeds(most: u64) -> std::ops::Range<u64> {
+    let asked = std::env::var("THANE_SEEDS").unwrap_or_default();
+    let (count, first) = asked.split_once('@').unwrap_or((&asked, "0"));
+    let first: u64 = first.parse().unwrap_or_default();
+    first..first + count.parse().unwrap_or(most)
+}
+
+#[test]
+fn what_an_owner_says_is_the_same_everywhere_in_the_end() {
+    for seed in seeds(40) {
+        eprintln!("seed {seed}");
+        trouble(seed, 120, |_| {}).settle(SETTLED_MAX);
+    }
+}
+
+#[test]
+fn an_owner_that_believes_others_is_found() {
+    assert!((0..100).any(|seed| {
+        let run = || trouble(seed, 120, Services::believe_others).settle(SETTLED_MAX);
+        panic::catch_unwind(AssertUnwindSafe(run)).is_err()
+    }));
+}
+
+#[test]
+fn nobody_but_the_owner_can_change_a_record() {
+    for seed in seeds(5) {
+        let mut cluster = Cluster::new(seed, Quality::good(), &[false; 5]);
+        cluster.write(0, "web", Some("blue".into()));
+        cluster.settle(Duration::from_secs(2));
+        for wrong in ["web", "db"] {
+            cluster.world.services(cluster.hosts[1]).claim("n0", wrong, "red".into());
+            // Its next news has it compare.
+            cluster.write(1, "other", Some(wrong.into()));
+            cluster.settle(Duration::from_secs(10));
+        }
+        assert!(cluster.counters(|node| node.counters().services_refutations) > 0);
+    }
+}
+
+#[test]
+fn everybody_hears_of_a_change_within_a_moment() {
+    let mut cluster = Cluster::new(1, Quality::good(), &[false; 20]);
+    cluster.world.run_for(Duration::from_secs(5));
+    for (id, size) in [("short", 1000), ("long", 2500), ("longest", RECORD_BYTES_MAX)] {
+        for record in [Some(vec![b'a'; size].into()), Some(vec![b'b'; size].into()), None] {
+            let is_removal = record.is_none();
+            cluster.write(7, id, record);
+            let since = cluster.world.now();
+            while !cluster.is_settled() {
+                cluster.world.run_for(Duration::from_millis(5));
+            }
+            let took = cluster.world.now().since(since);
+            let most = if size > 1000 && !is_removal { 500 } else { 150 };
+            assert!(took < Duration::from_millis(most), "{id} of {size} bytes took {took:?}");
+        }
+    }
+}
+
+#[test]
+fn who_comes_and_who_comes_back_is_complete_at_once() {
+    for seed in seeds(5) {
+        let mut cluster =
+            Cluster::new(seed, Quality::good(), &[true, false, true, false, true, false, true, false]);
+        for at in 0..8 {
+            for id in 0..5 {
+                cluster.write(at, &format!("web-{id}"), Some(format!("{at} {id}").into()));
+            }
+        }
+        cluster.settle(Duration::from_secs(5));
+        for (at, away) in [(0, 1), (1, 1), (2, 60), (3, 60), (4, 700), (5, 700)] {
+            cluster.crash(at, Crash::Machine);
+            cluster.world.run_for(Duration::from_secs(away));
+            cluster.look(7);
+            let name = format!("n{at}");
+            let is_known = cluster.catalogs[7].records.contains_key(&*name);
+            assert_eq!(is_known, away < REMEMBERED.as_secs(), "{name} after {away} s");
+            cluster.restart(at);
+            let took = cluster.settle(Duration::from_secs(10));
+            assert!(took <= Duration::from_secs(2), "seed {seed}: {name} took {took:?} after {away} s");
+        }
+        for at in [6, 7] {
+            cluster.leave(at);
+            let said = std::mem::take(&mut cluster.said[at].0);
+            let is_gone = |it: &Cluster| !it.catalogs[0].records.contains_key(&*format!("n{at}"));
+            let since = cluster.world.now();
+            while !is_gone(&cluster) {
+                assert!(cluster.world.now().since(since) < Duration::from_secs(1));
+                cluster.world.run_for(Duration::from_millis(20));
+                cluster.look(0);
+            }
+            cluster.said[at].0 = said;
+            cluster.restart(at);
+            let took = cluster.settle(Duration::from_secs(10));
+            assert!(took <= Duration::from_secs(2), "seed {seed}: n{at} took {took:?} after it had left");
+        }
+    }
+}
+
+/// Nobody notices an end that is so short, so nobody greets the member when it is back.
+#[test]
+fn who_has_nothing_and_is_started_anew_at_once_knows_the_others_at_once() {
+    for seed in seeds(5) {
+        let mut cluster = Cluster::new(seed, Quality::good(), &[false; 5]);
+        cluster.write(0, "web", Some("blue".into()));
+        cluster.write(1, "db", Some("red".into()));
+        cluster.settle(Duration::from_secs(5));
+        for at in [4, 1] {
+            cluster.crash(at, Crash::Process);
+            cluster.world.run_for(Duration::from_millis(20));
+            cluster.restart(at);
+            let took = cluster.settle(Duration::from_secs(60));
+            assert!(took <= Duration::from_secs(1), "seed {seed}: n{at} took {took:?}");
+        }
+    }
+}
+
+#[test]
+fn who_is_started_anew_without_services_has_none() {
+    let mut cluster = Cluster::new(1, Quality::good(), &[false; 5]);
+    cluster.write(0, "web", Some("blue".into()));
+    cluster.write(1, "db", Some("red".into()));
+    cluster.settle(Duration::from_secs(5));
+    cluster.world.crash(cluster.hosts[1], Crash::Process);
+    cluster.world.set_services(cluster.hosts[1], false);
+    cluster.world.run_for(Duration::from_millis(20));
+    cluster.world.restart(cluster.hosts[1]);
+    cluster.join(1);
+    let since = cluster.world.now();
+    let is_known = |it: &mut Cluster| {
+        [0, 2, 3, 4].into_iter().any(|at| {
+            it.look(at);
+            it.catalogs[at].records.contains_key("n1")
+        })
+    };
+    while is_known(&mut cluster) {
+        assert!(cluster.world.now().since(since) < Duration::from_secs(120));
+        cluster.world.run_for(Duration::from_secs(1));
+    }
+    cluster.world.run_for(Duration::from_secs(60));
+    assert!(!is_known(&mut cluster), "a member has told it to another one again");
+}
+
+#[test]
+fn a_failed_member_is_told_at_once_and_keeps_its_records() {
+    let mut cluster = Cluster::new(3, Quality::good(), &[false; 4]);
+    cluster.write(1, "web", Some("blue".into()));
+    cluster.settle(Duration::from_secs(2));
+    let host = cluster.hosts[0];
+    cluster.crash(1, Crash::Machine);
+    let has_failed = |world: &World| {
+        world
+            .node(host)
+            .is_some_and(|node| node.members().any(|it| &*it.name == "n1" && it.status == Status::Failed))
+    };
+    assert!(cluster.world.run_until(Duration::from_secs(60), has_failed));
+    cluster.look(0);
+    assert_eq!(cluster.catalogs[0].members["n1"], Status::Failed);
+    assert_eq!(cluster.catalogs[0].records["n1"]["web"], "blue");
+    assert_eq!(cluster.catalogs[0].members["n0"], Status::Alive, "its own member is told too");
+}
+
+/// Bytes that a cluster of 10 sends while one check changes its state a thousand times, within 100 seconds.
+fn flap(plant: fn(&mut Services)) -> u64 {
+    let mut cluster = Cluster::new(1, Quality::good(), &[false; 10]);
+    cluster.world.run_for(Duration::from_secs(5));
+    plant(&mut cluster.world.services(cluster.hosts[0]));
+    let sent = |it: &Cluster| it.counters(|node| node.counters().packet_bytes_sent);
+    let before = sent(&cluster);
+    for state in 0..1000 {
+        cluster.write(0, "web", Some(format!("{state} {}", "x".repeat(500)).into()));
+        cluster.world.run_for(Duration::from_millis(100));
+    }
+    let bytes = sent(&cluster) - before;
+    cluster.settle(Duration::from_secs(5));
+    bytes
+}
+
+#[test]
+fn a_check_that_flaps_floods_nobody() {
+    // For each of 10 members and 100 seconds.
+    let most = 2500 * 10 * 100;
+    let (found, planted) = (flap(|_| {}), flap(Services::publish_everything));
+    assert!(found < most && planted > most, "{found} and {planted} bytes, of {most}");
+}
+
+/// The directory of a member, and how many bytes it has said in exchanges of state.
+#[derive(Debug)]
+struct Overheard(Services, Arc<AtomicUsize>);
+
+impl Layer for Overheard {
+    fn number(&self) -> u8 {
+        NUMBER
+    }
+
+    fn hear(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
+        self.1.fetch_add(message.len(), Ordering::Relaxed);
+        self.0.hear(cx, from, message)
+    }
+
+    fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
+        let said = self.0.exchange(cx, heard);
+        self.1.fetch_add(said.as_ref().map_or(0, Vec::len), Ordering::Relaxed);
+        said
+    }
+
+    fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
+        self.0.timer(cx, timer);
+    }
+
+    fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        self.0.command(cx, command)
+    }
+
+    fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
+        self.0.member_changed(cx, event);
+    }
+
+    fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.talk(cx, stream, what);
+    }
+}
+
+#[test]
+fn a_cluster_without_records_says_nothing() {
+    let mut world = World::new(1, Quality::good());
+    let said = Arc::new(AtomicUsize::new(0));
+    let hosts: Vec<_> = (0..6)
+        .map(|at| {
+            let config = Config::lan(format!("n{at}"), world.next_addr());
+            let host = world.add_host(Config { services: true, ..config });
+            let said = Arc::clone(&said);
+            world
+                .set_layers(host, move |_| vec![Box::new(Overheard(Services::default(), Arc::clone(&said)))]);
+            host
+        })
+        .collect();
+    let seed = world.addr(hosts[0]);
+    for host in &hosts {
+        world.start(*host);
+        world.command(*host, |node, now| node.join(now, &[seed], Replay::Ignore));
+        world.run_for(Duration::from_secs(20));
+    }
+    assert!(said.swap(0, Ordering::Relaxed) < 1000, "newcomers ask once");
+    world.crash(hosts[3], Crash::Machine);
+    world.run_for(Duration::from_secs(200));
+    assert_eq!(said.load(Ordering::Relaxed), 0);
+    world.write_services(hosts[1], vec![own("web", Some("blue".into()))]).unwrap().unwrap();
+    world.run_for(Duration::from_secs(1));
+    assert!(said.load(Ordering::Relaxed) > 0);
+}
+
+#[test]
+fn a_large_cluster_at_rest_sends_next_to_nothing() {
+    let mut cluster = Cluster::new(1, Quality::good(), &[false; 200]);
+    for at in 0..200 {
+        for id in 0..5 {
+            cluster.write(at, &format!("web-{id}"), Some(format!("{at} {id} {}", "x".repeat(150)).into()));
+        }
+    }
+    cluster.settle(Duration::from_secs(20));
+    cluster.world.run_for(Duration::from_secs(60));
+    let sent = |it: &Cluster| {
+        it.counters(|node| node.counters().packet_bytes_sent + node.counters().stream_bytes_sent)
+    };
+    let before = sent(&cluster);
+    cluster.world.run_for(Duration::from_secs(120));
+    let rate = (sent(&cluster) - before) / 120 / 200;
+    assert!(rate < 150, "{rate} bytes a second");
+}
+
+#[test]
+fn what_does_not_fit_is_refused_with_what_to_do() {
+    let mut cluster = Cluster::new(1, Quality::good(), &[false]);
+    let mut write = |records| cluster.world.write_services(cluster.hosts[0], records).unwrap();
+    let many = |count: usize| (0..count).map(|it| own(&it.to_string(), Some("x".into()))).collect();
+    let long = |count: usize| {
+        (0..count).map(|it| own(&it.to_string(), Some(vec![0; RECORD_BYTES_MAX].into()))).collect()
+    };
+    for (records, expected) in [
+        (vec![own(&"n".repeat(2000), None)], "make it shorter"),
+        (vec![own("web", Some(vec![0; RECORD_BYTES_MAX + 1].into()))], "make it shorter"),
+        (many(RECORDS_MAX + 1), "deregister some"),
+        (long(2000), "deregister some"),
+    ] {
+        let refused = write(records).unwrap_err();
+        assert!(refused.contains(expected), "{refused}");
+    }
+    write(many(RECORDS_MAX)).unwrap();
+    write(many(10)).unwrap();
+    assert!(write(vec![own("one more", Some("x".into()))]).unwrap_err().contains("deregister some"));
+}

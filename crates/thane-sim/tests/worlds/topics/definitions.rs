@@ -1,0 +1,197 @@
+//! Which definition of a topic wins, and what becomes of the messages of the others.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
+use thane_core::topics::settings::{Order, Words};
+use thane_core::{Node, Time, topics};
+use thane_sim::check::topic_outlives_others_of_its_name;
+use thane_sim::{Crash, DiskFault, HostId, ProcessId, Quality, Saboteur, World};
+
+use super::cluster::{Cluster, TOPIC, ids, payloads, topics_at};
+
+/// Two definitions at once have different orders. What was kept under the one that does not count is no hindrance later.
+#[test]
+fn who_has_kept_a_topic_under_another_order_starts_again() {
+    for seed in 0..10 {
+        let equip = |world: &mut World, host: HostId| world.add_disk(host, false);
+        let mut cluster = Cluster::with(seed, Quality::good(), 4, equip);
+        let half = cluster.hosts[2..].to_vec();
+        cluster.world.partition(&half);
+        cluster.create(&[("order", "none")]);
+        let settings = [("order".to_owned(), "causal".to_owned())].into();
+        cluster.ask(3, TopicCommand::Create { name: TOPIC.to_owned(), settings }).unwrap();
+        for number in 0..9 {
+            cluster.publish(0, &[format!("first {number}")]);
+            cluster.publish(3, &[format!("other {number}")]);
+            cluster.world.run_for(Duration::from_millis(200));
+        }
+        cluster.world.network_mut().heal();
+        cluster.wait_until(|cluster: &mut Cluster| {
+            (0..4)
+                .all(|at: usize| cluster.world.node(cluster.hosts[at]).is_some_and(|it| it.stats().live == 4))
+        });
+        cluster.world.run_for(Duration::from_secs(10));
+        cluster.publish(1, &["after".to_owned()]);
+        cluster.world.run_for(Duration::from_secs(2));
+        for at in 0..4 {
+            let before = ids(&cluster.told(at));
+            cluster.world.crash(cluster.hosts[at], Crash::Machine);
+            cluster.restart(at);
+            assert_eq!(ids(&cluster.told(at))[..before.len()], before, "seed {seed}");
+        }
+    }
+}
+
+/// Two halves define a topic of one name, with other settings, and publish to it.
+#[test]
+fn halves_that_were_apart_agree_on_one_definition_and_all_its_messages() {
+    for seed in 0..10 {
+        let mut cluster = Cluster::new(seed, Quality::good(), 6);
+        let half = cluster.hosts[3..].to_vec();
+        cluster.world.partition(&half);
+        cluster.create(&[("keep", "1000")]);
+        let settings: Words = [("keep".to_owned(), "2000".to_owned())].into();
+        cluster.ask(5, TopicCommand::Create { name: TOPIC.to_owned(), settings }).unwrap();
+        // Some turn to the other half first.
+        cluster.wait_until(|cluster: &mut Cluster| {
+            (0..6).all(|at: usize| cluster.ask(at, TopicCommand::List) != Ok(TopicAnswer::Topics(Vec::new())))
+        });
+        for at in 0..6 {
+            cluster.publish(at, &[format!("from {at}")]);
+        }
+        cluster.wait_until(|cluster: &mut Cluster| (0..6).all(|at: usize| cluster.told(at).len() == 3));
+        cluster.world.network_mut().heal();
+        cluster.world.run_for(Duration::from_secs(60));
+        assert_eq!(cluster.wrong(Order::Sender, true), [""; 0], "seed {seed}");
+        let lists: Vec<TopicAnswer> =
+            (0..6).map(|at: usize| cluster.ask(at, TopicCommand::List).unwrap()).collect();
+        let settings = |list: &TopicAnswer| match list {
+            TopicAnswer::Topics(topics) => topics[0].settings.clone(),
+            other => panic!("{other:?}"),
+        };
+        assert!(lists.iter().all(|list: &TopicAnswer| settings(list) == settings(&lists[0])), "seed {seed}");
+        cluster.ask(2, TopicCommand::Delete { name: TOPIC.to_owned() }).unwrap();
+        cluster.world.run_for(Duration::from_secs(5));
+        for at in 0..6 {
+            assert_eq!(
+                cluster.ask(at, TopicCommand::List),
+                Ok(TopicAnswer::Topics(Vec::new())),
+                "seed {seed}"
+            );
+        }
+    }
+}
+
+/// A cluster with messages in its topic, and a machine outside that makes a topic of the same name, and perhaps publishes to it.
+fn with_newcomer(seed: u64, own: &[String]) -> Cluster {
+    let mut cluster = Cluster::new(seed, Quality::good(), 5);
+    cluster.world.crash(cluster.hosts[4], Crash::Process);
+    cluster.create(&[("order", "causal"), ("token", "ed25519")]);
+    cluster.world.run_for(Duration::from_secs(2));
+    for number in 0..20 {
+        cluster.publish(number % 4, &[format!("{number}")]);
+        cluster.world.run_for(Duration::from_millis(50));
+    }
+    cluster.world.run_for(Duration::from_secs(3));
+    cluster.world.start(cluster.hosts[4]);
+    cluster.ask(4, TopicCommand::Create { name: TOPIC.to_owned(), settings: Words::new() }).unwrap();
+    if !own.is_empty() {
+        let payloads = own.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
+        let publish = TopicCommand::Publish { topic: TOPIC.to_owned(), time: 1, payloads };
+        cluster.ask(4, publish).unwrap();
+    }
+    cluster.join(4);
+    cluster
+}
+
+/// What is wrong with the topic of a cluster after a newcomer has made one of the same name.
+fn changed_by_newcomer(cluster: &mut Cluster) -> Vec<String> {
+    let settings =
+        [("order", "causal"), ("token", "ed25519")].map(|(name, value)| (name.into(), value.into()));
+    let have = (0..5)
+        .map(|at| {
+            let settings = topics_at(cluster, at).remove(TOPIC).unwrap_or_default();
+            (format!("n{at}"), (settings, cluster.told(at)))
+        })
+        .collect();
+    topic_outlives_others_of_its_name((&settings.into(), &cluster.published), &have)
+}
+
+#[test]
+fn a_topic_that_a_newcomer_makes_takes_nothing_from_the_cluster() {
+    for seed in 0..20 {
+        let mut cluster = with_newcomer(seed, &[]);
+        cluster.world.run_for(Duration::from_secs(10));
+        assert_eq!(changed_by_newcomer(&mut cluster), [""; 0], "seed {seed}");
+        assert_eq!(topics_at(&mut cluster, 4).len(), 1, "seed {seed}: nothing is left of its own");
+    }
+}
+
+/// The bug: a member tells the others of its own topic as if it were a later one.
+#[derive(Debug, Clone, Default)]
+struct Insists(bool);
+
+impl Saboteur for Insists {
+    fn meddles(&mut self, _: Time, _: ProcessId, node: &mut Node) {
+        let now = node.now();
+        if !self.0 && node.members().count() == 5 && now > Time::ZERO + Duration::from_secs(15) {
+            self.0 = true;
+            let name = TOPIC.to_owned();
+            for command in [
+                TopicCommand::Delete { name: name.clone() },
+                TopicCommand::Create { name, settings: Words::new() },
+            ] {
+                node.command_topics(now, command).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn a_newcomer_that_insists_on_its_own_topic_is_found() {
+    let mut cluster = with_newcomer(0, &[]);
+    let newcomer = cluster.hosts[4];
+    cluster.world.sabotage(newcomer, Insists::default());
+    cluster.world.run_for(Duration::from_secs(20));
+    let wrong = changed_by_newcomer(&mut cluster).join("; ");
+    assert!(wrong.contains("n0 has another topic: order is no longer causal"), "{wrong}");
+    assert!(wrong.contains("n0 has lost 20 messages"), "{wrong}");
+}
+
+#[test]
+fn messages_of_a_topic_that_gives_way_are_there_under_another_name() {
+    for seed in 0..10 {
+        let mut cluster = with_newcomer(seed, &["early".to_owned()]);
+        cluster.world.run_for(Duration::from_secs(10));
+        assert_eq!(cluster.wrong(Order::Causal, true), [""; 0], "seed {seed}");
+        let topics = topics_at(&mut cluster, 4);
+        let (aside, _) = topics.iter().find(|(_, settings)| settings.get("was").is_some()).unwrap();
+        let read = TopicCommand::Read { topic: aside.clone(), from: StartAt::Oldest, count: 9, bytes: 999 };
+        let Ok(TopicAnswer::Read { items, .. }) = cluster.ask(4, read) else { panic!("seed {seed}") };
+        assert_eq!(payloads(&items), ["early"], "seed {seed}");
+        assert_eq!(cluster.ask(4, TopicCommand::Delete { name: aside.clone() }), Ok(TopicAnswer::Done));
+        assert_eq!(topics_at(&mut cluster, 4).len(), 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_topic_that_is_deleted_while_the_disk_fails_stays_away() {
+    let equip = |world: &mut World, host: HostId| world.add_disk(host, false);
+    for seed in 0..5 {
+        let mut cluster = Cluster::with(seed, Quality::good(), 2, equip);
+        cluster.create(&[]);
+        cluster.world.run_for(Duration::from_secs(1));
+        cluster.publish(0, &["gone".to_owned()]);
+        cluster.world.run_for(Duration::from_secs(2));
+        cluster.world.break_disk(cluster.hosts[1], DiskFault::Full, Duration::from_secs(5));
+        cluster.ask(1, TopicCommand::Delete { name: TOPIC.to_owned() }).unwrap();
+        cluster.world.run_for(Duration::from_secs(30));
+        let rows = cluster.world.rows(cluster.hosts[1]).of(topics::NUMBER);
+        assert!(rows.keys().all(|key| !matches!(key[0], b'e' | b's')), "seed {seed}");
+        cluster.world.crash(cluster.hosts[1], Crash::Machine);
+        cluster.restart(1);
+        assert_eq!(topics_at(&mut cluster, 1).len(), 0, "seed {seed}");
+    }
+}

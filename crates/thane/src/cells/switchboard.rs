@@ -1,0 +1,156 @@
+//! Routes the answers of other cells to their callers, and their requests to services.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::cells::{CallError, Command, NUMBER, Request, Told};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::{Cells, FleetError, events, keys, members, service};
+use crate::node::{Inner, Node};
+
+type Execute =
+    Arc<dyn Fn(Bytes) -> Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send>> + Send + Sync>;
+/// An answer with the time that it took.
+type Timed = Result<(Bytes, Duration), CallError>;
+
+/// The core bounds the number of calls in both directions.
+#[derive(Default)]
+pub(crate) struct Switchboard(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    last_id: u64,
+    waiting: BTreeMap<u64, oneshot::Sender<Timed>>,
+    services: BTreeMap<u8, (Handle, Execute)>,
+    /// By the stream of the request.
+    executing: BTreeMap<u64, AbortHandle>,
+}
+
+/// A service that other cells can call: see [`Cells::serve`].
+#[must_use = "the service ends when this is dropped"]
+pub struct Serving {
+    switchboard: Arc<Switchboard>,
+    service: u8,
+    execute: Execute,
+}
+
+impl fmt::Debug for Serving {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Serving").field("service", &self.service).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Serving {
+    fn drop(&mut self) {
+        // A successor with the same number stays.
+        self.switchboard.state().services.retain(|_, (_, it)| !Arc::ptr_eq(it, &self.execute));
+    }
+}
+
+impl Switchboard {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn register(self: &Arc<Self>, service: u8, execute: Execute) -> Serving {
+        self.state().services.insert(service, (Handle::current(), Arc::clone(&execute)));
+        Serving { switchboard: Arc::clone(self), service, execute }
+    }
+
+    /// Handles a message of the layer.
+    pub(crate) fn told(&self, what: &Bytes, node: &Weak<Inner>) {
+        let mut state = self.state();
+        match (Told::decode(what), node.upgrade()) {
+            (Ok(Told::Ended { id, answer, took }), _) => {
+                state.waiting.remove(&id).map(|reply| reply.send(answer.map(|body| (body, took))));
+            }
+            (Ok(Told::Abandoned { stream }), _) => {
+                state.executing.remove(&stream).iter().for_each(AbortHandle::abort);
+            }
+            (Ok(Told::Called { stream, service, body }), Some(inner)) => {
+                let node = Node { inner };
+                let task = tokio::spawn(async move {
+                    let answer = execute(&node, service, body).await;
+                    node.inner.switchboard.state().executing.remove(&stream);
+                    // If the node has stopped, the caller sees the stream break.
+                    _ = node.command_layer(NUMBER, Command::Answer { stream, answer }.encode()).await;
+                });
+                state.executing.insert(stream, task.abort_handle());
+            }
+            (Ok(Told::Called { .. }), None) => {}
+            (Err(error), _) => {
+                tracing::error!(target: "thane::driver", kind = "call_unread", %error, "a call cannot be read: a bug in thane, please report it");
+            }
+        }
+    }
+
+    /// The node has stopped.
+    pub(crate) fn end(&self) {
+        let ended = std::mem::take(&mut *self.state());
+        ended.executing.values().for_each(AbortHandle::abort);
+    }
+}
+
+async fn execute(node: &Node, service: u8, body: Bytes) -> Result<Bytes, CallError> {
+    let executed = match service {
+        service::EVENTS => events::execute(node, &body).await,
+        service::MEMBERS => members::execute(node, &body).await,
+        service::KEYS => keys::execute(node, &body).await,
+        _ => {
+            let found = node.inner.switchboard.state().services.get(&service).cloned();
+            let (runtime, execute) = found.ok_or_else(|| {
+                CallError::Unreached(format!("{} does not answer such requests", node.name()))
+            })?;
+            let mut task = JoinSet::new();
+            task.spawn_on(async move { execute(body).await }, &runtime);
+            task.join_next().await.and_then(Result::ok).ok_or(CallError::Uncertain)?
+        }
+    };
+    executed.map_err(CallError::Failed)
+}
+
+/// Cancels a call when its caller stops waiting.
+struct Waiting<'a> {
+    node: &'a Node,
+    id: u64,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if self.node.inner.switchboard.state().waiting.remove(&self.id).is_some() {
+            let (node, cancel) = (self.node.clone(), Command::Cancel { id: self.id }.encode());
+            self.node.inner.runtime.spawn(async move { node.command_layer(NUMBER, cancel).await });
+        }
+    }
+}
+
+impl Cells {
+    pub(super) async fn send(&self, request: Request, patience: Duration) -> Timed {
+        let node = &self.node;
+        self.own().ok_or_else(|| CallError::Unreached(FleetError::NoCell.to_string()))?;
+        let call = async {
+            if self.is_own(&request.cell) {
+                return Ok((execute(node, request.service, request.body).await?, Duration::ZERO));
+            }
+            let (reply, answer) = oneshot::channel();
+            let waiting = {
+                let mut state = node.inner.switchboard.state();
+                state.last_id += 1;
+                let id = state.last_id;
+                state.waiting.insert(id, reply);
+                Waiting { node, id }
+            };
+            let begun = node.command_layer(NUMBER, Command::Call { id: waiting.id, request }.encode()).await;
+            begun.map_err(|refused| CallError::Unreached(refused.to_string()))?;
+            answer.await.unwrap_or(Err(CallError::Uncertain))
+        };
+        node.within(patience, Box::pin(call)).await.unwrap_or(Err(CallError::Uncertain))
+    }
+}
