@@ -251,12 +251,12 @@ impl command::Command for Command {
     type Layer = Calls;
     type Answer = ();
 
-    fn execute(self, calls: &mut Calls, cx: &mut LayerContext<'_>) -> Result<(), String> {
+    fn execute(self, calls: &mut Calls, cx: &mut LayerContext<'_>) -> Result<(), crate::Error> {
         match self {
             Self::Call { member, line, service, id, body } => {
                 calls
                     .call(cx, (member, line), (id, service), &body)
-                    .map_err(|refused| refused.to_string())?;
+                    .map_err(|refused| crate::Error::unavailable(refused.to_string()))?;
             }
             Self::Answer { stream, id, status, body } => {
                 let stream = StreamId(stream);

@@ -3,16 +3,18 @@
 use std::any::Any;
 
 use bytes::Bytes;
+use thane_wire::Error;
 use thane_wire::wire::{self, Wire};
 
 use crate::layer::{Layer, LayerContext};
+use crate::output::CommandError;
 
 /// A command to one of Thane's own layers.
 pub(crate) trait Command: Wire {
     type Layer: Layer;
     type Answer: Wire;
 
-    fn execute(self, layer: &mut Self::Layer, cx: &mut LayerContext<'_>) -> Result<Self::Answer, String>;
+    fn execute(self, layer: &mut Self::Layer, cx: &mut LayerContext<'_>) -> Result<Self::Answer, Error>;
 }
 
 /// Executes a command on the layer that has its number.
@@ -20,14 +22,27 @@ pub(crate) fn execute<C: Command>(
     layer: &mut dyn Layer,
     cx: &mut LayerContext<'_>,
     command: C,
-) -> Result<C::Answer, String> {
+) -> Result<C::Answer, CommandError> {
     let own: &mut dyn Any = layer;
     if let Some(own) = own.downcast_mut() {
-        return command.execute(own, cx);
+        return command.execute(own, cx).map_err(CommandError::Typed);
     }
     // An application may wrap the layer in one of its own, which has only the public interface.
-    let answer = layer.command(cx, &wire::encode(&command))?;
-    wire::decode(&answer).map_err(|error| error.to_string())
+    let answer = layer.command(cx, &wire::encode(&command)).map_err(CommandError::Layer)?;
+    wire::decode(&answer).map_err(|error| CommandError::Layer(error.to_string()))
+}
+
+/// Like [`execute`], for a command and an answer in their encoded form.
+pub(crate) fn execute_bytes<C: Command>(
+    layer: &mut dyn Layer,
+    cx: &mut LayerContext<'_>,
+    command: &[u8],
+) -> Result<Bytes, CommandError> {
+    let own: &mut dyn Any = layer;
+    match own.downcast_mut() {
+        Some(own) => decode_and_execute::<C>(own, cx, command).map_err(CommandError::Typed),
+        None => layer.command(cx, command).map_err(CommandError::Layer),
+    }
 }
 
 /// [`Layer::command`] of Thane's own layers.
@@ -36,6 +51,15 @@ pub(crate) fn execute_encoded<C: Command>(
     cx: &mut LayerContext<'_>,
     command: &[u8],
 ) -> Result<Bytes, String> {
-    let command: C = wire::decode(&Bytes::copy_from_slice(command)).map_err(|error| error.to_string())?;
+    decode_and_execute::<C>(layer, cx, command).map_err(|error| error.to_string())
+}
+
+fn decode_and_execute<C: Command>(
+    layer: &mut C::Layer,
+    cx: &mut LayerContext<'_>,
+    command: &[u8],
+) -> Result<Bytes, Error> {
+    let command: C =
+        wire::decode(&Bytes::copy_from_slice(command)).map_err(|error| Error::invalid(error.to_string()))?;
     Ok(wire::encode(&command.execute(layer, cx)?).into())
 }

@@ -3,7 +3,7 @@
 //! Nothing imports this module, so it may know every layer.
 
 use crate::calls;
-use crate::command::execute;
+use crate::command::{execute, execute_bytes};
 use crate::input::{Answer, Input};
 use crate::kv;
 use crate::kv::command::{KvAnswer, KvCommand};
@@ -58,6 +58,12 @@ impl Node {
             Input::Respond { query, payload } => return Answer::Respond(self.respond(now, query, &payload)),
             Input::Keys { command, relay_factor } => {
                 return Answer::Op(self.keys(now, &command, relay_factor));
+            }
+            // The shared store has no input of its own, and `Layer::command` would lose the kinds of its errors.
+            Input::Layer { layer: layer @ kv::SHARED_NUMBER, command } => {
+                let answer =
+                    self.ask_layer(now, layer, |it, cx| execute_bytes::<KvCommand>(it, cx, &command));
+                return Answer::Layer(answer);
             }
             Input::Layer { layer, command } => {
                 return Answer::Layer(self.command_layer(now, layer, &command));

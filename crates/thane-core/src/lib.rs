@@ -159,7 +159,7 @@ pub use sealing::{Entropy, KeyUse};
 pub use stats::{Counters, Stats};
 pub use thane_wire::coordinate::Coordinate;
 pub use thane_wire::tags::Tags;
-pub use thane_wire::{Key, KeyError, Keyring};
+pub use thane_wire::{Error, ErrorCode, ErrorKind, Key, KeyError, Keyring};
 pub use time::Time;
 
 /// The former name of [`Capabilities`].

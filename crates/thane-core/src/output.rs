@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::Keyring;
+use thane_wire::{ErrorCode, ErrorKind};
 use thiserror::Error;
 
 use crate::delegate::Veto;
@@ -210,7 +211,7 @@ impl fmt::Debug for CommandError {
     }
 }
 
-/// Why a command was refused. Nothing has changed.
+/// Why a command failed. Nothing has changed, unless the error is [in doubt](ErrorKind::InDoubt).
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CommandError {
@@ -272,9 +273,13 @@ pub enum CommandError {
         /// When it is worth another try.
         retry_after: Duration,
     },
-    /// In the words of a layer.
+    /// A layer has refused the command, and gives only a message.
     #[error("{0}")]
     Layer(String),
+    /// One of Thane's own layers has refused the command. It takes the place of [`CommandError::Layer`] on a node with
+    /// [typed errors](crate::Node::use_typed_errors).
+    #[error(transparent)]
+    Typed(thane_wire::Error),
     /// A command is for a layer that this node does not have.
     #[error("there is no layer {number} here")]
     NoLayer {
@@ -284,4 +289,32 @@ pub enum CommandError {
     /// Tags over 512 bytes encoded.
     #[error("Encoded length of tags exceeds limit of 512 bytes")]
     TagsTooLarge,
+}
+
+impl CommandError {
+    /// The class of the failure. [`CommandError::Layer`] is unclassified, and therefore [`ErrorKind::Internal`].
+    pub fn kind(&self) -> ErrorKind {
+        thane_wire::Error::from(self.clone()).kind()
+    }
+}
+
+impl From<CommandError> for thane_wire::Error {
+    fn from(error: CommandError) -> Self {
+        let message = error.to_string();
+        match error {
+            CommandError::Typed(error) => error,
+            CommandError::JoinAfterLeave => Self::coded(ErrorCode::JoinAfterLeave, message),
+            CommandError::LeaveInProgress => Self::conflict(message),
+            CommandError::Stopped => Self::coded(ErrorCode::Stopped, message),
+            CommandError::UserEventTooLarge { .. } | CommandError::EncodedUserEventTooLarge { .. } => {
+                Self::coded(ErrorCode::EventTooLarge, message)
+            }
+            CommandError::QueryTooLarge { .. } => Self::coded(ErrorCode::QueryTooLarge, message),
+            CommandError::TagsTooLarge => Self::coded(ErrorCode::TagsTooLarge, message),
+            CommandError::NeverFits { .. } => Self::invalid(message),
+            CommandError::NotSupported | CommandError::NoLayer { .. } => Self::disabled(message),
+            CommandError::TooManyQueries { .. } | CommandError::NotYet { .. } => Self::overloaded(message),
+            CommandError::Layer(_) => Self::internal(message),
+        }
+    }
 }

@@ -89,6 +89,19 @@ pub enum RegistryError {
     NotWritten(#[from] WriteError),
 }
 
+impl From<RegistryError> for thane::Error {
+    fn from(error: RegistryError) -> Self {
+        let message = error.to_string();
+        match error {
+            RegistryError::UnknownService(_) | RegistryError::UnknownCheck(_) => Self::not_found(message),
+            RegistryError::NotReported(_) | RegistryError::Invalid(_) => Self::invalid(message),
+            RegistryError::ScriptFromProgram(_) | RegistryError::TagsAreFixed(_) => Self::denied(message),
+            RegistryError::Unreadable { .. } => Self::internal(message),
+            RegistryError::NotWritten(error) => error.into(),
+        }
+    }
+}
+
 /// A check of this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnCheck {

@@ -17,6 +17,7 @@
 //! | [`serf`] | Serf's messages, carried as memberlist user messages and push/pull user state |
 //! | [`tags`], [`filter`], [`coordinate`] | what travels inside them |
 //! | [`rpc`] | the agent's RPC: headers, bodies, records |
+//! | [`Error`], [`legacy_errors`] | the kinds of errors that requests have, and how those without a kind are classified |
 //! | [`snapshot`], [`keyring_file`] | lines and files that Serf leaves on disk |
 //! | [`text`] | text files in any form of Unicode |
 //! | [`mod@wire`] | one definition for each of Thane's own messages |
@@ -33,9 +34,11 @@ pub mod gossip;
 pub mod keyring;
 pub mod keyring_file;
 mod label;
+pub mod legacy_errors;
 pub mod limits;
 pub mod msgpack;
 pub mod packet;
+mod request_error;
 pub mod rpc;
 pub mod serf;
 pub mod snapshot;
@@ -48,3 +51,4 @@ pub mod wire;
 pub use error::DecodeError;
 pub use keyring::{Key, KeyError, Keyring};
 pub use packet::{Codec, CodecConfig, PacketError};
+pub use request_error::{Error, ErrorCode, ErrorKind};

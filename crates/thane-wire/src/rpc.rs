@@ -14,6 +14,9 @@
 //!
 //! Each command that only Thane's agent knows is a type too, an [`RpcCommand`], which names the type of its answer.
 //!
+//! A client that opens with [`encode_typed_handshake`] learns the [kind](crate::ErrorKind) of each error, from
+//! [`ResponseDecoder::error_of`].
+//!
 //! Types of both sides own their text. `Option` keeps nil apart from empty where Serf's clients or agents send both.
 //!
 //! ```
@@ -56,6 +59,7 @@ mod response;
 mod services;
 mod thane;
 mod topics;
+mod typed_errors;
 
 pub use cells::{AskCells, CellAnswer, CellAnswers, CellEntry, ListCells, Shared};
 pub use command::Command;
@@ -67,7 +71,8 @@ pub use decoder::{Incoming, RequestDecoder, ResponseDecoder, ValueDecoder};
 pub use explain::{Answered, Diagnose, EvidenceRecord, Explain, Explanation};
 pub use fields::LIST_ENTRIES_MAX;
 pub use kv::{
-    KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys, WatchKeys, WriteKeys, Written,
+    EditAction, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys, WatchKeys,
+    WriteKeys, Written,
 };
 pub use member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 pub use order::{ChangeOrder, OrderStatus, OrderVoter};
@@ -79,10 +84,11 @@ pub use services::{
     CheckEntry, DeregisterService, ListChecks, ListServices, MaintainService, RegisterServices, ServiceEntry,
     ServicesChanged, WaitForServices,
 };
-pub use thane::{Handler, Patience, RpcCommand, ThaneRequest};
+pub use thane::{Handler, Patience, RpcCommand, Service, ThaneRequest};
 pub use topics::{
     CreateTopic, DeleteTopic, ListTopics, Message, Publish, Published, ReadTopic, Topic, TopicPart,
 };
+pub use typed_errors::{encode_typed_error, encode_typed_handshake};
 
 /// The only version of this protocol.
 pub const VERSION: i32 = 1;

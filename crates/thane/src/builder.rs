@@ -255,6 +255,28 @@ impl Builder {
         self
     }
 
+    /// Whether topics, the store, services and consistent keys report their failures as
+    /// [`CommandError::Typed`](crate::CommandError::Typed), which has a [kind](crate::ErrorKind). Otherwise they report
+    /// [`CommandError::Layer`](crate::CommandError::Layer), which has only a message.
+    ///
+    /// New programs should turn this on. Default: no, so that programs that match on `Layer` keep working.
+    ///
+    /// ```
+    /// use thane::{ErrorKind, Node};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = Node::builder().bind("127.0.0.1:0").topics(true).typed_errors(true).start().await?;
+    /// let error = node.topic("deploys").publish("v42").await.unwrap_err();
+    /// assert_eq!(error.kind(), ErrorKind::NotFound);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn typed_errors(mut self, on: bool) -> Self {
+        self.layers.has_typed_errors = on;
+        self
+    }
+
     /// Whether the node takes part in [topics](crate::topics): named streams of messages. Default: no, and it costs nothing.
     pub fn topics(mut self, on: bool) -> Self {
         self.topics = on;

@@ -71,6 +71,18 @@ impl CallError {
     }
 }
 
+impl From<CallError> for crate::Error {
+    fn from(error: CallError) -> Self {
+        let message = error.to_string();
+        match error {
+            CallError::NotSent(_) => Self::unreachable(message),
+            CallError::Busy(_) => Self::overloaded(message),
+            CallError::NoService(_) => Self::unavailable(message),
+            CallError::NoAnswer(_) => Self::in_doubt(message),
+        }
+    }
+}
+
 /// A question of another member.
 #[derive(Debug)]
 pub struct Call {
@@ -255,8 +267,7 @@ impl Node {
             };
             match sent {
                 Ok(()) => waits,
-                Err(CommandError::Layer(problem)) => return Err(CallError::NotSent(problem)),
-                Err(other) => return Err(CallError::NotSent(other.to_string())),
+                Err(error) => return Err(CallError::NotSent(error.to_string())),
             }
         };
         let answered: Option<(Status, Bytes)> = self.within(patience, answer).await.and_then(Result::ok);

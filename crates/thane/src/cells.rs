@@ -72,6 +72,15 @@ pub enum FleetError {
     NotFound,
 }
 
+impl From<FleetError> for crate::Error {
+    fn from(error: FleetError) -> Self {
+        match error {
+            FleetError::NoCell => Self::disabled(error.to_string()),
+            FleetError::NotFound => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
 /// The cells of a node's fleet. Clones are cheap.
 #[derive(Debug, Clone)]
 pub struct Cells {

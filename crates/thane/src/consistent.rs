@@ -31,11 +31,11 @@ mod scopes;
 
 use std::time::Duration;
 
-use thane_core::CommandError;
 pub use thane_core::consistent::{
     Check, Command, ConsistentStore, Holder, LockDelay, NoSessionId, OnEnd, Outcome, Pair, Position, Refusal,
     Session, SessionId, SnapshotError, Step, Why, limits,
 };
+use thane_core::{CommandError, ErrorCode};
 use thiserror::Error;
 
 pub use self::election::{Election, Leader};
@@ -72,6 +72,25 @@ impl ConsistentError {
         match self {
             Self::Refused(refusals) => refusals.first().map(|it| it.why),
             _ => None,
+        }
+    }
+}
+
+impl From<ConsistentError> for crate::Error {
+    fn from(error: ConsistentError) -> Self {
+        let message = error.to_string();
+        match error {
+            ConsistentError::Refused(_) => match error.refusal() {
+                Some(Why::NoSession(_)) => Self::coded(ErrorCode::UnknownSession, message),
+                Some(Why::Held | Why::Delayed) => Self::coded(ErrorCode::LockHeld, message),
+                Some(Why::Missing) => Self::not_found(message),
+                Some(Why::Full) => Self::overloaded(message),
+                Some(Why::Invalid) => Self::invalid(message),
+                _ => Self::conflict(message),
+            },
+            ConsistentError::Undecided(error) => error.into(),
+            ConsistentError::Unheard => Self::in_doubt(message),
+            ConsistentError::TimedOut(_) => Self::coded(ErrorCode::LockHeld, message),
         }
     }
 }

@@ -190,6 +190,7 @@ pub(crate) fn start(
         switchboard: Arc::default(),
         orderer: Orderer::default(),
         replicas: Replicas::default(),
+        has_typed_errors: core.has_typed_errors(),
     });
     core.handle(Time::ZERO, Input::SeedsChanged { count: names.seeds.len() });
     let driver = Driver {

@@ -1,12 +1,14 @@
-//! Errors: one small enum for each operation.
+//! Errors: one small enum for each operation, and how each converts into the classified [`crate::Error`].
 
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use thane_core::{BroadcastTimeout, CommandError, ConfigError};
+use thane_core::{BroadcastTimeout, CommandError, ConfigError, Error, ErrorCode};
 use thiserror::Error;
+
+use crate::node::Node;
 
 /// Why a node could not start. Nothing is left running, and no port stays occupied.
 #[derive(Error)]
@@ -277,6 +279,83 @@ pub enum KeysError {
     /// The node has stopped.
     #[error("{}", CommandError::Stopped)]
     Stopped,
+}
+
+impl Node {
+    /// Wraps the failure of one of Thane's own layers in the variant that the application has chosen.
+    pub(crate) fn layer_error(&self, error: Error) -> CommandError {
+        if self.inner.has_typed_errors {
+            CommandError::Typed(error)
+        } else {
+            CommandError::Layer(error.to_string())
+        }
+    }
+}
+
+impl From<JoinError> for Error {
+    fn from(error: JoinError) -> Self {
+        match error {
+            JoinError::NoneContacted(_) => Self::coded(ErrorCode::JoinFailed, error.to_string()),
+            JoinError::AfterLeave => CommandError::JoinAfterLeave.into(),
+            JoinError::Stopped => CommandError::Stopped.into(),
+        }
+    }
+}
+
+impl From<LeaveError> for Error {
+    fn from(error: LeaveError) -> Self {
+        match error {
+            LeaveError::InProgress => CommandError::LeaveInProgress.into(),
+            LeaveError::Stopped => CommandError::Stopped.into(),
+        }
+    }
+}
+
+impl From<ForceLeaveError> for Error {
+    fn from(error: ForceLeaveError) -> Self {
+        match error {
+            ForceLeaveError::Refused(error) => error.into(),
+            ForceLeaveError::NotSpread(timeout) => Self::coded(ErrorCode::NotBroadcast, timeout.to_string()),
+        }
+    }
+}
+
+impl From<SetTagsError> for Error {
+    fn from(error: SetTagsError) -> Self {
+        match error {
+            SetTagsError::Refused(error) => error.into(),
+            SetTagsError::NotSpread(timeout) => Self::coded(ErrorCode::NotBroadcast, timeout.to_string()),
+        }
+    }
+}
+
+impl From<QueryError> for Error {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::Refused(error) => error.into(),
+            QueryError::Stopped => CommandError::Stopped.into(),
+        }
+    }
+}
+
+impl From<RespondError> for Error {
+    fn from(error: RespondError) -> Self {
+        match error {
+            RespondError::Unknown | RespondError::Late => Self::not_found(error.to_string()),
+            RespondError::AlreadySent => Self::conflict(error.to_string()),
+            RespondError::TooLarge { .. } => Self::invalid(error.to_string()),
+            RespondError::Stopped => CommandError::Stopped.into(),
+        }
+    }
+}
+
+impl From<KeysError> for Error {
+    fn from(error: KeysError) -> Self {
+        match error {
+            KeysError::Refused(error) => error.into(),
+            KeysError::Stopped => CommandError::Stopped.into(),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
 use tokio::sync::watch;
 
+use crate::Error;
 use crate::driver::Told;
 use crate::node::Node;
 use crate::topics::now;
@@ -78,6 +79,16 @@ pub enum WriteError {
     /// It was refused: nothing was written.
     #[error(transparent)]
     Refused(#[from] CommandError),
+}
+
+impl From<WriteError> for Error {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Differs { .. } => Self::conflict(error.to_string()),
+            WriteError::NotKept { .. } => Self::internal(error.to_string()),
+            WriteError::Refused(error) => error.into(),
+        }
+    }
 }
 
 /// A handle to the key-value store. Clones are cheap.
@@ -126,7 +137,7 @@ impl Kv {
     /// # Errors
     /// When this member has [`limits::WATCHES_MAX`] watches.
     pub fn watch(&self, prefix: &str) -> Result<Watch, CommandError> {
-        begun(self.store().view.watch(prefix))
+        begun(&self.node, self.store().view.watch(prefix))
     }
 
     /// Only the changes of keys with this prefix, for actions that must run only on a change. It leaves out
@@ -135,7 +146,7 @@ impl Kv {
     /// # Errors
     /// As [`Kv::watch`].
     pub fn watch_changes(&self, prefix: &str) -> Result<Watch, CommandError> {
-        begun(self.store().view.watch_changes(prefix))
+        begun(&self.node, self.store().view.watch_changes(prefix))
     }
 
     /// Sets a value, whatever the key was.
@@ -271,9 +282,9 @@ impl Kv {
             let answer =
                 self.node.command_layer(SHARED_NUMBER, command.encode()).await.map_err(|refused| {
                     match refused {
-                        CommandError::NoLayer { .. } => {
-                            CommandError::Layer("this member has no cell, and so no shared keys".to_owned())
-                        }
+                        CommandError::NoLayer { .. } => self
+                            .node
+                            .layer_error(Error::disabled("this member has no cell, and so no shared keys")),
                         other => other,
                     }
                 })?;
@@ -296,8 +307,13 @@ pub(crate) async fn wait_for_disk(mut kept: watch::Receiver<OnDisk>, number: u64
     if number > kept.number { Err(WriteError::NotKept { reason: kept.reason }) } else { Ok(()) }
 }
 
-fn begun(watch: Option<thane_core::kv::Watch>) -> Result<Watch, CommandError> {
-    let refused = || CommandError::Layer(format!("{} watches at one time are the most", limits::WATCHES_MAX));
+fn begun(node: &Node, watch: Option<thane_core::kv::Watch>) -> Result<Watch, CommandError> {
+    let refused = || {
+        node.layer_error(Error::overloaded(format!(
+            "{} watches at one time are the most",
+            limits::WATCHES_MAX
+        )))
+    };
     watch.map(Watch).ok_or_else(refused)
 }
 

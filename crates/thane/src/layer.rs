@@ -78,6 +78,8 @@ pub(crate) struct Layers {
     pub(crate) keep: Option<Keep>,
     /// Where Thane's own layers have their records kept.
     pub(crate) storage: Option<Box<dyn Storage>>,
+    /// See [`Builder::typed_errors`](crate::Builder::typed_errors).
+    pub(crate) has_typed_errors: bool,
 }
 
 impl Node {

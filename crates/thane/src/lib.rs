@@ -129,12 +129,12 @@ pub use resolve::{look_up, parse_ip};
 pub use thane_core::Layer;
 pub use thane_core::{
     AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CoalesceConfig, CommandError, Comparison, Config,
-    ConfigError, Coordinate, Counters, Delegate, Detector, DroppedPacket, Evidence, ExchangeError,
-    JoinFailure, Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring, LastAnswer, Level, LifeState,
-    Measure, Measurement, Measurements, Member, MemberEventKind, NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG,
-    Network, Notice, Path, Pattern, PatternError, Periods, ProbeFailure, Prune, Relay, Replay, State, Stats,
-    Status, StopReason, Subsystem, Tags, TcpProbe, Time, USER_EVENT_BYTES_MAX, UnknownDetector, UserEvent,
-    Versions, Veto, announced_tags, shared_network,
+    ConfigError, Coordinate, Counters, Delegate, Detector, DroppedPacket, Error, ErrorCode, ErrorKind,
+    Evidence, ExchangeError, JoinFailure, Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring, LastAnswer,
+    Level, LifeState, Measure, Measurement, Measurements, Member, MemberEventKind, NAME_BYTES_MAX,
+    NETWORKS_MAX, NETWORKS_TAG, Network, Notice, Path, Pattern, PatternError, Periods, ProbeFailure, Prune,
+    Relay, Replay, State, Stats, Status, StopReason, Subsystem, Tags, TcpProbe, Time, USER_EVENT_BYTES_MAX,
+    UnknownDetector, UserEvent, Versions, Veto, announced_tags, shared_network,
 };
 
 /// Causes of events in words.

@@ -96,6 +96,8 @@ pub(crate) struct Inner {
     pub(crate) orderer: Orderer,
     /// The consistent keys.
     pub(crate) replicas: Replicas,
+    /// See [`Builder::typed_errors`].
+    pub(crate) has_typed_errors: bool,
 }
 
 impl fmt::Debug for Inner {

@@ -31,6 +31,11 @@ impl RecordedNode {
         Ok(Self { core, recorder, revision: Arc::default() })
     }
 
+    /// See [`Core::use_typed_errors`].
+    pub(crate) fn use_typed_errors(&mut self) {
+        self.core.use_typed_errors();
+    }
+
     /// Passes an input to the core. Its outputs must be taken next.
     pub(crate) fn handle(&mut self, now: Time, input: Input) -> Answer {
         // The input is settled: of a virtual machine that is copied from here on, each copy does the same with it.

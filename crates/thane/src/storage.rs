@@ -114,6 +114,9 @@ pub(crate) fn begin(
         layers.all.push(Box::new(services));
     }
     let mut core: RecordedNode = RecordedNode::new(config, seed, layers.all, recording)?;
+    if layers.has_typed_errors {
+        core.use_typed_errors();
+    }
     let mut storage: Option<Box<dyn Storage>> = layers.storage;
     let now: u64 = crate::topics::now();
     if has_topics {

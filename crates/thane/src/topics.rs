@@ -46,6 +46,7 @@ use thane_core::{Answer, CommandError, Input};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::Error;
 use crate::driver::Told;
 use crate::node::{Inner, Node};
 
@@ -57,8 +58,8 @@ const RETRY: Duration = Duration::from_millis(20);
 const VERDICT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The error of [`Topic::try_publish`] for a topic with a total order.
-fn is_ordered() -> CommandError {
-    CommandError::Layer("the authority orders messages to this topic, which takes a moment".to_owned())
+fn is_ordered(node: &Node) -> CommandError {
+    node.layer_error(Error::conflict("the authority orders messages to this topic, which takes a moment"))
 }
 
 /// The ids of published messages: the first one has this number, and the others follow.
@@ -264,7 +265,10 @@ impl Topic {
         }
         self.node.inner.orderer.note(&self.name, true);
         self.order(key, payloads).await.unwrap_or_else(|| {
-            Err(CommandError::Layer(format!("topic {:?} was just replaced; try again", self.name)))
+            Err(self.node.layer_error(Error::unavailable(format!(
+                "topic {:?} was just replaced; try again",
+                self.name
+            ))))
         })
     }
 
@@ -273,7 +277,7 @@ impl Topic {
     /// # Errors
     /// As [`Topic::publish`].
     pub async fn try_publish(&self, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
-        self.send(self.publish_command(payloads)).await?.ok_or_else(is_ordered)
+        self.send(self.publish_command(payloads)).await?.ok_or_else(|| is_ordered(&self.node))
     }
 
     fn publish_command(&self, payloads: Vec<Bytes>) -> TopicCommand {
@@ -284,7 +288,7 @@ impl Topic {
         let topic = self.name.to_string();
         self.send(TopicCommand::PublishUnordered { topic, time: now(), payloads })
             .await?
-            .ok_or_else(is_ordered)
+            .ok_or_else(|| is_ordered(&self.node))
     }
 
     /// `None`: nothing was published, since the authority has to order the messages first.

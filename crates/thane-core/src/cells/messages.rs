@@ -78,6 +78,17 @@ pub enum CallError {
     Failed(String),
 }
 
+impl From<CallError> for crate::Error {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Unreached(message) => Self::unreachable(message),
+            CallError::Uncertain => Self::in_doubt(error.to_string()),
+            // Between cells, the services of every release report a failure as bare text.
+            CallError::Failed(message) => thane_wire::legacy_errors::agent_error(&message),
+        }
+    }
+}
+
 /// The answer of the service [`PING`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

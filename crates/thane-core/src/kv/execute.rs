@@ -13,6 +13,7 @@ use super::messages::{Change, is_key};
 use super::replica::Replica;
 use super::shared::{DIRECTORY_PREFIX, Scope, Terms};
 use super::write::{Dot, Kind, Payload, Write};
+use crate::Error;
 use crate::command::Command;
 use crate::digest::mix;
 use crate::layer::LayerContext;
@@ -26,7 +27,7 @@ impl Command for KvCommand {
     type Layer = Kv;
     type Answer = KvAnswer;
 
-    fn execute(self, kv: &mut Kv, cx: &mut LayerContext<'_>) -> Result<KvAnswer, String> {
+    fn execute(self, kv: &mut Kv, cx: &mut LayerContext<'_>) -> Result<KvAnswer, Error> {
         if matches!(self, Self::Restore { .. }) {
             // More rows may follow. The index is built once, after the last of them.
             kv.replica.execute(cx, &mut kv.view.change(), self)
@@ -42,14 +43,14 @@ impl Replica {
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         command: KvCommand,
-    ) -> Result<KvAnswer, String> {
+    ) -> Result<KvAnswer, Error> {
         Ok(match command {
             KvCommand::Begin { epoch } => {
                 self.set_clock(Time::ZERO, epoch);
                 KvAnswer::Done
             }
             KvCommand::Restore { rows } => {
-                self.restore(cx, contents, &rows)?;
+                self.restore(cx, contents, &rows).map_err(Error::internal)?;
                 KvAnswer::Done
             }
             KvCommand::Keep => {
@@ -86,9 +87,12 @@ impl Replica {
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         edits: Vec<Edit>,
-    ) -> Result<KvAnswer, String> {
+    ) -> Result<KvAnswer, Error> {
         if edits.len() > EDITS_MAX {
-            return Err(format!("there are {} edits, but {EDITS_MAX} are the most at one time", edits.len()));
+            return Err(Error::invalid(format!(
+                "there are {} edits, but {EDITS_MAX} are the most at one time",
+                edits.len()
+            )));
         }
         for (at, edit) in (0..).zip(&edits) {
             let present = contents.get(&edit.key);
@@ -114,26 +118,26 @@ impl Replica {
     }
 
     /// Whether the edits can be applied one after the other.
-    fn check(&self, contents: &Contents, edits: &[Edit]) -> Result<(), String> {
+    fn check(&self, contents: &Contents, edits: &[Edit]) -> Result<(), Error> {
         let Terms { name: store, keys_max, bytes_max, value_bytes_max, .. } = self.scope.terms();
         // The kind and the number of parts of each key, after the edits so far.
         let mut keys = BTreeMap::new();
         let (mut count, mut bytes) = (contents.len(), contents.bytes());
         for Edit { key, action, lasts, .. } in edits {
             if lasts.is_some_and(|lasts| lasts < LASTS_MIN) {
-                return Err(format!(
+                return Err(Error::invalid(format!(
                     "{key:?} would end before it is there: a value that ends by itself must last {LASTS_MIN:?} or more"
-                ));
+                )));
             }
             if !is_key(key) {
-                return Err(format!(
+                return Err(Error::invalid(format!(
                     "{key:?} is no key: it must have 1 to {KEY_BYTES_MAX} bytes and no control characters"
-                ));
+                )));
             }
             if self.scope == Scope::Fleet && key.starts_with(DIRECTORY_PREFIX) && *action != Action::Delete {
-                return Err(format!(
+                return Err(Error::invalid(format!(
                     "{key:?} belongs to the directory of cells; choose a key that does not begin with {DIRECTORY_PREFIX:?}"
-                ));
+                )));
             }
             let (name, value): (&str, &[u8]) = match action {
                 Action::Put(value) => ("", value),
@@ -142,16 +146,16 @@ impl Replica {
                 Action::Delete | Action::Count(_) => ("", &[]),
             };
             if value.len() > value_bytes_max {
-                return Err(format!(
+                return Err(Error::invalid(format!(
                     "the value of {key:?} has {} bytes, but {value_bytes_max} are the most",
                     value.len()
-                ));
+                )));
             }
             if name.len() > NAME_BYTES_MAX {
-                return Err(format!(
+                return Err(Error::invalid(format!(
                     "an element or a field of {key:?} has {} bytes, but {NAME_BYTES_MAX} are the most",
                     name.len()
-                ));
+                )));
             }
             let present = contents.get(key);
             let before = keys.entry(key).or_insert_with(|| {
@@ -166,9 +170,9 @@ impl Replica {
             if let (Some(is), Some(needed)) = (before.0, needed)
                 && is != needed
             {
-                return Err(format!(
+                return Err(Error::conflict(format!(
                     "{key:?} is a {is} and no {needed}; delete it first, or take another key"
-                ));
+                )));
             }
             let adds = matches!(
                 action,
@@ -182,7 +186,9 @@ impl Replica {
                     && before.1 >= parts_max
                     && !has_place(present, action, self.identity.author.writer)
                 {
-                    return Err(format!("{key:?} has {parts_max} parts already, which is the most"));
+                    return Err(Error::conflict(format!(
+                        "{key:?} has {parts_max} parts already, which is the most"
+                    )));
                 }
             }
             *before = match action {
@@ -192,12 +198,12 @@ impl Replica {
                 _ => (needed, before.1 + 1),
             };
             if adds && (count > keys_max || bytes > bytes_max && bytes > contents.bytes() + 64) {
-                return Err(format!(
+                return Err(Error::overloaded(format!(
                     "{store} is full: {} keys of {keys_max}, and {} MiB of {}; delete what nobody needs",
                     contents.len(),
                     contents.bytes() >> 20,
                     bytes_max >> 20
-                ));
+                )));
             }
         }
         Ok(())

@@ -30,6 +30,8 @@ pub(crate) struct Layers {
     slots: Vec<Slot>,
     /// The number of packets so far for which layers had messages.
     packets: u32,
+    /// See [`Node::use_typed_errors`](crate::Node::use_typed_errors).
+    pub(crate) has_typed_errors: bool,
 }
 
 /// A layer with its queue, timers and records.
@@ -64,7 +66,7 @@ impl Layers {
             next_record: 0,
             sends: (0, 0),
         };
-        Self { slots: layers.into_iter().map(slot).collect(), packets: 0 }
+        Self { slots: layers.into_iter().map(slot).collect(), packets: 0, has_typed_errors: false }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -13,7 +13,19 @@ impl Node {
     /// # Errors
     /// If there is no such layer, or it refuses the command.
     pub fn command_layer(&mut self, now: Time, layer: u8, command: &[u8]) -> Result<Bytes, CommandError> {
-        self.ask_layer(now, layer, |it, cx| it.command(cx, command))
+        self.ask_layer(now, layer, |it, cx| it.command(cx, command).map_err(CommandError::Layer))
+    }
+
+    /// Makes Thane's own layers report [`CommandError::Typed`], which has a kind, instead of [`CommandError::Layer`].
+    ///
+    /// This is opt-in because applications match on `Layer`. It changes no decision, so recordings do not contain it.
+    pub fn use_typed_errors(&mut self) {
+        self.layers.has_typed_errors = true;
+    }
+
+    /// Whether [`Node::use_typed_errors`] was called.
+    pub fn has_typed_errors(&self) -> bool {
+        self.layers.has_typed_errors
     }
 
     /// Calls a layer for the application.
@@ -21,13 +33,16 @@ impl Node {
         &mut self,
         now: Time,
         number: u8,
-        ask: impl FnOnce(&mut dyn Layer, &mut LayerContext<'_>) -> Result<R, String>,
+        ask: impl FnOnce(&mut dyn Layer, &mut LayerContext<'_>) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
         self.advance(now);
         let answer = self.layers.call(&mut self.cx, number, ask);
         self.settle();
         match answer {
-            Some(answer) => answer.map_err(CommandError::Layer),
+            Some(Err(CommandError::Typed(error))) if !self.has_typed_errors() => {
+                Err(CommandError::Layer(error.to_string()))
+            }
+            Some(answer) => answer,
             None => Err(CommandError::NoLayer { number }),
         }
     }

@@ -550,9 +550,8 @@ fn is_about_keys(error: &ExchangeError) -> bool {
     use StreamError::{Encryption, Layer};
     match error {
         ExchangeError::Stream(Layer(Decrypt { .. } | Envelope(_)) | Encryption(_)) => true,
-        // The text is Thane's or memberlist's: "No installed keys could decrypt the message", "Remote state is
-        // encrypted and ...". If this node has missed a change of keys, this is its only hint.
-        ExchangeError::Remote(text) => text.contains("crypt") || text.contains("opens the envelope"),
+        // If this node has missed a change of keys, this is its only hint.
+        ExchangeError::Remote(text) => thane_wire::legacy_errors::is_key_mismatch(text),
         _ => false,
     }
 }

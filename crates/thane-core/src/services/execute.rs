@@ -8,6 +8,7 @@ use super::contents::{Contents, OwnEntry};
 use super::limits::{ID_BYTES_MAX, OWNER_BYTES_MAX, PRIVATE_BYTES_MAX, RECORD_BYTES_MAX, RECORDS_MAX};
 use super::owner::Owner;
 use super::replica::Replica;
+use crate::Error;
 use crate::command::Command;
 use crate::layer::LayerContext;
 
@@ -15,11 +16,13 @@ impl Command for ServicesCommand {
     type Layer = Services;
     type Answer = ServicesAnswer;
 
-    fn execute(self, layer: &mut Services, cx: &mut LayerContext<'_>) -> Result<ServicesAnswer, String> {
+    fn execute(self, layer: &mut Services, cx: &mut LayerContext<'_>) -> Result<ServicesAnswer, Error> {
         match self {
             // The first life of this process as an owner begins after them.
             Self::Begin { epoch } => layer.replica.set_epoch(epoch),
-            Self::Restore { rows } => layer.replica.restore(cx, &mut layer.view.change(), &rows)?,
+            Self::Restore { rows } => {
+                layer.replica.restore(cx, &mut layer.view.change(), &rows).map_err(Error::internal)?
+            }
             Self::Keep => {
                 layer.replica.persistence.turn_on();
                 layer.with(cx, |_, _, _| {});
@@ -50,7 +53,7 @@ impl Replica {
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         records: Vec<OwnRecord>,
-    ) -> Result<ServicesAnswer, String> {
+    ) -> Result<ServicesAnswer, Error> {
         check(contents, &records)?;
         let mut has_changed = false;
         let own_name = cx.own_name();
@@ -73,10 +76,12 @@ impl Replica {
 }
 
 /// Whether all these records fit the limits together with those that are there.
-fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), String> {
+fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
     for OwnRecord { id, record, private } in records {
         let of = |what: &str, found: usize, most: usize| {
-            format!("{what} of {id:?} has {found} bytes, but {most} are the most; make it shorter")
+            Error::invalid(format!(
+                "{what} of {id:?} has {found} bytes, but {most} are the most; make it shorter"
+            ))
         };
         let bytes = record.as_ref().map_or(0, bytes::Bytes::len);
         if id.len() > ID_BYTES_MAX {
@@ -92,21 +97,21 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), String> {
     let written: BTreeSet<_> = records.iter().filter(|it| it.record.is_some()).map(|it| &it.id).collect();
     let added = written.iter().filter(|id| !contents.own.contains_key(**id)).count();
     if added > 0 && contents.own.len() + added > RECORDS_MAX {
-        return Err(format!(
+        return Err(Error::overloaded(format!(
             "this member has {} services and outputs, and {RECORDS_MAX} are the most; deregister some, or register them at other members",
             contents.own.len()
-        ));
+        )));
     }
     let length = |record: Option<&bytes::Bytes>| record.map_or(0, bytes::Bytes::len);
     let present = contents.published().map_or(0, Owner::bytes);
     let added: usize = records.iter().map(|it| length(it.record.as_ref())).sum();
     let replaced = contents.own.iter().filter(|(id, _)| records.iter().any(|it| it.id == **id));
     if present + added > OWNER_BYTES_MAX && added > replaced.map(|(_, own)| own.record.len()).sum() {
-        return Err(format!(
+        return Err(Error::overloaded(format!(
             "the services of this member take {} MiB, and {} are the most; deregister some, or register them at other members",
             present >> 20,
             OWNER_BYTES_MAX >> 20
-        ));
+        )));
     }
     Ok(())
 }

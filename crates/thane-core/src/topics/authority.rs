@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
+use thane_wire::Error;
 use thane_wire::wire::{Form, Most, Reader, Unbounded, Wire, Writer, wire};
 
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, messages_of};
@@ -277,7 +278,7 @@ impl Topics {
         &mut self,
         cx: &mut LayerContext<'_>,
         request: Request,
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, Error> {
         match request {
             Request::Routes(names) => {
                 let routes = names.iter().map(|name: &String| self.route(name)).collect();
@@ -405,22 +406,22 @@ impl Topics {
             };
         }
         match self.id_to_use(name) {
-            Err(problem) => Route::None(problem),
+            Err(problem) => Route::None(problem.to_string()),
             Ok(id) => match self.by_id.get(&id).map(|topic: &Topic| topic.settings) {
                 Some(Settings { order: Order::Total, shard, authority, start, .. }) => {
                     Route::Ordered { topic: id, shard, authority, start }
                 }
                 Some(_) => Route::Direct,
-                None => Route::None(no_such(name)),
+                None => Route::None(no_such(name).to_string()),
             },
         }
     }
 
-    fn release(&mut self, cx: &mut LayerContext<'_>, batch: Batch, spreads: bool) -> Result<(), String> {
+    fn release(&mut self, cx: &mut LayerContext<'_>, batch: Batch, spreads: bool) -> Result<(), Error> {
         let Batch { group, topic, first, time, origins, payloads } = batch;
         // The log of a voter may have such names from earlier versions. No other member would read the batch.
         if !origins.iter().all(|origin| origin.sender.has_a_name()) {
-            return Err("a publisher's name is empty or too long".to_owned());
+            return Err(Error::invalid("a publisher's name is empty or too long"));
         }
         let sender = Sender::authority(group);
         let (token, previous_digest) = match self.by_id.get(&topic) {
@@ -437,7 +438,7 @@ impl Topics {
             Content { previous_digest, ..content },
             proof,
         )
-        .ok_or("there is no key to sign what was ordered")?;
+        .ok_or_else(|| Error::unavailable("there is no key to sign what was ordered"))?;
         let batch = Arc::new(batch);
         if !self.by_id.contains_key(&topic) {
             self.hold_unresolved(cx.now(), &batch, NAME, DO_NOT_FORWARD);
@@ -449,7 +450,7 @@ impl Topics {
         Ok(())
     }
 
-    fn announce_card(&mut self, cx: &mut LayerContext<'_>, card: &Card) -> Result<Reply, String> {
+    fn announce_card(&mut self, cx: &mut LayerContext<'_>, card: &Card) -> Result<Reply, Error> {
         if self.card().as_ref() == Some(card) {
             return Ok(Reply::Done);
         }
@@ -458,7 +459,7 @@ impl Topics {
         let settings = card.to_words();
         let definition = Definition { name: NAME.to_owned(), version, by, is_deleted: false, settings };
         if !definition.is_short() {
-            return Err("the names of the voters are too long to be told to all members".to_owned());
+            return Err(Error::invalid("the names of the voters are too long to be told to all members"));
         }
         self.announce(cx, &definition);
         Ok(Reply::Done)
@@ -469,11 +470,12 @@ impl Topics {
         cx: &mut LayerContext<'_>,
         group: u32,
         keys: &[(KeySeed, u64)],
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, Error> {
         let name = Sender::authority(group).member;
         let mut last = None;
         for (seed, made) in keys {
-            let key = OwnKey::new(*seed, &name, *made, last.as_ref()).ok_or("this is no seed of a key")?;
+            let key = OwnKey::new(*seed, &name, *made, last.as_ref())
+                .ok_or_else(|| Error::invalid("this is no seed of a key"))?;
             self.take_claim(cx, &key.claim, last.is_none());
             // Gossip brings it to most members before the first message. If packets are too short for it, anti-entropy does.
             _ = cx.spread(&Packet::claim(&key.claim));

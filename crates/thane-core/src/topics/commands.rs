@@ -17,12 +17,13 @@ use crate::command::Command;
 use crate::layer::LayerContext;
 use crate::measure::Measure;
 use crate::time::Time;
+use crate::{Error, ErrorCode};
 
 impl Command for TopicCommand {
     type Layer = Topics;
     type Answer = TopicAnswer;
 
-    fn execute(self, topics: &mut Topics, cx: &mut LayerContext<'_>) -> Result<TopicAnswer, String> {
+    fn execute(self, topics: &mut Topics, cx: &mut LayerContext<'_>) -> Result<TopicAnswer, Error> {
         let answer = topics.execute(cx, self);
         topics.persist_and_notify(cx);
         answer
@@ -30,7 +31,7 @@ impl Command for TopicCommand {
 }
 
 impl Topics {
-    fn execute(&mut self, cx: &mut LayerContext<'_>, command: TopicCommand) -> Result<TopicAnswer, String> {
+    fn execute(&mut self, cx: &mut LayerContext<'_>, command: TopicCommand) -> Result<TopicAnswer, Error> {
         Ok(match command {
             TopicCommand::Create { name, settings } => self.create(cx, name, &settings)?,
             TopicCommand::Delete { name } => self.delete(cx, &name)?,
@@ -50,7 +51,7 @@ impl Topics {
             }
             TopicCommand::Restore { rows } => {
                 for (key, value) in &rows {
-                    self.restore(cx, key, value)?;
+                    self.restore(cx, key, value).map_err(Error::internal)?;
                 }
                 TopicAnswer::Done
             }
@@ -83,20 +84,22 @@ impl Topics {
         cx: &mut LayerContext<'_>,
         name: String,
         words: &Words,
-    ) -> Result<TopicAnswer, String> {
+    ) -> Result<TopicAnswer, Error> {
         if !is_topic_name(&name) || name == authority::NAME {
-            return Err(format!(
+            return Err(Error::invalid(format!(
                 "{name:?} is no name for a topic: it must have 1 to 128 bytes and no blanks"
-            ));
+            )));
         }
-        let settings = Settings::from_words(words)?;
+        let settings = Settings::from_words(words).map_err(Error::invalid)?;
         if settings.token == Token::Hmac && cx.keyring().is_empty() {
-            return Err("token=hmac needs the keys of an encrypted cluster; take hash, or start the members with a key".into());
+            return Err(Error::invalid(
+                "token=hmac needs the keys of an encrypted cluster; take hash, or start the members with a key",
+            ));
         }
         if self.archive.find(&name).is_some() {
-            return Err(format!(
+            return Err(Error::conflict(format!(
                 "topic {name:?} is there already: it has the messages of one whose name was taken"
-            ));
+            )));
         }
         let known = self.registry.find(&name);
         if let Some(known) = known.filter(|it: &&Definition| !it.is_deleted) {
@@ -113,12 +116,15 @@ impl Topics {
                 return Ok(TopicAnswer::Done);
             }
             let differing = differing.join(", ");
-            return Err(format!(
+            return Err(Error::conflict(format!(
                 "topic {name:?} is there already, with {differing}; delete it first to change that"
-            ));
+            )));
         }
         if known.is_none() && self.registry.is_full() {
-            return Err(format!("there are {} topics already, which is the most", super::limits::TOPICS_MAX));
+            return Err(Error::overloaded(format!(
+                "there are {} topics already, which is the most",
+                super::limits::TOPICS_MAX
+            )));
         }
         let version = known.map_or(1, |it: &Definition| it.version + 1);
         let by = cx.own_name().to_string();
@@ -140,8 +146,11 @@ impl Topics {
         Ok(TopicAnswer::Done)
     }
 
-    fn delete(&mut self, cx: &mut LayerContext<'_>, name: &str) -> Result<TopicAnswer, String> {
-        let known = self.definition(name).ok_or_else(|| format!("there is no topic {name:?}"))?.clone();
+    fn delete(&mut self, cx: &mut LayerContext<'_>, name: &str) -> Result<TopicAnswer, Error> {
+        let known = self
+            .definition(name)
+            .ok_or_else(|| Error::coded(ErrorCode::UnknownTopic, format!("there is no topic {name:?}")))?
+            .clone();
         if self.archive.remove(name).or_else(|| self.registry.discard(name)).is_none() {
             let time = self.clock(cx.now());
             self.announce(cx, &known.deleted(cx.own_name().to_string(), time));
@@ -166,7 +175,7 @@ impl Topics {
         cx: &mut LayerContext<'_>,
         member: &str,
         key: Option<PublicKey>,
-    ) -> Result<TopicAnswer, String> {
+    ) -> Result<TopicAnswer, Error> {
         let key = self.members.believe(member, key)?;
         let name = member.into();
         self.persistence.member_changed(&name);
@@ -183,14 +192,14 @@ impl Topics {
         seed: KeySeed,
         made: u64,
         renews: bool,
-    ) -> Result<TopicAnswer, String> {
+    ) -> Result<TopicAnswer, Error> {
         if let Some(own_key) = self.own_key.as_ref().filter(|_| !renews) {
             let key = own_key.claim.key;
             self.claim_key(cx);
             return Ok(TopicAnswer::Key(key));
         }
         let own_key = OwnKey::new(seed, &cx.own_name(), made, self.own_key.as_ref())
-            .ok_or("this is no seed of a key")?;
+            .ok_or_else(|| Error::invalid("this is no seed of a key"))?;
         let key = own_key.claim.key;
         (self.own_key, self.own_key_is_announced) = (Some(own_key), false);
         self.persistence.own_changed();
@@ -230,19 +239,22 @@ impl Topics {
         name: &str,
         time: u64,
         payloads: Vec<Bytes>,
-    ) -> Result<TopicAnswer, String> {
+    ) -> Result<TopicAnswer, Error> {
         if let Some(long) = payloads.iter().find(|payload: &&Bytes| payload.len() > MESSAGE_BYTES_MAX) {
-            return Err(format!("a message has {} bytes, but {MESSAGE_BYTES_MAX} are the most", long.len()));
+            return Err(Error::invalid(format!(
+                "a message has {} bytes, but {MESSAGE_BYTES_MAX} are the most",
+                long.len()
+            )));
         }
         if payloads.is_empty() {
-            return Err("there is no message to publish".to_owned());
+            return Err(Error::invalid("there is no message to publish"));
         }
         let sender = self.sender(cx);
         let id = self.id_to_use(name)?;
         if self.archive.find(name).is_some() {
-            return Err(format!(
+            return Err(Error::conflict(format!(
                 "nothing can be published to {name:?}: it has the messages of a topic whose name was taken"
-            ));
+            )));
         }
         if self.is_congested() {
             return Ok(TopicAnswer::Busy);
@@ -289,17 +301,19 @@ impl Topics {
         time: u64,
         causal_deps: Vec<ShortId>,
         payloads: Vec<Bytes>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let Some(it) = self.by_id.get_mut(&topic) else { return Ok(()) };
         let id = BatchId { topic, sender: sender.clone(), first: it.next };
         let token = it.settings.token;
         let proof = Proof { token, keyring: cx.keyring(), own_key: self.own_key.as_ref() };
         let content =
             Content { causal_deps, payloads, previous_digest: it.last.clone(), origins: Vec::new() };
-        let batch = MessageBatch::write(id, time, content, proof).ok_or(if token == Token::Hmac {
-            "the topic asks for token=hmac, but this member has no keys; start it with the cluster's key"
-        } else {
-            "the topic asks for token=ed25519, but this member has no key of its own"
+        let batch = MessageBatch::write(id, time, content, proof).ok_or_else(|| {
+            Error::disabled(if token == Token::Hmac {
+                "the topic asks for token=hmac, but this member has no keys; start it with the cluster's key"
+            } else {
+                "the topic asks for token=ed25519, but this member has no key of its own"
+            })
         })?;
         it.next = batch.numbers().end;
         if token == Token::Ed25519 {
@@ -315,17 +329,17 @@ impl Topics {
     }
 
     /// The id of a topic that this version can read and write.
-    pub(super) fn id_to_use(&self, name: &str) -> Result<u64, String> {
+    pub(super) fn id_to_use(&self, name: &str) -> Result<u64, Error> {
         let definition = self.definition(name).ok_or_else(|| no_such(name))?;
         if self.by_id.contains_key(&definition.id()) {
             return Ok(definition.id());
         }
         let problem = Settings::from_words(&definition.settings).err().unwrap_or_default();
-        Err(format!("topic {name:?} is for later versions: {problem}"))
+        Err(Error::disabled(format!("topic {name:?} is for later versions: {problem}")))
     }
 
     /// The id of a topic that is about to be read, without its expired messages.
-    fn id_to_read(&mut self, cx: &mut LayerContext<'_>, name: &str) -> Result<u64, String> {
+    fn id_to_read(&mut self, cx: &mut LayerContext<'_>, name: &str) -> Result<u64, Error> {
         if self.generations.ordinal().is_none() {
             self.begin_generation(cx);
         }
@@ -343,7 +357,7 @@ impl Topics {
         from: StartAt,
         count: usize,
         bytes: usize,
-    ) -> Result<TopicAnswer, String> {
+    ) -> Result<TopicAnswer, Error> {
         let (id, clock) = (self.id_to_read(cx, name)?, self.clock(cx.now()));
         let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
         let (position, before) = match from {
@@ -368,7 +382,7 @@ impl Topics {
         from: PortableCursor,
         count: usize,
         bytes: usize,
-    ) -> Result<TopicAnswer, String> {
+    ) -> Result<TopicAnswer, Error> {
         let (id, clock) = (self.id_to_read(cx, name)?, self.clock(cx.now()));
         let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
         let (log, generations) = (&topic.log, &self.generations);
@@ -415,7 +429,7 @@ impl Topics {
         cx: &mut LayerContext<'_>,
         name: &str,
         cursor: &Cursor,
-    ) -> Result<TopicAnswer, String> {
+    ) -> Result<TopicAnswer, Error> {
         if self.generations.ordinal().is_none() {
             self.begin_generation(cx);
         }
@@ -469,6 +483,6 @@ fn find_position(
     (log.position_of_time(cursor.time.saturating_sub(OVERLAP)), Some(Moved::OtherMember))
 }
 
-pub(super) fn no_such(name: &str) -> String {
-    format!("there is no topic {name:?}; create it first")
+pub(super) fn no_such(name: &str) -> Error {
+    Error::coded(ErrorCode::UnknownTopic, format!("there is no topic {name:?}; create it first"))
 }

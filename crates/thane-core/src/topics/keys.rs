@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use thane_wire::DecodeError;
+use thane_wire::Error;
 use thane_wire::wire::{self, Maybe, Nested, Reader, Wire, Writer, wire};
 
 use super::limits::{BELIEVED_MAX, CLAIMS_MAX, MEMBERS_MAX};
@@ -276,19 +277,23 @@ impl KeyDirectory {
     ///
     /// # Errors
     /// If there is no such key.
-    pub(crate) fn believe(&mut self, member: &str, key: Option<PublicKey>) -> Result<PublicKey, String> {
+    pub(crate) fn believe(&mut self, member: &str, key: Option<PublicKey>) -> Result<PublicKey, Error> {
         let known = self.0.get(member);
         let doubted = known.and_then(|Keys { believed, claims, .. }| {
             claims.iter().map(|it| it.key).find(|key| !believed.contains(key))
         });
         let Some(key) = key.or(doubted) else {
             return Err(match known {
-                Some(_) => format!("the keys of {member:?} are trusted already"),
-                None => format!("no key of {member:?} is known; name the key, and it will be trusted"),
+                Some(_) => Error::conflict(format!("the keys of {member:?} are trusted already")),
+                None => Error::not_found(format!(
+                    "no key of {member:?} is known; name the key, and it will be trusted"
+                )),
             });
         };
         if known.is_none() && self.0.len() >= MEMBERS_MAX {
-            return Err(format!("the keys of {MEMBERS_MAX} members are known already, which is the most"));
+            return Err(Error::overloaded(format!(
+                "the keys of {MEMBERS_MAX} members are known already, which is the most"
+            )));
         }
         self.0.entry(member.into()).or_default().believe(key);
         Ok(key)
@@ -298,11 +303,11 @@ impl KeyDirectory {
     ///
     /// # Errors
     /// If the key is not trusted.
-    pub(crate) fn refuse(&mut self, member: &str, key: PublicKey) -> Result<(), String> {
+    pub(crate) fn refuse(&mut self, member: &str, key: PublicKey) -> Result<(), Error> {
         let keys = self.0.get_mut(member);
         let keys = keys
             .filter(|keys| keys.believed.contains(&key))
-            .ok_or_else(|| format!("this key of {member:?} is not trusted anyway"))?;
+            .ok_or_else(|| Error::conflict(format!("this key of {member:?} is not trusted anyway")))?;
         keys.believed.retain(|it| *it != key);
         keys.refused.push(key);
         let surplus = keys.refused.len().saturating_sub(BELIEVED_MAX);

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::{BasicNode, ChangeMembers};
+use thane::Error;
 use thane::consistent::ConsistentStore;
 use thane::topics::authority::{Card, Change, Reply, Request};
 use tokio::task::JoinSet;
@@ -31,7 +32,7 @@ const LOG_ENTRIES_KEPT: usize = LOG_ENTRIES_MAX / 8;
 const LOG_BYTES_KEPT: usize = 4 << 20;
 
 impl<M: Member> RaftGroup<M> {
-    pub(super) async fn change(&self, change: Change) -> Result<(), String> {
+    pub(super) async fn change(&self, change: Change) -> Result<(), Error> {
         let metrics = self.metrics();
         let members = metrics.membership_config.membership().clone();
         let voters: BTreeSet<DiskId> = members.voter_ids().collect();
@@ -39,7 +40,9 @@ impl<M: Member> RaftGroup<M> {
             members.nodes().find(|(id, node)| node.addr == name && voters.contains(id)).map(|(id, _)| *id)
         };
         match change {
-            Change::Add(name) if named(&name).is_some() => Err(format!("{name} is a voter already")),
+            Change::Add(name) if named(&name).is_some() => {
+                Err(Error::conflict(format!("{name} is a voter already")))
+            }
             Change::Add(name) => {
                 let until = Instant::now() + CATCH_UP;
                 let disk = self.invite(&name, until).await?;
@@ -51,7 +54,7 @@ impl<M: Member> RaftGroup<M> {
                 let learners: BTreeSet<DiskId> = learners.map(|(id, _)| *id).collect();
                 let voter = named(&name);
                 if voter.is_none() && learners.is_empty() {
-                    return Err(format!("{name} is no voter"));
+                    return Err(Error::not_found(format!("{name} is no voter")));
                 }
                 if !learners.is_empty() {
                     let removed = ChangeMembers::RemoveNodes(learners);
@@ -59,14 +62,14 @@ impl<M: Member> RaftGroup<M> {
                 }
                 match voter {
                     Some(_) if voters.len() == 1 => {
-                        Err(format!("{name} is the only voter; add another one first"))
+                        Err(Error::conflict(format!("{name} is the only voter; add another one first")))
                     }
                     Some(disk) => self.change_voters(|voters| _ = voters.remove(&disk)).await,
                     None => Ok(()),
                 }
             }
             Change::Lead(name) => {
-                let disk = named(&name).ok_or_else(|| format!("{name} is no voter"))?;
+                let disk = named(&name).ok_or_else(|| Error::not_found(format!("{name} is no voter")))?;
                 if disk == self.own {
                     return Ok(());
                 }
@@ -76,37 +79,37 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Asks a member to start as a voter, and returns its disk. Retries for a while, since the member may have just started.
-    async fn invite(&self, name: &str, until: Instant) -> Result<DiskId, String> {
+    async fn invite(&self, name: &str, until: Instant) -> Result<DiskId, Error> {
         let hello = VoterRequest::Hello { joins: true, groups: self.setup.groups };
         let tries_until = until.min(Instant::now() + DISK_TIMEOUT);
         loop {
             match self.network.call(name, ANY_DISK, &hello, until - Instant::now()).await {
                 Ok(VoterResponse::Hello { setup, .. }) if setup.groups != self.setup.groups => {
-                    return Err(format!(
+                    return Err(Error::conflict(format!(
                         "{name} has order_groups={}, but the others have {}",
                         setup.groups, self.setup.groups
-                    ));
+                    )));
                 }
                 Ok(VoterResponse::Hello { commands: ..COMMANDS, .. })
                     if self.shared.replica.revision() > 0 =>
                 {
-                    return Err(format!(
+                    return Err(Error::conflict(format!(
                         "{name} runs a version of thane without locks and consistent keys, which are in use; upgrade it"
-                    ));
+                    )));
                 }
                 Ok(VoterResponse::Hello { disk, .. }) => return Ok(disk),
                 Ok(_) | Err(_) if Instant::now() < tries_until => tokio::time::sleep(TICK).await,
                 Ok(_) | Err(_) => {
-                    return Err(format!(
+                    return Err(Error::unreachable(format!(
                         "{name} cannot become a voter; is it a live member with a -data-dir?"
-                    ));
+                    )));
                 }
             }
         }
     }
 
     /// Adds a disk as a learner, and waits until it has caught up. As a voter, it would delay commits until then.
-    async fn add_learner(&self, disk: DiskId, name: &str, until: Instant) -> Result<(), String> {
+    async fn add_learner(&self, disk: DiskId, name: &str, until: Instant) -> Result<(), Error> {
         let is_known = |it: &Metrics| it.membership_config.membership().get_node(&disk).is_some();
         if !is_known(&self.metrics()) {
             self.in_time(self.raft.add_learner(disk, BasicNode::new(name), false)).await?;
@@ -115,7 +118,9 @@ impl<M: Member> RaftGroup<M> {
         loop {
             let metrics = self.metrics();
             if !self.leads(&metrics) {
-                return Err(format!("another voter leads by now; {name} has no vote yet, so try again"));
+                return Err(Error::unavailable(format!(
+                    "another voter leads by now; {name} has no vote yet, so try again"
+                )));
             }
             let last = metrics.last_log_index.unwrap_or_default();
             let replicated = metrics.replication.as_ref().and_then(|it| *it.get(&disk)?);
@@ -126,17 +131,17 @@ impl<M: Member> RaftGroup<M> {
                 }
                 (goal, begun) = (Some(last), Instant::now());
             } else if Instant::now() >= until {
-                return Err(format!(
+                return Err(Error::unavailable(format!(
                     "{name} has entry {has} of {last} and catches up, but has no vote yet; say this again later, or remove {name}"
-                ));
+                )));
             }
             tokio::time::sleep(TICK).await;
         }
     }
 
-    async fn change_voters(&self, change: impl FnOnce(&mut BTreeSet<DiskId>)) -> Result<(), String> {
+    async fn change_voters(&self, change: impl FnOnce(&mut BTreeSet<DiskId>)) -> Result<(), Error> {
         let Ok(_changes) = timeout(CHANGE_TIMEOUT, self.membership_lock.lock()).await else {
-            return Err("another change of the voters is not done yet; try again".to_owned());
+            return Err(Error::unavailable("another change of the voters is not done yet; try again"));
         };
         let metrics = self.metrics();
         let mut voters =
@@ -145,10 +150,10 @@ impl<M: Member> RaftGroup<M> {
         let reached = self.count_reached(&metrics, &voters).await;
         if reached <= voters.len() / 2 {
             // Without a quorum the change could not even be undone.
-            return Err(format!(
+            return Err(Error::unavailable(format!(
                 "only {reached} of the {} voters that would be left can be reached",
                 voters.len()
-            ));
+            )));
         }
         let replaced = ChangeMembers::ReplaceAllVoters(voters.clone());
         self.in_time(self.raft.change_membership(replaced, false)).await?;
@@ -158,7 +163,7 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Gossips the names of the voters to all members. They are the same in all groups, so the first one does it.
-    async fn announce_voters(&self, metrics: &Metrics, voters: &BTreeSet<DiskId>) -> Result<(), String> {
+    async fn announce_voters(&self, metrics: &Metrics, voters: &BTreeSet<DiskId>) -> Result<(), Error> {
         if self.group > 0 {
             return Ok(());
         }
@@ -166,7 +171,8 @@ impl<M: Member> RaftGroup<M> {
         let mut names: Vec<String> = nodes.map(|(_, node)| node.addr.clone()).collect();
         names.sort_unstable();
         let card = Card { voters: names, groups: self.setup.groups };
-        self.member.tell_topics(Request::Announce(card)).await.map_err(Option::unwrap_or_default)?;
+        let announced = self.member.tell_topics(Request::Announce(card)).await;
+        announced.map_err(|reason| Error::unavailable(reason.unwrap_or_default()))?;
         Ok(())
     }
 
@@ -190,18 +196,19 @@ impl<M: Member> RaftGroup<M> {
     async fn in_time<T, E: std::fmt::Display>(
         &self,
         change: impl Future<Output = Result<T, E>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         match timeout(CHANGE_TIMEOUT, change).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_late) => Err(format!("the voters did not agree within {CHANGE_TIMEOUT:?}")),
+            // A change of voters takes two entries, and the leader can fail between them.
+            Ok(Err(error)) => Err(Error::in_doubt(error.to_string())),
+            Err(_late) => Err(Error::in_doubt(format!("the voters did not agree within {CHANGE_TIMEOUT:?}"))),
         }
     }
 
     /// Completes joint consensus after the leader that began it has failed. Until then, each commit needs a majority of the old and of the new voters.
     ///
     /// If the new voters have no quorum, the change is undone.
-    async fn finish_joint_consensus(&self, metrics: &Metrics) -> Result<(), String> {
+    async fn finish_joint_consensus(&self, metrics: &Metrics) -> Result<(), Error> {
         let sets = metrics.membership_config.membership().get_joint_config();
         if sets.len() < 2
             || self.membership_lock.try_lock().is_err()
@@ -216,18 +223,20 @@ impl<M: Member> RaftGroup<M> {
             Some(voters) => {
                 let ended = self.change_voters(|it| it.clone_from(voters)).await;
                 ended.map_err(|error| {
-                    format!("a change of the voters is half done, and cannot be ended yet: {error}")
+                    Error::unavailable(format!(
+                        "a change of the voters is half done, and cannot be ended yet: {error}"
+                    ))
                 })
             }
             None => Ok(()),
         }
     }
 
-    async fn transfer_leadership(&self, successor: DiskId, name: &str) -> Result<(), String> {
+    async fn transfer_leadership(&self, successor: DiskId, name: &str) -> Result<(), Error> {
         if self.network.call(name, successor, &VoterRequest::TimeoutNow, RPC_TIMEOUT).await
             != Ok(VoterResponse::Yes)
         {
-            return Err(format!("{name} does not answer"));
+            return Err(Error::unreachable(format!("{name} does not answer")));
         }
         self.transfers_leadership.store(true, Ordering::Relaxed);
         self.raft.runtime_config().heartbeat(false);
@@ -241,7 +250,11 @@ impl<M: Member> RaftGroup<M> {
         };
         self.raft.runtime_config().heartbeat(true);
         self.transfers_leadership.store(false, Ordering::Relaxed);
-        if elected == Some(successor) { Ok(()) } else { Err(format!("{name} was not elected; try again")) }
+        if elected == Some(successor) {
+            Ok(())
+        } else {
+            Err(Error::unavailable(format!("{name} was not elected; try again")))
+        }
     }
 
     pub(super) async fn maintain(self: Arc<Self>) {
@@ -259,18 +272,19 @@ impl<M: Member> RaftGroup<M> {
                 continue;
             }
             if let Err(problem) = self.maintain_as_leader(&metrics).await
-                && problem != logged
+                && problem.message() != logged
             {
                 tracing::warn!(target: "thane::order", kind = "order_care", "{problem}");
-                logged = problem;
+                logged = problem.to_string();
             }
         }
     }
 
-    async fn maintain_as_leader(&self, metrics: &Metrics) -> Result<(), String> {
+    async fn maintain_as_leader(&self, metrics: &Metrics) -> Result<(), Error> {
         if self.shared.sequencer().keys().is_empty() {
             let mut seed = [0; 32];
-            getrandom::fill(&mut seed).map_err(|error| format!("there is no chance for a key: {error}"))?;
+            getrandom::fill(&mut seed)
+                .map_err(|error| Error::internal(format!("there is no chance for a key: {error}")))?;
             // If it fails, the next round tries again.
             _ = self.write(LogCommand::Key { seed, made: self.member.clock() }).await;
         }
@@ -286,7 +300,7 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Replaces a voter that has returned with an empty disk: the new disk joins as a learner, and then gets the vote of the old one.
-    async fn replace_lost_disk(&self, old: DiskId, name: &str) -> Result<(), String> {
+    async fn replace_lost_disk(&self, old: DiskId, name: &str) -> Result<(), Error> {
         let hello = VoterRequest::Hello { joins: true, groups: self.setup.groups };
         let Ok(VoterResponse::Hello { disk, has_members, .. }) =
             self.network.call(name, ANY_DISK, &hello, RPC_TIMEOUT).await
@@ -300,7 +314,9 @@ impl<M: Member> RaftGroup<M> {
         let waits = format!(
             "{name} has lost what it had of the order, and becomes a new voter once it has caught up"
         );
-        self.add_learner(disk, name, Instant::now() + ROUND).await.map_err(|_not_yet| waits)?;
+        self.add_learner(disk, name, Instant::now() + ROUND)
+            .await
+            .map_err(|not_yet| not_yet.with_message(waits))?;
         tracing::warn!(target: "thane::order", kind = "order_disk_lost", "{name} has lost what it had of the order, and is taken in again as a new voter");
         self.change_voters(|voters| {
             voters.remove(&old);

@@ -60,7 +60,15 @@ impl<M: Member> RaftGroup<M> {
                 }
                 Ok(question) => {
                     let raft_group = Arc::clone(&self);
-                    answers.spawn(async move { answer(raft_group.answer(question).await.encode()) });
+                    answers.spawn(async move {
+                        let result = raft_group.answer(question).await;
+                        answer(
+                            result.map_or_else(
+                                |error| Answer::encode_refusal(&error),
+                                |answer| answer.encode(),
+                            ),
+                        );
+                    });
                 }
                 Err(error) => answer(Answer::Refused(error.to_string()).encode()),
             }
@@ -208,22 +216,22 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    async fn answer(&self, question: Question) -> Answer {
+    async fn answer(&self, question: Question) -> Result<Answer, thane::Error> {
         match question {
-            Question::Status => return Answer::Status(Box::new(self.status())),
+            Question::Status => return Ok(Answer::Status(Box::new(self.status()))),
             Question::Follow { position, wait_ms } => {
-                return self.follow(position, Duration::from_millis(wait_ms)).await;
+                return Ok(self.follow(position, Duration::from_millis(wait_ms)).await);
             }
-            Question::Snapshot { revision, offset } => return self.snapshot_part(revision, offset),
+            Question::Snapshot { revision, offset } => return Ok(self.snapshot_part(revision, offset)),
             _ => {}
         }
         if self.member.has_bug(PlantedBug::ReadsWithoutQuorum) && matches!(question, Question::Ends(_)) {
-            return Answer::Ends(vec![self.shared.replica.revision() + 1]);
+            return Ok(Answer::Ends(vec![self.shared.replica.revision() + 1]));
         }
         if let Some(why_not) = self.cannot_lead() {
-            return why_not;
+            return Ok(why_not);
         }
-        match question {
+        Ok(match question {
             Question::Ends(topics) => match timeout(READ_TIMEOUT, self.raft.ensure_linearizable()).await {
                 Ok(Ok(_)) => {
                     let end = |topic| match topic {
@@ -234,12 +242,9 @@ impl<M: Member> RaftGroup<M> {
                 }
                 Ok(Err(_)) | Err(_) => Answer::Led(None),
             },
-            Question::Change(change) => match self.change(change).await {
-                Ok(()) => Answer::Done,
-                Err(problem) => Answer::Refused(problem),
-            },
-            _ => Answer::Refused("nobody asks this here".to_owned()),
-        }
+            Question::Change(change) => self.change(change).await.map(|()| Answer::Done)?,
+            _ => return Err(thane::Error::invalid("nobody asks this here")),
+        })
     }
 }
 

@@ -74,6 +74,12 @@ impl Command {
         command.unwrap_or_else(|| Self::Unknown(name.to_owned()))
     }
 
+    /// Every command that this release knows: Serf's, and then Thane's own.
+    pub fn known() -> impl Iterator<Item = Self> {
+        let serfs = NAMES.iter().map(|(name, _)| *name).filter(|name| row(name).is_none());
+        serfs.chain(ROWS.iter().map(|row| row.name)).map(Self::from_name)
+    }
+
     /// The command's name.
     pub fn name(&self) -> &str {
         match self {

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use super::typed_errors::{self, Class};
 use super::{Command, Record, Request, RequestHeader, Response, ResponseBody, ResponseHeader};
-use crate::DecodeError;
 use crate::limits::RPC_BODY_BYTES_MAX;
 use crate::msgpack::Skipper;
+use crate::{DecodeError, Error};
 
 /// Buffers longer than this are given back once they are empty.
 const IDLE_BUFFER_BYTES: usize = 64 << 10;
@@ -83,6 +84,7 @@ pub struct RequestDecoder {
     values: ValueDecoder,
     header: RequestHeader,
     body_due: bool,
+    wants_typed_errors: bool,
 }
 
 impl RequestDecoder {
@@ -112,7 +114,15 @@ impl RequestDecoder {
         }
         let Some(body) = self.values.next_value()? else { return Ok(None) };
         self.body_due = false;
+        if self.header.command == Command::Handshake {
+            self.wants_typed_errors = typed_errors::is_requested(body);
+        }
         Ok(Some((self.header.seq, Request::decode(&self.header.command, body)?)))
+    }
+
+    /// Whether the latest handshake asked for errors in the form of [`encode_typed_error`](super::encode_typed_error).
+    pub fn wants_typed_errors(&self) -> bool {
+        self.wants_typed_errors
     }
 
     /// The header of a request whose body has not arrived. An agent that will refuse the request need not wait for it.
@@ -147,6 +157,8 @@ pub struct ResponseDecoder {
     expected: VecDeque<(u64, Command)>,
     /// A header that was read, and what follows it.
     header: Option<(ResponseHeader, Follows)>,
+    /// The classification in the latest header that had an error.
+    class: Class,
 }
 
 #[derive(Debug)]
@@ -177,8 +189,11 @@ impl ResponseDecoder {
     /// When the bytes are neither. The connection is then of no more use.
     pub fn next_incoming(&mut self) -> Result<Option<Incoming>, DecodeError> {
         if self.header.is_none() {
-            let Some(header) = self.values.next_value()? else { return Ok(None) };
-            let header = ResponseHeader::decode(header)?;
+            let Some(bytes) = self.values.next_value()? else { return Ok(None) };
+            let header = ResponseHeader::decode(bytes)?;
+            if !header.error.is_empty() {
+                self.class = Class::of(bytes);
+            }
             match self.what_follows(&header) {
                 Some(follows) => self.header = Some((header, follows)),
                 None => return Ok(Some(Incoming::Response(Response::new(header.seq, header.error)))),
@@ -195,6 +210,13 @@ impl ResponseDecoder {
                 body: Some(ResponseBody::decode(&command, value)?),
             }),
         }))
+    }
+
+    /// The error of the response that [`next_incoming`](Self::next_incoming) has just returned, or `None` for a success.
+    ///
+    /// If the agent sent no kind, the error is [classified by its message](crate::legacy_errors).
+    pub fn error_of(&self, response: &Response) -> Option<Error> {
+        (!response.error.is_empty()).then(|| self.class.error(&response.error))
     }
 
     /// The expected value after a header: the body of a response, a record, or nothing.

@@ -35,7 +35,7 @@ pub struct WriteKeys {
 pub struct KeyEdit {
     /// The key.
     pub key: String,
-    /// `put`, `delete`, `count`, `insert`, `remove`, `put-field` or `remove-field`.
+    /// The name of an [`EditAction`].
     pub action: String,
     /// The element of a set, or the name of a field.
     pub name: String,
@@ -47,6 +47,55 @@ pub struct KeyEdit {
     pub expects: Option<u64>,
     /// The duration of the lease in milliseconds; 0: without an end.
     pub lasts_ms: u64,
+}
+
+impl KeyEdit {
+    /// An unconditional edit without a lease, whose operands are still empty.
+    pub fn new(key: impl Into<String>, action: EditAction) -> Self {
+        Self { key: key.into(), action: action.name().to_owned(), ..Self::default() }
+    }
+
+    /// The action, or `None` if this release does not know it.
+    pub fn action(&self) -> Option<EditAction> {
+        EditAction::ALL.into_iter().find(|action| action.name() == self.action)
+    }
+}
+
+/// What a [`KeyEdit`] does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EditAction {
+    /// Sets the value.
+    Put,
+    /// Deletes the key.
+    Delete,
+    /// Adds to a counter.
+    Count,
+    /// Adds an element to a set.
+    Insert,
+    /// Removes an element from a set.
+    Remove,
+    /// Sets a field of a map.
+    PutField,
+    /// Removes a field from a map.
+    RemoveField,
+}
+
+impl EditAction {
+    const ALL: [Self; 7] =
+        [Self::Put, Self::Delete, Self::Count, Self::Insert, Self::Remove, Self::PutField, Self::RemoveField];
+
+    /// The name in [`KeyEdit`]'s field `action`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Put => "put",
+            Self::Delete => "delete",
+            Self::Count => "count",
+            Self::Insert => "insert",
+            Self::Remove => "remove",
+            Self::PutField => "put-field",
+            Self::RemoveField => "remove-field",
+        }
+    }
 }
 
 /// The value of a key.

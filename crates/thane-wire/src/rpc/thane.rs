@@ -21,9 +21,9 @@ use super::services::{
 };
 use super::topics::{CreateTopic, DeleteTopic, ListTopics, Publish, Published, ReadTopic, Topic, TopicPart};
 use super::{Command, Request, RequestHeader, ResponseHeader, Stats};
-use crate::DecodeError;
 use crate::msgpack::{Reader, Writer};
 use crate::wire::{Wire, read_only, write_only};
+use crate::{DecodeError, Error};
 
 /// How long the agent may take to answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +81,12 @@ pub trait Handler<C: RpcCommand> {
     fn answer(&mut self, request: C) -> impl Future<Output = Result<C::Answer, String>> + Send;
 }
 
+/// Like [`Handler`], but its errors have a kind.
+pub trait Service<C: RpcCommand> {
+    /// Executes the command.
+    fn call(&mut self, request: C) -> impl Future<Output = Result<C::Answer, Error>> + Send;
+}
+
 /// A row of the table, to be found by its name. Types without a size have no body.
 pub(super) struct Row {
     pub(super) name: &'static str,
@@ -99,7 +105,7 @@ pub(super) struct Row {
 /// ```
 ///
 /// A row has the command's name, the type of its request, and that of its answer. Both types are messages of [`wire!`](crate::wire::wire),
-/// or have no bytes. An agent has to implement [`Handler`] for each request, or it does not compile.
+/// or have no bytes. An agent has to implement [`Service`] or [`Handler`] for each request, or it does not compile.
 macro_rules! commands {
     ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $patience:ident)?;)+) => {
         pub(super) const ROWS: &[Row] = &[$(Row {
@@ -143,6 +149,14 @@ macro_rules! commands {
             /// Has `handler` answer, and gives the whole response.
             pub async fn answer_by<H: $(Handler<$command> +)+ Send>(self, seq: u64, handler: &mut H) -> Vec<u8> {
                 match self { $(Self::$command(request) => response::<$command>(seq, handler.answer(request).await)),+ }
+            }
+
+            /// Has `service` execute the command, and returns the whole response.
+            ///
+            /// # Errors
+            /// The service's error. Its encoding depends on the client's handshake, so it is left to the caller.
+            pub async fn serve<S: $(Service<$command> +)+ Send>(self, seq: u64, service: &mut S) -> Result<Vec<u8>, Error> {
+                Ok(match self { $(Self::$command(request) => response::<$command>(seq, Ok(service.call(request).await?))),+ })
             }
         }
     };

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::CommandError;
+use thane_core::Error;
 use thane_core::consistent::{ConsistentStore, limits};
 use tokio::sync::watch;
 
@@ -79,7 +79,9 @@ impl Node {
         }
         let problem = state.borrow().clone().err().unwrap_or_default();
         let problem = self.missing_authority().await.unwrap_or(problem);
-        Err(CommandError::Layer(format!("there are no consistent keys yet: {problem}")).into())
+        Err(self
+            .layer_error(Error::unavailable(format!("there are no consistent keys yet: {problem}")))
+            .into())
     }
 
     /// Begins to follow the voters, unless this node does so already.

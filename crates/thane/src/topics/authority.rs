@@ -13,6 +13,7 @@ use thane_core::topics::command::{TopicAnswer, TopicCommand};
 use thane_core::topics::limits::BATCH_MESSAGES_MAX;
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form, Reader, Unbounded, Wire, Writer, wire};
+use thane_wire::{Error, ErrorKind, legacy_errors};
 
 use super::{Sender, unexpected};
 use crate::node::Node;
@@ -283,6 +284,25 @@ impl Answer {
     pub fn decode(answer: &[u8]) -> Result<Self, DecodeError> {
         Self::read(&mut Reader::new(answer), "answer")
     }
+
+    /// Encodes an [`Answer::Refused`] followed by the kind of its error, which earlier releases ignore.
+    pub fn encode_refusal(error: &Error) -> Bytes {
+        let mut bytes = wire::encode(&Self::Refused(error.to_string()));
+        Writer::rpc(&mut bytes).str(error.kind().name());
+        bytes.into()
+    }
+
+    /// Like [`Answer::decode`], but a refusal becomes the inner error.
+    pub(super) fn decode_or_refusal(answer: &[u8]) -> Result<Result<Self, Error>, DecodeError> {
+        let r = &mut Reader::new(answer);
+        Ok(match Self::read(r, "answer")? {
+            Self::Refused(message) => Err(match r.str("kind").ok().and_then(ErrorKind::from_name) {
+                Some(kind) => Error::new(kind, message),
+                None => legacy_errors::voter_refusal(&message),
+            }),
+            answer => Ok(answer),
+        })
+    }
 }
 
 impl Node {
@@ -410,5 +430,15 @@ mod tests {
         ] {
             assert_eq!(Answer::decode(&answer.encode()), Ok(answer));
         }
+    }
+
+    #[test]
+    fn a_refusal_carries_its_kind_and_earlier_releases_still_read_it() {
+        let error = Error::in_doubt("d is no voter");
+        let typed = Answer::encode_refusal(&error);
+        assert_eq!(Answer::decode_or_refusal(&typed), Ok(Err(error)));
+        let plain = Answer::Refused("d is no voter".to_owned());
+        assert_eq!(Answer::decode_or_refusal(&plain.encode()), Ok(Err(Error::not_found("d is no voter"))));
+        assert_eq!(Answer::decode(&typed), Ok(plain));
     }
 }

@@ -12,10 +12,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use thane_core::CommandError;
 use thane_core::topics::limits::{BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX, TOPICS_MAX};
 use thane_core::topics::settings::{Authority, Shard, Start};
-use thane_wire::wire::UNKNOWN;
+use thane_core::{CommandError, Error, ErrorCode, ErrorKind};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -52,6 +51,7 @@ const PAUSE: Duration = Duration::from_millis(25);
 const LOOK: Duration = Duration::from_millis(100);
 
 const NO_LEADER: &str = "the voters have no leader at the moment";
+const BUSY: &str = "busy: the authority has too much to order";
 
 /// The node's state for publishing with a total order.
 #[derive(Debug, Default)]
@@ -111,10 +111,6 @@ impl Waiting {
     }
 }
 
-fn problem(text: impl Into<String>) -> CommandError {
-    CommandError::Layer(text.into())
-}
-
 impl Topic {
     /// Has the authority sequence these messages. `None`: the topic was replaced by one without a total order.
     pub(super) async fn order(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Option<Outcome> {
@@ -130,9 +126,9 @@ impl Topic {
                 together.push(payload);
             }
             if size > MESSAGE_BYTES_MAX {
-                return Some(Err(problem(format!(
+                return Some(Err(self.node.layer_error(Error::invalid(format!(
                     "a message has {size} bytes, but {MESSAGE_BYTES_MAX} are the most"
-                ))));
+                )))));
             }
             let (reply, outcome) = oneshot::channel();
             let topic: Arc<str> = Arc::clone(&self.name);
@@ -171,7 +167,7 @@ impl Topic {
         let (_, card, mut routes) = self.node.routes(vec![self.name.to_string()]).await?;
         let (topic, shard): (u64, Shard) = match routes.pop() {
             Some(Route::Ordered { topic, shard, .. }) => (topic, shard),
-            Some(Route::None(why)) => return Err(problem(why)),
+            Some(Route::None(why)) => return Err(self.node.unknown_topic(why)),
             _ => return Ok(()),
         };
         let Some(card) = card else { return Err(self.node.no_authority().await) };
@@ -188,13 +184,13 @@ impl Topic {
                     .await
                 {
                     Ok(Answer::Ends(ends)) => break ends.first().copied().unwrap_or(1),
-                    Ok(Answer::Refused(why)) => return Err(problem(why)),
                     Ok(Answer::NoQuorum { reached, voters }) => no_quorum(reached, voters),
                     Ok(_) => NO_LEADER.to_owned(),
-                    Err(failed) => failed.problem,
+                    Err(Failed::Refused(error)) => return Err(self.node.layer_error(error)),
+                    Err(Failed::Silent { problem, .. }) => problem,
                 };
                 if Instant::now() > until {
-                    return Err(problem(why));
+                    return Err(self.node.unavailable(why));
                 }
                 self.node.pause(PAUSE).await;
             };
@@ -207,7 +203,7 @@ impl Topic {
                     break;
                 }
                 if Instant::now() > until {
-                    return Err(problem(format!(
+                    return Err(self.node.unavailable(format!(
                         "this member has not got the last messages to topic {:?} yet",
                         self.name
                     )));
@@ -220,7 +216,7 @@ impl Topic {
 }
 
 fn unexpected_reply(reply: &Reply) -> CommandError {
-    problem(format!("topics answered {reply:?}: a bug in thane, please report it"))
+    CommandError::Layer(format!("topics answered {reply:?}: a bug in thane, please report it"))
 }
 
 /// The group that orders a topic as a whole.
@@ -253,8 +249,20 @@ impl Node {
         let question = Question::Ends(vec![KEYS_TOPIC]);
         match self.ask_authority(0, &question).await? {
             Answer::Ends(ends) => Ok(ends.first().copied().unwrap_or_default()),
-            other => Err(problem(format!("the voters answered {other:?}: a bug in thane, please report it"))),
+            Answer::Busy => Err(self.layer_error(Error::overloaded(BUSY))),
+            other => Err(CommandError::Layer(format!(
+                "the voters answered {other:?}: a bug in thane, please report it"
+            ))),
         }
+    }
+
+    fn unavailable(&self, message: impl Into<String>) -> CommandError {
+        self.layer_error(Error::unavailable(message))
+    }
+
+    /// The error for a topic without a route.
+    fn unknown_topic(&self, message: String) -> CommandError {
+        self.layer_error(Error::coded(ErrorCode::UnknownTopic, message))
     }
 
     pub(crate) async fn pause(&self, time: Duration) {
@@ -298,18 +306,27 @@ impl Node {
         question: &Question,
         patience: Duration,
     ) -> Result<Answer, CommandError> {
-        let (question, until): (Bytes, Instant) = (question.encode(), Instant::now() + PATIENCE);
-        loop {
+        let is_change = matches!(question, Question::Change(_));
+        let (question, until) = (question.encode(), Instant::now() + PATIENCE);
+        let mut is_in_doubt = false;
+        let error = loop {
             match way.ask(self, card, &question, patience).await {
                 Ok(Answer::Led(_) | Answer::Busy) if Instant::now() < until => self.pause(PAUSE).await,
-                Ok(Answer::Led(_)) => return Err(problem(NO_LEADER)),
-                Ok(Answer::NoQuorum { reached, voters }) => return Err(problem(no_quorum(reached, voters))),
-                Ok(Answer::Refused(why)) => return Err(problem(why)),
+                Ok(Answer::Led(_)) => break Error::unavailable(NO_LEADER),
+                Ok(Answer::NoQuorum { reached, voters }) => {
+                    break Error::unavailable(no_quorum(reached, voters));
+                }
                 Ok(answer) => return Ok(answer),
-                Err(_) if way.next < card.voters.len() => {}
-                Err(failed) => return Err(problem(failed.problem)),
+                Err(Failed::Refused(error)) => break error,
+                Err(Failed::Silent { problem, may_have_arrived }) => {
+                    is_in_doubt |= is_change && may_have_arrived;
+                    if way.next >= card.voters.len() {
+                        break Error::unavailable(problem);
+                    }
+                }
             }
-        }
+        };
+        Err(self.layer_error(doubtful_if(is_in_doubt, error)))
     }
 
     /// Names the members that are to be voters, so that errors can say which of them do not exist.
@@ -329,7 +346,7 @@ impl Node {
     }
 
     async fn no_authority(&self) -> CommandError {
-        problem(match self.missing_authority().await {
+        self.unavailable(match self.missing_authority().await {
             Some(why) => format!("nobody gives messages one order yet: {why}"),
             None => {
                 "nobody gives messages one order yet; start three members with -order-voters and a -data-dir"
@@ -451,7 +468,7 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
                     later.push(from);
                 }
                 (Some(Route::Ordered { .. }), None) => from.end(Err(handle.no_authority().await)),
-                (Some(Route::None(why)), _) => from.end(Err(problem(why.clone()))),
+                (Some(Route::None(why)), _) => from.end(Err(handle.unknown_topic(why.clone()))),
                 // The topic was replaced. The caller tries another way.
                 (Some(Route::Direct) | None, _) => drop(from),
             }
@@ -480,12 +497,15 @@ struct Way {
     next: usize,
 }
 
-/// Why a voter has not answered.
+/// Why a request to a voter has failed.
 #[derive(Debug)]
-struct Failed {
-    problem: String,
-    /// Whether the request may have arrived.
-    may_have_arrived: bool,
+enum Failed {
+    Refused(Error),
+    /// No usable response has come.
+    Silent {
+        problem: String,
+        may_have_arrived: bool,
+    },
 }
 
 impl Way {
@@ -503,7 +523,7 @@ impl Way {
         for _ in 1..card.voters.len() {
             let Ok(Answer::NoQuorum { .. }) = answer else { break };
             match self.ask_one(node, card, question, patience).await {
-                Err(failed) if !failed.may_have_arrived => {}
+                Err(Failed::Silent { may_have_arrived: false, .. }) => {}
                 other => answer = other,
             }
         }
@@ -525,27 +545,32 @@ impl Way {
         };
         let answer: Result<Bytes, CallError> =
             node.call(&voter, service(self.group), question.clone(), patience).await;
-        match answer.map(|answer: Bytes| Answer::decode(&answer)) {
-            Ok(Ok(Answer::Led(leader))) => {
-                self.leader.clone_from(&leader);
-                Ok(Answer::Led(leader))
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(CallError::Busy(_)) => return Ok(Answer::Busy),
+            Err(error) => {
+                return Err(Failed::Silent {
+                    problem: error.to_string(),
+                    may_have_arrived: !error.is_certain(),
+                });
             }
-            Ok(Ok(answer @ Answer::NoQuorum { .. })) => Ok(answer),
-            Ok(Ok(answer)) => {
-                self.leader = Some(voter);
-                Ok(answer)
-            }
-            Ok(Err(error)) => Err(Failed { problem: format!("{voter}: {error}"), may_have_arrived: true }),
-            Err(CallError::Busy(_)) => Ok(Answer::Busy),
-            Err(error) => Err(Failed { problem: error.to_string(), may_have_arrived: !error.is_certain() }),
+        };
+        let answer = Answer::decode_or_refusal(&answer).map_err(|error| Failed::Silent {
+            problem: format!("{voter}: {error}"),
+            may_have_arrived: true,
+        })?;
+        match &answer {
+            Ok(Answer::Led(leader)) => self.leader.clone_from(leader),
+            Ok(Answer::NoQuorum { .. }) => {}
+            Ok(_) | Err(_) => self.leader = Some(voter),
         }
+        answer.map_err(Failed::Refused)
     }
 }
 
-/// Whether a voter of an earlier version has refused a question that it does not know.
-fn is_unknown(why: &str) -> bool {
-    const FIRST: &str = "the authority has no answer to this";
-    why.ends_with(FIRST) || why == UNKNOWN.to_string()
+/// Marks an error as in doubt if an earlier attempt at the same request may have been executed.
+fn doubtful_if(is_in_doubt: bool, error: Error) -> Error {
+    if is_in_doubt { error.with_kind(ErrorKind::InDoubt) } else { error }
 }
 
 fn no_quorum(reached: u32, voters: u32) -> String {
@@ -665,38 +690,38 @@ async fn order(
                 standing.outage = None;
                 return end_published(node, standing, way.group, &sender, all.into_iter().zip(firsts)).await;
             }
-            Ok(Answer::Refused(why)) if is_unknown(&why) => {
+            Err(Failed::Refused(error)) if error.kind() == ErrorKind::Disabled => {
                 let why = "the voters run a version of thane without locks and consistent keys; upgrade them";
-                return end_all(all, why);
+                return end_all(node, all, doubtful_if(may_be_there, error.with_message(why)));
             }
-            Ok(Answer::Refused(why)) => return end_all(all, &why),
+            Err(Failed::Refused(error)) => return end_all(node, all, doubtful_if(may_be_there, error)),
             Ok(Answer::Forgotten) if may_be_there => {
-                return end_all(
-                    all,
-                    "nobody knows any more whether the messages were published; look before you send them again",
-                );
+                let why = "nobody knows any more whether the messages were published; look before you send them again";
+                return end_all(node, all, Error::in_doubt(why));
             }
             Ok(Answer::Forgotten) => {
                 // This publisher has sent later requests: this member, before its memory was rolled back.
                 match node.renew_sender(&sender).await {
                     Ok(renewed) => sender = renewed,
-                    Err(error) => return end_all(all, &error.to_string()),
+                    Err(error) => return end_all(node, all, error.into()),
                 }
                 standing.next_number();
-                ("this member publishes as another sender from now on".to_owned(), false)
+                (Error::unavailable("this member publishes as another sender from now on"), false)
             }
-            Ok(Answer::NoQuorum { reached, voters }) => (no_quorum(reached, voters), true),
+            Ok(Answer::NoQuorum { reached, voters }) => {
+                (Error::unavailable(no_quorum(reached, voters)), true)
+            }
             Ok(Answer::Led(Some(_))) if hints < HINTS_MAX => {
                 hints += 1;
                 continue;
             }
-            Ok(Answer::Busy) => ("busy: the authority has too much to order".to_owned(), false),
-            Ok(_) => (NO_LEADER.to_owned(), false),
-            Err(failed) => {
-                may_be_there |= failed.may_have_arrived && is_known;
+            Ok(Answer::Busy) => (Error::overloaded(BUSY), false),
+            Ok(_) => (Error::unavailable(NO_LEADER), false),
+            Err(Failed::Silent { problem, may_have_arrived }) => {
+                may_be_there |= may_have_arrived && is_known;
                 failures += 1;
                 (
-                    format!("no voter can be reached; the last one: {}", failed.problem),
+                    Error::unavailable(format!("no voter can be reached; the last one: {problem}")),
                     failures >= card.voters.len(),
                 )
             }
@@ -717,8 +742,8 @@ async fn order(
         let patience =
             |it: &Routed| if is_out_of_reach && !waits(it) { PATIENCE_WITHOUT_QUORUM } else { PATIENCE };
         let (late, rest) = all.into_iter().partition::<Vec<_>, _>(|it| since.elapsed() > patience(it));
-        let doubt = if may_be_there { "; the messages may be published all the same" } else { "" };
-        end_all(late, &format!("{why}{doubt}"));
+        let doubt = || Error::in_doubt(format!("{why}; the messages may be published all the same"));
+        end_all(node, late, if may_be_there { doubt() } else { why });
         all = rest;
         if all.is_empty() {
             return;
@@ -745,19 +770,20 @@ async fn end_published(
     for (Routed { item, from, .. }, first) in all {
         let end = first + item.payloads.len() as u64;
         if is_doubted && item.topic != KEYS_TOPIC && !node.has_told((group, item.topic), end, until).await {
-            from.end(Err(problem(format!(
+            from.end(Err(node.layer_error(Error::in_doubt(format!(
                 "the voters have ordered it, but this member does not trust their new key, and takes nothing from them; if they were set up anew, run 'thane topics trust \"{}\"' on each member",
                 name(group)
-            ))));
+            )))));
         } else {
             from.end(Ok(Published { sender: sender.clone(), first, group: Some(group) }));
         }
     }
 }
 
-fn end_all(all: Vec<Routed>, why: &str) {
-    for it in all {
-        it.from.end(Err(problem(why)));
+fn end_all(node: &Node, all: Vec<Routed>, error: Error) {
+    let error = node.layer_error(error);
+    for routed in all {
+        routed.from.end(Err(error.clone()));
     }
 }
 
@@ -765,7 +791,8 @@ impl Node {
     /// Goes on as another publisher.
     async fn renew_sender(&self, before: &Sender) -> Result<Sender, CommandError> {
         let mut life = [0; 4];
-        getrandom::fill(&mut life).map_err(|error| problem(format!("there is no chance: {error}")))?;
+        getrandom::fill(&mut life)
+            .map_err(|error| CommandError::Layer(format!("there is no chance: {error}")))?;
         // 0 means that there is no publisher yet.
         let life = u32::from_le_bytes(life).max(1);
         self.tell_from_authority(Request::Renew { before: before.life, life }).await?;

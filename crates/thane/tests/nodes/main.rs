@@ -21,6 +21,7 @@ mod resolving;
 mod runtimes;
 mod services;
 mod snapshots;
+mod typed_errors;
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU32, Ordering};

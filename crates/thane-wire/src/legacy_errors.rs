@@ -1,0 +1,154 @@
+//! Classifies the errors of Serf and of earlier Thane releases, which arrive as bare text.
+//!
+//! This is the only file that derives meaning from the text of another member's or agent's error. Earlier releases
+//! search for the same fragments, so a reworded message must keep its fragment.
+
+use self::Fragment::{End, Item, Start};
+use crate::rpc::error_text;
+use crate::wire::UNKNOWN;
+use crate::{Error, ErrorCode, ErrorKind};
+
+/// The position of a fragment in a message. Messages quote names that users choose, so a fragment is always anchored.
+#[derive(Debug, Clone, Copy)]
+enum Fragment {
+    Start(&'static str),
+    End(&'static str),
+    /// The start of an item in one of Go's lists of errors, which begin with their length.
+    Item(&'static str),
+}
+
+impl Fragment {
+    fn is_in(self, message: &str) -> bool {
+        match self {
+            Self::Start(text) => message.starts_with(text),
+            Self::End(text) => message.ends_with(text),
+            Self::Item(text) => {
+                let mut items = message.lines().filter_map(|line| line.trim_start().strip_prefix("* "));
+                message.starts_with(|first: char| first.is_ascii_digit())
+                    && items.any(|item| item.starts_with(text))
+            }
+        }
+    }
+}
+
+/// The first match wins.
+const CODES: &[(Fragment, ErrorCode)] = &[
+    (Start(error_text::AUTH_REQUIRED), ErrorCode::AuthRequired),
+    (Start(error_text::UNSUPPORTED_COMMAND), ErrorCode::UnsupportedCommand),
+    (Start("no cell is named"), ErrorCode::UnknownCell),
+    (Start("no member is named"), ErrorCode::UnknownMember),
+    (Start("there is no topic"), ErrorCode::UnknownTopic),
+    (Start("there is no session"), ErrorCode::UnknownSession),
+    (Start("user event exceeds"), ErrorCode::EventTooLarge),
+    (Start("encoded user event exceeds"), ErrorCode::EventTooLarge),
+    (Start("query exceeds limit"), ErrorCode::QueryTooLarge),
+    (Start("Encoded length of tags exceeds"), ErrorCode::TagsTooLarge),
+    (Start("Queries cannot contain the '_serf_' prefix"), ErrorCode::ReservedQueryName),
+    (Start("Unknown log level"), ErrorCode::InvalidLogLevel),
+    (Start("Failed to compile regex"), ErrorCode::InvalidPattern),
+    (Start("illegal base64"), ErrorCode::InvalidGossipKey),
+    (Start("Serf can't Join after Leave"), ErrorCode::JoinAfterLeave),
+    (Start("timed out broadcasting"), ErrorCode::NotBroadcast),
+    (Start("timeout waiting for"), ErrorCode::NotBroadcast),
+    (Start("the node has shut down"), ErrorCode::Stopped),
+    (Start("Failed to join"), ErrorCode::JoinFailed),
+    (Start("Failed to resolve"), ErrorCode::JoinFailed),
+    (Item("Failed to join"), ErrorCode::JoinFailed),
+    (Item("Failed to resolve"), ErrorCode::JoinFailed),
+    (End("nodes reported success"), ErrorCode::KeyringIncomplete),
+    (End("is no cursor: take one that subscribing has shown"), ErrorCode::InvalidCursor),
+    (End("is no cursor: take one that subscribing has shown, as v1.7.3.9"), ErrorCode::InvalidCursor),
+    (End("is no cursor: take the whole of one that subscribing has shown"), ErrorCode::InvalidCursor),
+];
+
+const KINDS: &[(Fragment, ErrorKind)] = &[
+    (Start(error_text::INVALID_AUTH_TOKEN), ErrorKind::Denied),
+    (Start("nobody knows any more whether the messages were published"), ErrorKind::InDoubt),
+    (End("the messages may be published all the same"), ErrorKind::InDoubt),
+    (End("was not sent; try again, and send them more slowly"), ErrorKind::Overloaded),
+    (Start("no quorum: "), ErrorKind::Unavailable),
+];
+
+/// Classifies an error in an RPC response that has no kind. An unfamiliar message is [`ErrorKind::Internal`].
+pub fn agent_error(message: &str) -> Error {
+    if let Some((_, code)) = CODES.iter().find(|(fragment, _)| fragment.is_in(message)) {
+        return Error::coded(*code, message);
+    }
+    let known = KINDS.iter().find(|(fragment, _)| fragment.is_in(message));
+    Error::new(known.map_or(ErrorKind::Internal, |(_, kind)| *kind), message)
+}
+
+/// Classifies a voter's refusal that has no kind. [`ErrorKind::Disabled`] means that the voter does not know the request.
+pub fn voter_refusal(message: &str) -> Error {
+    let kind = if message.ends_with("the authority has no answer to this") || message == UNKNOWN.to_string() {
+        ErrorKind::Disabled
+    } else if message.ends_with(" is no voter") {
+        ErrorKind::NotFound
+    } else if message.ends_with(" is a voter already") || message.ends_with("add another one first") {
+        ErrorKind::Conflict
+    } else {
+        ErrorKind::Unavailable
+    };
+    Error::new(kind, message)
+}
+
+/// Whether a peer rejected a stream because the two sides have no gossip key in common, or only one of them encrypts.
+///
+/// memberlist's error message has no room for a kind. It reads "No installed keys could decrypt the message" or
+/// "Remote state is encrypted and ...".
+pub fn is_key_mismatch(message: &str) -> bool {
+    message.contains("crypt") || message.contains("opens the envelope")
+}
+
+/// Whether a member responded to a query for its keys that it does not encrypt.
+pub fn is_empty_keyring(message: &str) -> bool {
+    message == "Keyring is empty (encryption not enabled)"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_of_serf_and_of_earlier_agents_are_classified() {
+        use ErrorCode::*;
+        use ErrorKind::*;
+        for (message, kind, code) in [
+            ("Authentication required", Denied, Some(AuthRequired)),
+            ("1 error(s) occurred:\n\n* Failed to join 10.0.0.1: i/o timeout", Unreachable, Some(JoinFailed)),
+            ("2 errors occurred:\n\t* Failed to resolve a: no\n\t* x\n\n", Unreachable, Some(JoinFailed)),
+            ("2/3 nodes reported success", Conflict, Some(KeyringIncomplete)),
+            ("there is no session 0f; it may have ended", NotFound, Some(UnknownSession)),
+            ("no quorum: 1 of 3 voters reachable", Unavailable, None),
+            ("no quorum: 1 of 3 voters reachable; the messages may be published all the same", InDoubt, None),
+            ("something new", Internal, None),
+        ] {
+            let error = agent_error(message);
+            assert_eq!((error.kind(), error.code(), error.message()), (kind, code, message));
+        }
+    }
+
+    #[test]
+    fn a_quoted_name_does_not_change_the_classification() {
+        let codes = CODES.iter().map(|(fragment, _)| fragment);
+        for (Start(text) | End(text) | Item(text)) in codes.chain(KINDS.iter().map(|(fragment, _)| fragment))
+        {
+            for name in [(*text).to_owned(), format!("\n* {text}")] {
+                let error = agent_error(&format!("{name:?} is a counter and no set; delete it first"));
+                assert_eq!((error.kind(), error.code()), (ErrorKind::Internal, None), "{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn refusals_of_earlier_voters_are_classified() {
+        for (message, kind) in [
+            (UNKNOWN.to_string().as_str(), ErrorKind::Disabled),
+            ("d is no voter", ErrorKind::NotFound),
+            ("a is a voter already", ErrorKind::Conflict),
+            ("another change of the voters is not done yet; try again", ErrorKind::Unavailable),
+        ] {
+            assert_eq!(voter_refusal(message).kind(), kind, "{message}");
+        }
+    }
+}

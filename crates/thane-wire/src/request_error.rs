@@ -1,0 +1,222 @@
+//! The error of a request, classified so that callers never have to read its message.
+
+use std::fmt;
+
+/// A failed request: a [kind](ErrorKind) for programs, and a message for people.
+///
+/// Every error of the library converts into this type, and the agent's RPC and HTTP API report its kind and code.
+/// Messages may be reworded in any release. Kinds and codes are stable.
+///
+/// ```
+/// use thane_wire::{Error, ErrorCode, ErrorKind};
+///
+/// let error = Error::coded(ErrorCode::UnknownTopic, "there is no topic \"deploys\"");
+/// assert_eq!(error.kind(), ErrorKind::NotFound);
+/// assert_eq!(error.to_string(), "there is no topic \"deploys\"");
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    kind: ErrorKind,
+    code: Option<ErrorCode>,
+    message: String,
+}
+
+impl Error {
+    /// An error of this kind.
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, code: None, message: message.into() }
+    }
+
+    /// An error with a specific cause, and the kind that belongs to that cause.
+    pub fn coded(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { kind: code.kind(), code: Some(code), message: message.into() }
+    }
+
+    /// The class of the failure.
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// The specific cause, if it is one that callers are known to act on.
+    pub fn code(&self) -> Option<ErrorCode> {
+        self.code
+    }
+
+    /// The explanation for people.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Reclassifies the error, for a caller that knows more about its consequences.
+    #[must_use]
+    pub fn with_kind(self, kind: ErrorKind) -> Self {
+        Self { kind, ..self }
+    }
+
+    /// Replaces the message, and keeps the classification.
+    #[must_use]
+    pub fn with_message(self, message: impl Into<String>) -> Self {
+        Self { message: message.into(), ..self }
+    }
+}
+
+/// Defines [`ErrorKind`], with each kind's name on the wire and its shorthand constructor.
+macro_rules! kinds {
+    ($($(#[$doc:meta])+ $kind:ident = $name:literal, $constructor:ident;)+) => {
+        /// The class of an [`Error`]: whether the request took effect, and whether a retry can help.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        pub enum ErrorKind {
+            $($(#[$doc])+ $kind,)+
+        }
+
+        impl ErrorKind {
+            /// Every kind.
+            pub const ALL: &[Self] = &[$(Self::$kind),+];
+
+            /// The name that the RPC and HTTP use.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$kind => $name),+ }
+            }
+
+            /// The kind of this name, unless only a later release knows it.
+            pub fn from_name(name: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|kind| kind.name() == name)
+            }
+        }
+
+        impl Error {
+            $(
+                #[doc = concat!("An error of the kind [`ErrorKind::", stringify!($kind), "`].")]
+                pub fn $constructor(message: impl Into<String>) -> Self {
+                    Self::new(ErrorKind::$kind, message)
+                }
+            )+
+        }
+    };
+}
+
+kinds! {
+    /// The request is malformed or exceeds a size limit. It fails again unless it is changed.
+    Invalid = "invalid", invalid;
+    /// The member, topic, key, session or cell that the request names does not exist.
+    NotFound = "not-found", not_found;
+    /// The current state rules the request out, as when a compare-and-set fails or a lock is held.
+    Conflict = "conflict", conflict;
+    /// The caller is not allowed to make the request.
+    Denied = "denied", denied;
+    /// The feature is turned off, or the release that would have to serve it is too old.
+    Disabled = "disabled", disabled;
+    /// A limit on rate or capacity is reached. The request had no effect, and can be retried later.
+    Overloaded = "overloaded", overloaded;
+    /// The request cannot be served at the moment, for example without a quorum. It can be retried.
+    Unavailable = "unavailable", unavailable;
+    /// The member or cell that the request is addressed to could not be contacted. It can be retried.
+    Unreachable = "unreachable", unreachable;
+    /// The request may or may not have taken effect. Check before retrying, unless it is idempotent.
+    InDoubt = "in-doubt", in_doubt;
+    /// Anything else: a failing disk, a bug, or an error whose source did not classify it.
+    Internal = "internal", internal;
+}
+
+/// Defines [`ErrorCode`], with each code's name on the wire and its kind.
+macro_rules! codes {
+    ($($(#[$doc:meta])+ $code:ident = $name:literal, $kind:ident;)+) => {
+        /// A specific cause of an [`Error`], for callers that need more than its kind.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        #[non_exhaustive]
+        pub enum ErrorCode {
+            $($(#[$doc])+ $code,)+
+        }
+
+        impl ErrorCode {
+            /// Every code.
+            pub const ALL: &[Self] = &[$(Self::$code),+];
+
+            /// The name that the RPC and HTTP use.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$code => $name),+ }
+            }
+
+            /// The code of this name, unless only a later release knows it.
+            pub fn from_name(name: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|code| code.name() == name)
+            }
+
+            const fn kind(self) -> ErrorKind {
+                match self { $(Self::$code => ErrorKind::$kind),+ }
+            }
+        }
+    };
+}
+
+codes! {
+    /// The agent requires a token, and the client has not presented it.
+    AuthRequired = "auth-required", Denied;
+    /// The agent does not know the command.
+    UnsupportedCommand = "unsupported-command", Disabled;
+    /// No cell has this name.
+    UnknownCell = "unknown-cell", NotFound;
+    /// No member has this name.
+    UnknownMember = "unknown-member", NotFound;
+    /// No topic has this name.
+    UnknownTopic = "unknown-topic", NotFound;
+    /// The session has ended, or never existed. It holds no locks.
+    UnknownSession = "unknown-session", NotFound;
+    /// Another session holds the lock, or the lock delay of a lost holder is not over.
+    LockHeld = "lock-held", Conflict;
+    /// A user event exceeds the size limit.
+    EventTooLarge = "event-too-large", Invalid;
+    /// A query exceeds the size limit.
+    QueryTooLarge = "query-too-large", Invalid;
+    /// The tags of a member exceed the size limit.
+    TagsTooLarge = "tags-too-large", Invalid;
+    /// The name of a query is reserved for the members' own queries.
+    ReservedQueryName = "reserved-query-name", Invalid;
+    /// The log level does not exist.
+    InvalidLogLevel = "invalid-log-level", Invalid;
+    /// A regular expression does not compile.
+    InvalidPattern = "invalid-pattern", Invalid;
+    /// A cursor into a topic cannot be parsed.
+    InvalidCursor = "invalid-cursor", Invalid;
+    /// A gossip key is not valid base64.
+    InvalidGossipKey = "invalid-gossip-key", Invalid;
+    /// Some members did not respond to a keyring operation. The others have carried it out.
+    KeyringIncomplete = "keyring-incomplete", Conflict;
+    /// None of the addresses of a join could be contacted.
+    JoinFailed = "join-failed", Unreachable;
+    /// The node has left its cluster, and cannot join another without a restart.
+    JoinAfterLeave = "join-after-leave", Conflict;
+    /// The change was made on this member, but may not have reached the others.
+    NotBroadcast = "not-broadcast", InDoubt;
+    /// The node has stopped, or is stopping.
+    Stopped = "stopped", Unavailable;
+}
+
+impl fmt::Display for ErrorKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl fmt::Display for ErrorCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_name_is_unique() {
+        for kind in ErrorKind::ALL {
+            assert_eq!(ErrorKind::from_name(kind.name()), Some(*kind));
+        }
+        for code in ErrorCode::ALL {
+            assert_eq!(ErrorCode::from_name(code.name()), Some(*code));
+        }
+        assert_eq!((ErrorKind::from_name("Invalid"), ErrorCode::from_name("")), (None, None));
+    }
+}

@@ -1,0 +1,142 @@
+//! Error kinds in the RPC.
+//!
+//! A client opts in by adding `"TypedErrors": true` to its handshake, which Serf's agent ignores. The header of each
+//! failed response then has the field `ErrorKind`, and `ErrorCode` if there is a code. Other clients get Serf's header.
+
+use super::{Command, RequestHeader, VERSION};
+use crate::msgpack::{Reader, Writer};
+use crate::{Error, ErrorCode, ErrorKind};
+
+const OPTION: &str = "TypedErrors";
+const KIND: &str = "ErrorKind";
+const CODE: &str = "ErrorCode";
+
+/// Appends a handshake that asks the agent to classify its errors.
+pub fn encode_typed_handshake(seq: u64, out: &mut Vec<u8>) {
+    RequestHeader { command: Command::Handshake, seq }.encode(out);
+    Writer::rpc(out).map(2).str(OPTION).bool(true).str("Version").int(VERSION.into());
+}
+
+/// Appends the header of a failed response, with the kind and the code of its error.
+pub fn encode_typed_error(seq: u64, error: &Error, out: &mut Vec<u8>) {
+    let mut w = Writer::rpc(out);
+    w.map(3 + usize::from(error.code().is_some())).str("Error").str(error.message());
+    if let Some(code) = error.code() {
+        w.str(CODE).str(code.name());
+    }
+    w.str(KIND).str(error.kind().name()).str("Seq").uint(seq);
+}
+
+/// Whether the body of a handshake has the option. A malformed option counts as absent.
+pub(super) fn is_requested(handshake: &[u8]) -> bool {
+    let mut is_requested = false;
+    let read = Reader::new(handshake).fields("handshake", &["Version", OPTION], |index, r| {
+        if index == 0 {
+            return r.skip();
+        }
+        is_requested = r.bool(OPTION)?;
+        Ok(())
+    });
+    read.is_ok() && is_requested
+}
+
+/// The classification in a response header.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Class {
+    kind: Option<ErrorKind>,
+    code: Option<ErrorCode>,
+}
+
+impl Class {
+    /// Reads it. Names that only a later release knows count as absent.
+    pub(super) fn of(header: &[u8]) -> Self {
+        let mut class = Self::default();
+        let read =
+            Reader::new(header).fields("response header", &["Seq", "Error", KIND, CODE], |index, r| {
+                match index {
+                    2 => class.kind = ErrorKind::from_name(r.str(KIND)?),
+                    3 => class.code = ErrorCode::from_name(r.str(CODE)?),
+                    _ => r.skip()?,
+                }
+                Ok(())
+            });
+        if read.is_ok() { class } else { Self::default() }
+    }
+
+    /// The error with this message. Without a kind, the message decides.
+    pub(super) fn error(self, message: &str) -> Error {
+        match (self.kind, self.code) {
+            (Some(kind), Some(code)) => Error::coded(code, message).with_kind(kind),
+            (Some(kind), None) => Error::new(kind, message),
+            (None, _) => crate::legacy_errors::agent_error(message),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Incoming, Request, RequestDecoder, Response, ResponseDecoder, ResponseHeader};
+    use super::*;
+
+    fn received(decoder: &mut ResponseDecoder, bytes: &[u8]) -> Option<Error> {
+        decoder.expect(7, Command::Event);
+        decoder.push(bytes);
+        let Ok(Some(Incoming::Response(response))) = decoder.next_incoming() else { panic!("{bytes:?}") };
+        decoder.error_of(&response)
+    }
+
+    #[test]
+    fn only_a_handshake_with_the_option_asks_for_kinds() {
+        let (mut plain, mut typed) = (Vec::new(), Vec::new());
+        Request::Handshake { version: VERSION }.encode(1, &mut plain);
+        encode_typed_handshake(1, &mut typed);
+        for (bytes, is_requested) in [(plain, false), (typed, true)] {
+            let mut decoder = RequestDecoder::new();
+            decoder.push(&bytes);
+            assert_eq!(decoder.next_request(), Ok(Some((1, Request::Handshake { version: VERSION }))));
+            assert_eq!(decoder.wants_typed_errors(), is_requested);
+        }
+    }
+
+    #[test]
+    fn a_kind_outranks_the_message_and_does_not_outlast_its_response() {
+        let mut decoder = ResponseDecoder::new();
+        let message = "there is no session";
+        for error in
+            [Error::invalid(message), Error::coded(ErrorCode::Stopped, message).with_kind(ErrorKind::InDoubt)]
+        {
+            let mut bytes = Vec::new();
+            encode_typed_error(7, &error, &mut bytes);
+            assert_eq!(
+                ResponseHeader::decode(&bytes),
+                Ok(ResponseHeader { seq: 7, error: message.to_owned() })
+            );
+            assert_eq!(received(&mut decoder, &bytes), Some(error));
+        }
+        for (message, expected) in
+            [(message, Some(Error::coded(ErrorCode::UnknownSession, message))), ("", None)]
+        {
+            let mut bytes = Vec::new();
+            Response::new(7, message).encode(&mut bytes);
+            assert_eq!(received(&mut decoder, &bytes), expected);
+        }
+    }
+
+    #[test]
+    fn the_header_keeps_its_bytes() {
+        let mut bytes = Vec::new();
+        encode_typed_error(7, &Error::coded(ErrorCode::LockHeld, "no"), &mut bytes);
+        assert_eq!(
+            bytes,
+            b"\x84\xa5Error\xa2no\xa9ErrorCode\xa9lock-held\xa9ErrorKind\xa8conflict\xa3Seq\x07"
+        );
+    }
+
+    #[test]
+    fn names_of_a_later_release_are_ignored() {
+        let header = b"\x84\xa5Error\xa2no\xa9ErrorCode\xa3new\xa9ErrorKind\xa8conflict\xa3Seq\x07";
+        assert_eq!(received(&mut ResponseDecoder::new(), header), Some(Error::conflict("no")));
+        let header = b"\x83\xa5Error\xa2no\xa9ErrorKind\xa3new\xa3Seq\x07";
+        assert_eq!(received(&mut ResponseDecoder::new(), header), Some(Error::internal("no")));
+    }
+}
