@@ -35,6 +35,7 @@ mod progress;
 mod publish;
 mod query;
 mod reachability;
+mod remedy;
 mod rtt;
 mod services;
 mod sim;
@@ -463,12 +464,13 @@ impl Command {
             && let Err(failure) = &result
             && let Some(line) = self.failure_as_json(failure)
         {
-            return print_failure(&line);
+            print_failure(&line);
+            return if let Failure::Told { exit, .. } = failure { *exit } else { Exit::Failure };
         }
         match result {
             Ok(()) => Exit::Success,
-            Err(Failure::Told { message, hint }) => {
-                let exit = self.fail(&message);
+            Err(Failure::Told { message, hint, exit }) => {
+                self.fail(&message);
                 if let Some(hint) = hint {
                     complain(&format!("{hint}\n"));
                 }
@@ -504,7 +506,7 @@ impl Command {
         let usage = (self.flags)();
         let help = format!("'thane {} -h' says how.", usage.command());
         match failure {
-            Failure::Told { message, hint } => Some(error_line(message, hint.as_deref())),
+            Failure::Told { message, hint, .. } => Some(error_line(message, hint.as_deref())),
             Failure::Usage(message) => Some(error_line(message, Some(&help))),
             Failure::NothingToDo => Some(error_line("The flags ask for nothing.", Some(&help))),
             Failure::Aside(_) | Failure::OutputClosed => None,

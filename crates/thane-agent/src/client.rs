@@ -7,24 +7,25 @@ mod dial;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 pub(crate) use thane::MemberFilter;
+use thane::{ErrorCode, ErrorKind};
 use thane_wire::DecodeError;
 pub(crate) use thane_wire::coordinate::Coordinate;
 pub(crate) use thane_wire::rpc::RpcCommand;
 pub(crate) use thane_wire::rpc::{
     CellEntry, ChangeOrder, ChangeSession, CheckEntry, ConsistentEdit, ConsistentKey, CreateTopic,
-    DeleteTopic, DeregisterService, Diagnose, DistrustMemberKey, EventName, EvidenceRecord, Explain,
-    Explanation, KeyEdit, KeyEntry, KeyReply, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ListCells,
-    ListChecks, ListServices, ListSessions, ListTopics, LockEntry, LockTaken, MaintainService, Member,
-    MemberKey, MemberKeys, Message, OrderStatus, OrderVoter, PageAddress, Publish, Published, Query,
+    DeleteTopic, DeregisterService, Diagnose, DistrustMemberKey, EditAction, EventName, EvidenceRecord,
+    Explain, Explanation, KeyEdit, KeyEntry, KeyReply, KeyUpdate, KeyUpdates, KeyValue, KeysStatus,
+    ListCells, ListChecks, ListServices, ListSessions, ListTopics, LockEntry, LockTaken, MaintainService,
+    Member, MemberKey, MemberKeys, Message, OrderStatus, OrderVoter, PageAddress, Publish, Published, Query,
     QueryRecord, QueryRecordKind, ReadConsistentKeys, ReadKeys, ReadTopic, Record, RegisterServices,
     RenewMemberKey, Request, ResponseBody, ServiceEntry, SessionEntry, Shared, Stats, TakeLock, Topic,
     TrustMemberKey, WaitForServices, WatchKeys, WriteConsistentKeys, WriteKeys,
 };
-use thane_wire::rpc::{Command, Incoming, Patience, Response, ResponseDecoder, VERSION};
+use thane_wire::rpc::{Command, Incoming, Patience, Response, ResponseDecoder, encode_typed_handshake};
 use thiserror::Error;
 
 pub(crate) use self::cells::Remote;
@@ -56,7 +57,7 @@ pub(crate) enum ConnectError {
     Dial(String),
     /// The agent has refused the connection: another version of the RPC, or a wrong token.
     #[error("{0}")]
-    Refused(String),
+    Refused(thane::Error),
     /// The connection has ended before the answer.
     #[error("{0}")]
     Lost(RpcError),
@@ -67,7 +68,7 @@ pub(crate) enum ConnectError {
 pub(crate) enum RpcError {
     /// The agent has answered with an error.
     #[error("{0}")]
-    Agent(String),
+    Agent(thane::Error),
     /// The agent closed the connection; these are the words of Serf's client.
     #[error("client closed")]
     Closed,
@@ -96,15 +97,6 @@ pub(crate) enum KeyAction<'a> {
     Use(&'a str),
     /// Forget one that is not used.
     Remove(&'a str),
-}
-
-/// A member's address, or `None` if the agent gave none that is 4 or 16 bytes long.
-pub(crate) fn ip_of(member: &Member) -> Option<IpAddr> {
-    let bytes = member.addr.as_deref()?;
-    if let Ok(bytes) = <[u8; 4]>::try_from(bytes) {
-        return Some(Ipv4Addr::from(bytes).into());
-    }
-    <[u8; 16]>::try_from(bytes).ok().map(|bytes| IpAddr::from(Ipv6Addr::from(bytes)).to_canonical())
 }
 
 /// A connection to an agent, past handshake and authentication.
@@ -138,10 +130,10 @@ impl Client {
         prepared.map_err(|error| ConnectError::Lost(RpcError::io(&error)))?;
         let (decoder, pending) = (ResponseDecoder::new(), VecDeque::new());
         let mut client = Self { stream, decoder, seq: 0, pending, answer_timeout, cell: None };
-        client.greet(&Request::Handshake { version: VERSION })?;
-        if !token.is_empty() {
-            client.greet(&Request::Auth { key: token.to_owned() })?;
-        }
+        client.greet(token).map_err(|error| match error {
+            RpcError::Agent(error) => ConnectError::Refused(error),
+            other => ConnectError::Lost(other),
+        })?;
         Ok(client)
     }
 
@@ -155,11 +147,16 @@ impl Client {
         is_open && self.stream.set_nonblocking(false).is_ok()
     }
 
-    fn greet(&mut self, request: &Request) -> Result<(), ConnectError> {
-        self.ask(request, Patience::Short).map(drop).map_err(|error| match error {
-            RpcError::Agent(text) => ConnectError::Refused(text),
-            other => ConnectError::Lost(other),
-        })
+    fn greet(&mut self, token: &str) -> Result<(), RpcError> {
+        self.seq += 1;
+        let mut bytes = Vec::new();
+        encode_typed_handshake(self.seq, &mut bytes);
+        let response = self.exchange(Command::Handshake, &bytes, Patience::Short)?;
+        self.body_of(response)?;
+        if !token.is_empty() {
+            self.ask(&Request::Auth { key: token.to_owned() }, Patience::Short)?;
+        }
+        Ok(())
     }
 
     /// Sends a user event to the cluster.
@@ -237,7 +234,10 @@ impl Client {
     }
 
     /// Sends a command about keys. Returns the members' report, with the agent's error if there is one.
-    pub(crate) fn keys(&mut self, action: KeyAction<'_>) -> Result<(KeyReply, Option<String>), RpcError> {
+    pub(crate) fn keys(
+        &mut self,
+        action: KeyAction<'_>,
+    ) -> Result<(KeyReply, Option<thane::Error>), RpcError> {
         let request = match action {
             KeyAction::List => Request::ListKeys,
             KeyAction::Install(key) => Request::InstallKey { key: key.to_owned() },
@@ -245,7 +245,7 @@ impl Client {
             KeyAction::Remove(key) => Request::RemoveKey { key: key.to_owned() },
         };
         let response = self.exchange_request(&request, Patience::Endless)?;
-        let error = Some(response.error).filter(|error| !error.is_empty());
+        let error = self.decoder.error_of(&response);
         match (response.body, error) {
             (Some(ResponseBody::Keys(report)), error) => Ok((report, error)),
             // The query was not sent.
@@ -269,8 +269,7 @@ impl Client {
         let mut bytes = Vec::new();
         request.encode(self.seq, &mut bytes);
         let response = self.exchange(Command::Thane(C::NAME), &bytes, C::PATIENCE)?;
-        match response.body {
-            _ if !response.error.is_empty() => Err(RpcError::Agent(response.error)),
+        match self.body_of(response)? {
             Some(ResponseBody::Thane(body)) => Ok(C::decode_answer(&body)?),
             Some(_) => Err(RpcError::Unexpected),
             // The answer is `()`, which has no bytes.
@@ -319,7 +318,12 @@ impl Client {
     /// Sends a request and waits for its answer, which is to be no error.
     fn ask(&mut self, request: &Request, patience: Patience) -> Result<Option<ResponseBody>, RpcError> {
         let response = self.exchange_request(request, patience)?;
-        if response.error.is_empty() { Ok(response.body) } else { Err(RpcError::Agent(response.error)) }
+        self.body_of(response)
+    }
+
+    /// The body of the response that has just arrived, unless that is an error.
+    fn body_of(&self, response: Response) -> Result<Option<ResponseBody>, RpcError> {
+        self.decoder.error_of(&response).map_or(Ok(response.body), |error| Err(RpcError::Agent(error)))
     }
 
     /// Sends one of Serf's requests and waits for its answer.
@@ -414,6 +418,16 @@ enum Received {
 }
 
 impl RpcError {
+    /// The specific cause, if the agent has named one.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        if let Self::Agent(error) = self { error.code() } else { None }
+    }
+
+    /// Whether the agent may have carried out the request: it says so, or its response did not arrive.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        if let Self::Agent(error) = self { error.kind() == ErrorKind::InDoubt } else { true }
+    }
+
     fn io(error: &io::Error) -> Self {
         Self::Io(hostport::error_text(error))
     }

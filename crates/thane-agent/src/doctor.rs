@@ -14,9 +14,9 @@ mod view;
 use serde::Serialize;
 use thane_wire::rpc::{Explanation, Member, OrderVoter};
 
+pub(crate) use self::finding::FindingEntry;
 pub(crate) use self::finding::Severity;
 pub(crate) use self::view::View;
-use crate::documents::FindingEntry;
 use crate::format::wrap;
 use finding::Finding;
 

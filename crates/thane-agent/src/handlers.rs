@@ -24,10 +24,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::api::Agent;
 use crate::events::event::AgentEvent;
 use crate::events::filter::EventFilter;
 use crate::events::hub::{News, Subscriber};
-use crate::operations::Agent;
 use crate::troubles;
 pub(crate) use children::reap_orphans;
 use lane::{Lane, Mark};

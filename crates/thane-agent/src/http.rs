@@ -1,32 +1,42 @@
 //! Everything that the agent's RPC can do, over HTTP, below `/v1/thane/`: for programs in languages without a client for the
 //! RPC, for shells and for browsers. `docs/http.md` is its manual.
 //!
-//! [`routes`] goes into the server of the crate `thane-http`, which checks who asks. The answers come from the code that
-//! answers the RPC ([`Backend`]), and have the JSON forms of the commands ([`crate::documents`]).
+//! [`routes`] goes into the server of the crate `thane-http`, whose guard checks the token. Each handler translates its
+//! request into an operation of the [API layer](crate::api), and the result into that operation's JSON form.
 
-mod answer;
 mod cells;
+mod consistent;
+mod control;
 mod events;
 mod keyring;
+mod locks;
 mod members;
 mod order;
 mod queries;
 mod request;
+mod response;
 mod store;
 mod stream;
+#[cfg(test)]
+mod tests;
 mod topics;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, FromRequestParts};
+use axum::http::request::Parts;
 use axum::routing::{delete, get, post, put};
 use tokio::sync::Semaphore;
 
+pub(crate) use self::control::ConsulControl;
+pub(crate) use self::response::Reply;
+use crate::api::access::Principal;
+use crate::api::queries::PendingQueries;
+use crate::api::{Backend, Caller};
 use crate::events::kv::Store;
 use crate::metrics;
-use crate::rpc_server::Backend;
-use crate::rpc_server::pending::PendingQueries;
 
 /// Streams of all clients together.
 const STREAMS_MAX: usize = 1024;
@@ -43,6 +53,15 @@ struct Context {
     streams: Arc<Semaphore>,
 }
 
+impl FromRequestParts<Context> for Caller {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(_parts: &mut Parts, context: &Context) -> Result<Self, Infallible> {
+        // The guard of the server has already checked the token.
+        Ok(Self::new(&context.backend, Principal::Root))
+    }
+}
+
 /// All routes of the agent: `/v1/thane/...`, and `/metrics` if it counts.
 pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
     let context = Context {
@@ -55,6 +74,7 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         .route("/members", get(members::list))
         .route("/members/{*member}", delete(members::force_leave))
         .route("/explain/{*member}", get(members::explain))
+        .route("/coordinates/{*member}", get(members::coordinate))
         .route("/rtt/{*member}", get(members::round_trip))
         .route("/doctor", get(members::doctor))
         .route("/info", get(members::info))
@@ -78,6 +98,12 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         .route("/order", get(order::status))
         .route("/order/voters/{*member}", put(order::add).delete(order::remove))
         .route("/order/leader/{*member}", put(order::lead))
+        .route("/consistent", get(consistent::list).post(consistent::transact))
+        .route("/consistent/{*key}", get(consistent::read).put(consistent::write).delete(consistent::remove))
+        .route("/sessions", get(locks::sessions).post(locks::open_session))
+        .route("/sessions/{id}", get(locks::session).put(locks::renew_session).delete(locks::end_session))
+        .route("/locks", get(locks::list))
+        .route("/locks/{*name}", get(locks::show).put(locks::acquire).delete(locks::release))
         .route(
             "/keyring",
             get(keyring::list).post(keyring::install).put(keyring::make_primary).delete(keyring::remove),
@@ -86,7 +112,7 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         .layer(DefaultBodyLimit::disable())
         .with_state(context);
     let routes = Router::new().nest("/v1/thane", routes);
-    match &backend.agent.metrics {
+    match backend.metrics() {
         Some(metrics) => routes.merge(metrics::page(metrics)),
         None => routes,
     }

@@ -4,6 +4,7 @@
 //! those who throw bytes at its decoders.
 
 mod agent;
+mod api;
 mod base64_key;
 mod browser;
 mod cli;
@@ -15,7 +16,6 @@ mod demo;
 #[allow(dead_code, clippy::unwrap_used, reason = "shared with the library's tests, which use more of it")]
 mod dns_server;
 mod doctor;
-mod documents;
 mod events;
 mod exit;
 mod format;
@@ -30,7 +30,6 @@ mod logging;
 mod losses;
 mod mdns;
 mod metrics;
-mod operations;
 mod output;
 #[cfg(all(test, target_os = "linux"))]
 #[path = "../../thane/tests/nodes/own_network.rs"]

@@ -126,7 +126,7 @@ struct Pace {
 pub(crate) fn start<J, F>(config: MdnsConfig, join: J) -> Result<MdnsHandle, MdnsError>
 where
     J: Fn(Vec<String>) -> F + Send + Sync + 'static,
-    F: Future<Output = Result<usize, String>> + Send + 'static,
+    F: Future<Output = Result<usize, thane::Error>> + Send + 'static,
 {
     let pace = Pace {
         port: PORT,
@@ -140,7 +140,7 @@ where
 fn start_at<J, F>(pace: Pace, config: MdnsConfig, join: J) -> Result<MdnsHandle, MdnsError>
 where
     J: Fn(Vec<String>) -> F + Send + Sync + 'static,
-    F: Future<Output = Result<usize, String>> + Send + 'static,
+    F: Future<Output = Result<usize, thane::Error>> + Send + 'static,
 {
     if config.disable_ipv4 && config.disable_ipv6 {
         return Err(MdnsError::NothingToAsk);

@@ -21,11 +21,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use axum::routing::get;
-use thane_http::{ApiError, BoxFuture, Params};
+use thane::Error;
+use thane_http::{BoxFuture, Params};
 use thane_wire::rpc::Explanation;
 use tokio::sync::Semaphore;
 
@@ -34,8 +34,9 @@ pub(crate) use self::services::ServiceEntry;
 pub(crate) use self::snapshot::{About, Snapshot};
 pub(crate) use self::store::{KeyList, StoredKey};
 pub(crate) use self::summary::Summary;
-use crate::documents::ExplanationDocument;
+use crate::api::explain::ExplanationDocument;
 use crate::format::json_line;
+use crate::http::Reply;
 use crate::places::Places;
 use summary::Summaries;
 
@@ -62,16 +63,16 @@ pub(crate) trait Source: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// If there is no such member.
-    fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, String>>;
+    fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>>;
 
     /// The keys of the store that begin so.
-    fn keys(&self, _prefix: &str) -> KeyList {
-        KeyList::default()
+    fn keys(&self, _prefix: String) -> BoxFuture<'_, Result<KeyList, Error>> {
+        Box::pin(async { Ok(KeyList::default()) })
     }
 
     /// A key with its value.
-    fn key(&self, _key: &str) -> Option<StoredKey> {
-        None
+    fn key(&self, _key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
+        Box::pin(async { Ok(None) })
     }
 }
 
@@ -116,26 +117,22 @@ impl Page {
 }
 
 /// A document, which no cache may keep.
-fn document(value: &impl serde::Serialize) -> Result<Response, ApiError> {
-    let text = json_line(value).map_err(|error| {
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("The answer cannot be written: {error}.\n"))
-    })?;
+fn document(value: &impl serde::Serialize) -> Reply {
+    let text =
+        json_line(value).map_err(|error| Error::internal(format!("Cannot encode the response: {error}.")))?;
     Ok(([(CONTENT_TYPE, "application/json")], text).into_response())
 }
 
-async fn explain(State(page): State<Page>, Path(name): Path<String>) -> Result<Response, ApiError> {
-    let explanation = page.source().explain(name).await;
-    let explanation = explanation.map_err(|reason| ApiError::not_found(format!("{reason}\n")))?;
-    document(&ExplanationDocument::of(&explanation))
+async fn explain(State(page): State<Page>, Path(name): Path<String>) -> Reply {
+    document(&ExplanationDocument::of(&page.source().explain(name).await?))
 }
 
-async fn keys(State(page): State<Page>, params: Params) -> Result<Response, ApiError> {
-    document(&page.source().keys(params.get("prefix").unwrap_or_default()))
+async fn keys(State(page): State<Page>, params: Params) -> Reply {
+    document(&page.source().keys(params.get("prefix").unwrap_or_default().to_owned()).await?)
 }
 
-async fn key(State(page): State<Page>, Path(key): Path<String>) -> Result<Response, ApiError> {
-    let found = page.source().key(&key);
-    document(&found.ok_or_else(|| ApiError::not_found("There is no such key.\n"))?)
+async fn key(State(page): State<Page>, Path(key): Path<String>) -> Reply {
+    document(&page.source().key(key).await?.ok_or_else(|| Error::not_found("There is no such key."))?)
 }
 
 /// Milliseconds since 1970.

@@ -2,6 +2,7 @@
 //!
 //! The map of the [live page](crate::page) shows places, and `thane doctor` knows by them that a whole site fell silent.
 
+mod distance;
 mod group;
 mod plane;
 mod silence;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use thane::{Coordinate, LastAnswer, Member};
 
-use crate::documents::round_trip_ms;
+pub(crate) use self::distance::round_trip_ms;
 use group::{Group, groups};
 pub(crate) use silence::Silence;
 

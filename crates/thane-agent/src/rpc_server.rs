@@ -1,4 +1,4 @@
-//! The agent's RPC server. (Serf: `ipc.go`.)
+//! The agent's RPC server, which translates between Serf's RPC and the [API layer](crate::api). (Serf: `ipc.go`.)
 //!
 //! Each client has a task of its own, which handles its requests one after the other, and an [`outbox::Outbox`], from
 //! which another future writes to its socket. All messages to a client go through its outbox without waiting, so no
@@ -10,29 +10,16 @@
 mod cells;
 mod client;
 mod commands;
-mod consistent;
-pub(crate) mod diagnose;
-mod examination;
-pub(crate) mod explain;
-mod history;
-mod kv;
-mod member_keys;
-mod member_list;
+mod dispatch;
 mod monitor;
-mod order;
 mod outbox;
-mod page;
-pub(crate) mod pending;
-pub(crate) mod queries;
-mod responder;
-mod services;
+mod queries;
 mod streams;
-mod topics;
 mod writer;
 
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -40,8 +27,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
-pub(crate) use self::diagnose::AskForKeys;
-pub(crate) use self::responder::{Backend, Responder};
+use crate::api::Backend;
+use crate::api::access::AuthKey;
 use crate::hostport;
 use crate::listen::listen;
 use crate::losses::NoticeLimit;
@@ -53,34 +40,6 @@ const CLIENTS_MAX: usize = 256;
 
 /// How long to wait after a connection could not be accepted: file descriptors may have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
-
-/// The token that a client must present, if there is one. Its `Debug` does not show it.
-#[derive(Clone, Default)]
-pub(crate) struct AuthKey(Option<String>);
-
-impl fmt::Debug for AuthKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "AuthKey(set)" } else { "AuthKey(none)" })
-    }
-}
-
-impl AuthKey {
-    /// A key that clients must present; the empty one means none.
-    pub(crate) fn required(key: &str) -> Self {
-        Self((!key.is_empty()).then(|| key.to_owned()))
-    }
-
-    fn is_required(&self) -> bool {
-        self.0.is_some()
-    }
-
-    /// Whether `presented` is the key. Takes as long for a nearly right one as for a wrong one of the same length.
-    fn accepts(&self, presented: &str) -> bool {
-        let (ours, theirs) = (self.0.as_deref().unwrap_or_default().as_bytes(), presented.as_bytes());
-        let difference = ours.iter().zip(theirs).fold(0, |difference, (a, b)| difference | (a ^ b));
-        ours.len() == theirs.len() && difference == 0
-    }
-}
 
 /// State that all connections share.
 #[derive(Debug)]
@@ -123,27 +82,21 @@ impl RpcServer {
     /// Serves clients until dropped, which closes all connections.
     pub(crate) async fn run(self, backend: Arc<Backend>) {
         let shared = Arc::new(Shared { backend: Arc::clone(&backend), auth: self.auth });
-        let agent = &backend.agent;
         let _for_cells = cells::serve(&backend);
         let mut clients = JoinSet::new();
         let mut seats = Seats::new(CLIENTS_MAX);
         let mut notices = NoticeLimit::default();
-        let mut readings = tokio::time::interval(history::INTERVAL);
-        readings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut maintenance = pin!(backend.maintain());
         loop {
             let accepted = tokio::select! {
                 accepted = self.listener.accept() => accepted,
-                _ = readings.tick() => {
-                    backend.diagnostics.sample(&agent.node).await;
-                    backend.members.tidy();
-                    continue;
-                }
+                never = &mut maintenance => match never {},
                 Some(_ended) = clients.join_next() => continue,
             };
             match accepted {
                 Ok((stream, peer)) if seats.make_room() => {
                     info!(target: "agent.ipc", "Accepted client: {peer}");
-                    if let Some(metrics) = &agent.metrics {
+                    if let Some(metrics) = backend.metrics() {
                         metrics.ipc_accepted();
                     }
                     let spoken = Spoken::default();
@@ -192,36 +145,17 @@ fn bind_failure(host: &str, error: &io::Error) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use thane_wire::rpc::{Request, ResponseHeader, ValueDecoder};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::logging::{Console, Log, LogLevel};
-    use crate::operations::Agent;
-
-    #[test]
-    fn the_key_must_be_the_same_throughout() {
-        let key = AuthKey::required("sesame");
-        assert!(key.is_required() && key.accepts("sesame"));
-        for wrong in ["", "sesam", "sesame ", "tesame", "sesamf"] {
-            assert!(!key.accepts(wrong), "{wrong:?}");
-        }
-        // Without a key only the empty one is right, as with Serf.
-        let none = AuthKey::required("");
-        assert!(!none.is_required() && none.accepts("") && !none.accepts("x"));
-        assert_eq!(format!("{key:?}"), "AuthKey(set)");
-    }
+    use crate::api::testing::backend;
 
     /// Replays a conversation: what the client sends, and the errors of the answers that must come.
     async fn check(key: &str, conversation: &[(Request, &[&str])]) {
-        let node = thane::Node::builder().name("alpha").bind("127.0.0.1:0").start().await.unwrap();
-        let console = Console::stdout().unwrap();
-        let agent = Arc::new(Agent::new(node, Log::new(LogLevel::Err, console), BTreeMap::new()));
         let server = RpcServer::bind("127.0.0.1:0", AuthKey::required(key)).await.unwrap();
         let mut client = TcpStream::connect(server.local_addr().unwrap()).await.unwrap();
-        let serving = tokio::spawn(server.run(Arc::new(Backend::new(agent))));
+        let serving = tokio::spawn(server.run(backend(thane::Node::builder()).await));
         let mut values = ValueDecoder::new();
         for (seq, (request, errors)) in (1..).zip(conversation) {
             let mut bytes = Vec::new();

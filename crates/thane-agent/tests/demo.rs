@@ -155,11 +155,11 @@ fn an_interrupted_demonstration_stops_its_agents() {
 
 #[test]
 fn the_stories_of_locks_and_cells_come_to_their_ends() {
-    for (story, end) in [("locks", "the storage has seen a higher one"), ("cells", "asia  missed")] {
+    for (story, lines) in
+        [("locks", &["the storage has seen a higher one"][..]), ("cells", &["never merge", "asia  missed"])]
+    {
         let output = program().args(["demo", story]).output().unwrap();
-        assert!(
-            output.status.success() && String::from_utf8_lossy(&output.stdout).contains(end),
-            "{output:?}"
-        );
+        let shown = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && lines.iter().all(|line| shown.contains(line)), "{output:?}");
     }
 }

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use serde_json::Value;
 use thane_dns::Server as DnsServer;
-use thane_http::{Api, BoxFuture, Control, KeysFrom, Limits, Tls};
+use thane_http::{Api, KeysFrom, Limits, Tls};
 use thane_services::Registry;
 use thane_services::definition::Definitions;
 use tokio::net::TcpListener;
@@ -17,14 +16,12 @@ use tracing::warn;
 
 use super::config::Layer;
 use super::settings::Settings;
+use crate::api::{Agent, Backend};
 use crate::hostport;
-use crate::http;
+use crate::http::{self, ConsulControl};
 use crate::listen::listen;
-use crate::metrics::Metrics;
-use crate::operations::Agent;
 use crate::page::Page;
 use crate::page::agent::AgentSource;
-use crate::rpc_server::Backend;
 
 /// How long HTTP and DNS wait at a start for what others know. Answers without it would look as if services had gone.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
@@ -125,8 +122,11 @@ impl Serving {
     ///
     /// # Errors
     /// What is to be shown.
-    pub(super) async fn start(settings: &Settings, backend: &Arc<Backend>) -> Result<Self, String> {
-        let agent = &backend.agent;
+    pub(super) async fn start(
+        settings: &Settings,
+        agent: &Arc<Agent>,
+        backend: &Arc<Backend>,
+    ) -> Result<Self, String> {
         let (serving, token) = (&settings.serving, settings.rpc_auth.as_deref());
         let mut servers = JoinSet::new();
         if !settings.has_services() {
@@ -163,7 +163,7 @@ impl Serving {
         };
         let has_cell = agent.node.cells().own().is_some();
         let api = (has_cell || serving.http_addr.is_some())
-            .then(|| Api::new(agent.node.clone(), registry, Arc::clone(agent) as _, http));
+            .then(|| Api::new(agent.node.clone(), registry, Arc::new(ConsulControl::new(backend)), http));
         let mut for_cells = Vec::new();
         if let Some(api) = api.as_ref().filter(|_| has_cell) {
             let dns = thane_dns::answer_cells(&agent.node, serving.dns(agent, patience));
@@ -181,7 +181,7 @@ impl Serving {
                 // Only this start sets it.
                 _ = agent.http.set(format!("{}://{local}", if tls.is_some() { "https" } else { "http" }));
             }
-            let (source, follows) = AgentSource::new(backend);
+            let (source, follows) = AgentSource::new(backend, &agent.node);
             servers.spawn(follows);
             let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
             let routes = http::routes(backend).merge(page.routes());
@@ -257,34 +257,4 @@ fn host_and_port<'a>(flag: &str, address: &'a str) -> Result<(&'a str, u16), Str
 
 fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback()
-}
-
-impl Control for Agent {
-    fn reload(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(self.reload())
-    }
-
-    fn join(&self, address: String) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.join(&[address], false).await.map(drop) })
-    }
-
-    fn leave(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move {
-            self.leave().await?;
-            self.request_shutdown();
-            Ok(())
-        })
-    }
-
-    fn force_leave(&self, name: String, prune: bool) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.force_leave(&name, prune).await })
-    }
-
-    fn user_event(&self, name: String, payload: Vec<u8>) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.user_event(&name, payload, false).await })
-    }
-
-    fn metrics(&self) -> BoxFuture<'_, Value> {
-        Box::pin(async { self.metrics.as_ref().map(Metrics::summary).unwrap_or_default() })
-    }
 }

@@ -15,6 +15,9 @@ use super::banner::{self, Row};
 use super::serving::Serving;
 use super::settings::{Place, Settings};
 use super::{host, keyring_file};
+use crate::api::Backend;
+use crate::api::access::AuthKey;
+use crate::api::agent::{Agent, KeepTags, PROTOCOL_MAX, check_tags};
 use crate::events::deliver_events;
 use crate::events::hub::Timing;
 use crate::events::kv::Watched;
@@ -24,8 +27,7 @@ use crate::hostport;
 use crate::logging::{Console, Log};
 use crate::mdns::{self, MdnsConfig, MdnsHandle};
 use crate::metrics::Metrics;
-use crate::operations::{Agent, KeepTags, PROTOCOL_MAX, check_tags};
-use crate::rpc_server::{AuthKey, Backend, RpcServer};
+use crate::rpc_server::RpcServer;
 
 /// Room that the leave's time limit has beyond what the node itself may take.
 const LEAVE_MARGIN: Duration = Duration::from_secs(2);
@@ -101,7 +103,7 @@ pub(super) async fn start(
     let backend = Arc::new(Backend::new(Arc::clone(&agent)));
     let listening = match listening {
         Ok((discovery, server)) => {
-            Serving::start(settings, &backend).await.map(|serving| (discovery, server, serving))
+            Serving::start(settings, &agent, &backend).await.map(|serving| (discovery, server, serving))
         }
         Err(reason) => Err(reason),
     };
@@ -261,6 +263,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
     // Whatever the agent does for its clients and scripts, gossip goes on.
     let mut builder = Node::builder()
         .own_thread()
+        .typed_errors(true)
         .bind(place.bind.to_string())
         .tags(tags)
         .profile(place.profile)

@@ -13,13 +13,13 @@ use super::serving;
 use super::settings::Settings;
 use super::signals::{self, Caught, Signals};
 use super::start::{Running, start};
+use crate::api::agent::{Agent, Leaving};
 use crate::exit::Exit;
 use crate::format::for_terminal;
 use crate::goflags::{GoDuration, Parsed};
 use crate::handlers::HandlerSpec;
 use crate::logging::{Console, Log, LogLevel, SyslogSink};
 use crate::metrics::Metrics;
-use crate::operations::{Agent, Leaving};
 use crate::output::complain;
 
 /// The time for due handlers to start and end after the node has stopped. Its own leave is an event too, and scripts
@@ -209,7 +209,7 @@ impl Supervisor<'_> {
                 }
                 Err(reason) => {
                     self.log.open_gate();
-                    console.output(&reason);
+                    console.output(reason.message());
                     console.output(UNREACHABLE);
                     Some(End::Abrupt)
                 }
@@ -404,7 +404,7 @@ impl Supervisor<'_> {
         if agent.node.tags().await != new.tags
             && let Err(reason) = agent.set_tags(new.tags.clone()).await
         {
-            failed(&reason);
+            failed(reason.message());
         }
     }
 

@@ -147,7 +147,7 @@ impl Report {
         for (name, result) in self.results {
             match result {
                 Ok(()) => {}
-                Err(Failure::Told { message, hint }) => {
+                Err(Failure::Told { message, hint, .. }) => {
                     missed.push(format!("{name}: {message}"));
                     remedy = remedy.or(hint);
                 }

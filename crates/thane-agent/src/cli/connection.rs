@@ -2,7 +2,7 @@
 
 use thane_wire::rpc::RpcCommand;
 
-use super::Failure;
+use super::{Failure, remedy};
 use crate::client::{Client, ConnectError, RpcError};
 use crate::goflags::{FlagSet, Parsed};
 
@@ -37,9 +37,8 @@ pub(super) fn cell(parsed: &Parsed) -> Option<&str> {
 
 /// Connects to the agent at `address`, with the token that the flags name.
 pub(super) fn connect_to(address: &str, parsed: &Parsed) -> Result<Client, Failure> {
-    Client::connect(address, &token(parsed)).map_err(|error| Failure::Told {
-        message: format!("Error connecting to Serf agent: {error}"),
-        hint: Some(hint(address, &error)),
+    Client::connect(address, &token(parsed)).map_err(|error| {
+        Failure::mendable(format!("Error connecting to Serf agent: {error}"), hint(address, &error))
     })
 }
 
@@ -59,56 +58,7 @@ pub(super) fn call<C: RpcCommand>(parsed: &Parsed, what: &str, request: &C) -> R
 
 /// The failure of a request: `what` was not done, and why.
 pub(super) fn failed(what: &str, error: &RpcError) -> Failure {
-    let message = format!("Error {what}: {error}");
-    match remedy(error) {
-        Some(remedy) => Failure::mendable(message, remedy),
-        None => Failure::told(message),
-    }
-}
-
-/// The remedy for a failed request, by the text of Serf's or Thane's agent.
-pub(super) fn remedy(error: &RpcError) -> Option<&'static str> {
-    let RpcError::Agent(text) = error else {
-        return match error {
-            RpcError::Closed => {
-                Some("The agent closed the connection: its log says why, or that it has stopped.")
-            }
-            RpcError::Silent(_) => {
-                Some("The agent is held up: look at its log, and whether it is suspended.")
-            }
-            _ => None,
-        };
-    };
-    Some(match text.as_str() {
-        "Authentication required" => "The agent has an 'rpc_auth': give it with -rpc-auth or SERF_RPC_AUTH.",
-        "Unsupported command" => "Only Thane's agent can tell; this one is Serf's, or an older Thane's.",
-        text if text.starts_with("no cell is named") => "'thane cells' lists the names.",
-        text if text.starts_with("no member is named") => "'thane members' lists the names.",
-        text if text.contains("user event exceeds") => {
-            "An event is to be small: put the data where all can read it, and send where that is."
-        }
-        text if text.starts_with("query exceeds limit") => {
-            "A query is to be small: put the data where all can read it, and ask about where that is."
-        }
-        text if text.contains("'_serf_' prefix") => {
-            "Names that begin so are the members' own; choose another."
-        }
-        text if text.starts_with("Encoded length of tags exceeds") => {
-            "All tags of an agent share that limit: shorten some, or delete some with -delete."
-        }
-        text if text.starts_with("Unknown log level") => "-log-level is trace, debug, info, warn or err.",
-        text if text.starts_with("Failed to compile regex") => {
-            "-name, -status, -role and the value of -tag are regular expressions; a \\ before a character makes it plain."
-        }
-        text if text.contains("Failed to join") || text.contains("Failed to resolve") => {
-            "Is an agent running there, with the same -encrypt? The address is its 'Bind addr', not its 'RPC addr'."
-        }
-        text if text.contains("Join after Leave") => "An agent that has left is done: start it again.",
-        text if text.starts_with("timed out broadcasting") || text.starts_with("timeout waiting for") => {
-            "It is done here, but the others may not know yet: look at their 'members', or try again."
-        }
-        _ => return None,
-    })
+    remedy::failure(format!("Error {what}: {error}"), error)
 }
 
 /// The remedy for a failed connection.

@@ -4,8 +4,8 @@ use super::across::{self, with_cells};
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Failure, Output};
+use crate::api::events::SentEvent;
 use crate::client::Request;
-use crate::documents::SentEvent;
 use crate::goflags::{FlagSet, Parsed};
 
 pub(super) fn flags() -> FlagSet {

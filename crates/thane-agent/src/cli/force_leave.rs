@@ -4,8 +4,8 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 use super::{Failure, Output, complain};
+use crate::api::members::ForcedLeave;
 use crate::client::Client;
-use crate::documents::ForcedLeave;
 use crate::format::go_quote;
 use crate::goflags::{FlagSet, Parsed};
 

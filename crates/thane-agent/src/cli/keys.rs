@@ -1,11 +1,14 @@
 //! `thane keys`.
 
-use super::connection::{connect, remedy, with_connection};
+use thane::Error;
+
+use super::connection::{connect, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
+use super::remedy::remedy;
 use super::{Failure, Output, complain};
+use crate::api::keyring::KeyringReport;
 use crate::client::{Client, KeyAction, KeyReply, ListCells, MemberFilter, Request, ResponseBody, RpcError};
-use crate::documents::KeyringReport;
 use crate::format::table;
 use crate::goflags::{FlagSet, Parsed};
 use crate::terminal::Style;
@@ -114,7 +117,23 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 /// The members' answers, and the error if there was one.
-type Reported = Result<(KeyReply, Option<String>), RpcError>;
+type Reported = Result<(KeyReply, Option<Rejection>), RpcError>;
+
+/// Why not all members have done what was asked, and what to do about it.
+struct Rejection {
+    reason: String,
+    hint: &'static str,
+}
+
+impl From<Error> for Rejection {
+    fn from(error: Error) -> Self {
+        Self { reason: error.to_string(), hint: hint(&RpcError::Agent(error)) }
+    }
+}
+
+const WOULD_LOCK_OUT: &str =
+    "Install the key on all first; 'thane keys -list' counts who has it, 'thane reachability' who answers.";
+const WOULD_DEAFEN: &str = "Install another key on all and use it first; 'thane keys -list' counts who has which, 'thane reachability' who answers.";
 
 /// Most names of failed members in one note.
 const ABSENT_SHOWN: usize = 8;
@@ -164,22 +183,23 @@ fn absent_note(absent: &[String], words: &Words) -> String {
 }
 
 fn perform(client: &mut Client, action: KeyAction<'_>) -> Reported {
-    let refusal: Option<fn(&KeyReply, &str) -> Option<String>> = match action {
+    type Check = fn(&KeyReply, &str) -> Option<String>;
+    let check: Option<(Check, _)> = match action {
         // Thane's agents refuse by themselves, and name the members that it is about.
         _ if client.is_thane() => None,
-        KeyAction::Use(_) => Some(would_lock_out),
-        KeyAction::Remove(_) => Some(would_deafen),
+        KeyAction::Use(_) => Some((would_lock_out, WOULD_LOCK_OUT)),
+        KeyAction::Remove(_) => Some((would_deafen, WOULD_DEAFEN)),
         KeyAction::Install(_) | KeyAction::List => None,
     };
-    if let (Some(refusal), KeyAction::Use(key) | KeyAction::Remove(key)) = (refusal, &action) {
+    if let (Some((check, hint)), KeyAction::Use(key) | KeyAction::Remove(key)) = (check, &action) {
         let (report, _error) = client.keys(KeyAction::List)?;
         // Line breaks, which Serf's agents skip, are not in its lists.
         let key: String = key.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
-        if let Some(refusal) = refusal(&report, &key) {
-            return Ok((KeyReply::default(), Some(refusal)));
+        if let Some(reason) = check(&report, &key) {
+            return Ok((KeyReply::default(), Some(Rejection { reason, hint })));
         }
     }
-    client.keys(action)
+    client.keys(action).map(|(report, error)| (report, error.map(Rejection::from)))
 }
 
 /// The reason why the key must not be removed: some live members are silent, or have no other key that all have. So
@@ -221,7 +241,7 @@ fn would_lock_out(report: &KeyReply, key: &str) -> Option<String> {
 }
 
 fn tell(result: &Reported, words: &Words, output: &mut Output) -> Result<(), Failure> {
-    let error = match result {
+    let (reason, hint) = match result {
         Ok((report, None)) => {
             output.line(words.success)?;
             if let Some(keys) = &report.keys {
@@ -232,7 +252,7 @@ fn tell(result: &Reported, words: &Words, output: &mut Output) -> Result<(), Fai
             }
             return Ok(());
         }
-        Ok((report, Some(error))) => {
+        Ok((report, Some(rejection))) => {
             if !report.messages.is_empty() {
                 let row = |(name, message): (&String, &String)| {
                     ["failed: ".to_owned(), name.clone(), message.clone()]
@@ -240,48 +260,28 @@ fn tell(result: &Reported, words: &Words, output: &mut Output) -> Result<(), Fai
                 let rows: Vec<[String; 3]> = report.messages.iter().map(row).collect();
                 output.table(&rows, 2, |column, _cell| (column == 0).then_some(Style::Bad))?;
             }
-            RpcError::Agent(error.clone())
+            (rejection.reason.clone(), rejection.hint)
         }
-        Err(error) => RpcError::Agent(error.to_string()),
+        Err(error) => (error.to_string(), hint(error)),
     };
     output.line("")?;
-    Err(Failure::Told { message: format!("{}: {error}", words.failure), hint: Some(hint(&error)) })
+    Err(Failure::mendable(format!("{}: {reason}", words.failure), hint))
 }
 
-fn hint(error: &RpcError) -> String {
-    if let Some(remedy) = remedy(error) {
-        return remedy.to_owned();
-    }
-    let RpcError::Agent(text) = error else { return "Look at the agent's log.".to_owned() };
-    let words = if text.contains("base64") {
-        "A key is 16, 24 or 32 bytes in base64; 'thane keygen' makes one."
-    } else if text.contains("seal with") {
-        "Install another key on all and use it first; 'thane keys -list' counts who has which, 'thane reachability' who answers."
-    } else if text.contains("have the key") {
-        "Install the key on all first; 'thane keys -list' counts who has it, 'thane reachability' who answers."
-    } else if text.contains("nodes reported success") {
-        "Not all answered: 'thane reachability' tells who does. The step may be repeated when all do."
-    } else {
-        "What the members say tells what to mend; the step may be repeated then."
-    };
-    words.to_owned()
+fn hint(error: &RpcError) -> &'static str {
+    remedy(error).1.unwrap_or(match error {
+        RpcError::Agent(_) => "What the members say tells what to mend; the step may be repeated then.",
+        _ => "Look at the agent's log.",
+    })
 }
 
 fn document(result: &Reported, words: &Words, absent: &[String], output: &mut Output) -> Result<(), Failure> {
-    let (report, error) = match result {
-        Ok(report) => report,
-        Err(error) => {
-            return Err(Failure::Told {
-                message: format!("{}: {error}", words.failure),
-                hint: Some(hint(error)),
-            });
-        }
-    };
-    output.line(&as_json(&KeyringReport::of(report, absent, error.as_deref()))?)?;
-    match error {
-        Some(error) => Err(Failure::Aside(hint(&RpcError::Agent(error.clone())))),
-        None => Ok(()),
-    }
+    let (report, rejection) = result
+        .as_ref()
+        .map_err(|error| Failure::mendable(format!("{}: {error}", words.failure), hint(error)))?;
+    let reason = rejection.as_ref().map(|rejection| rejection.reason.as_str());
+    output.line(&as_json(&KeyringReport::of(report, absent, reason))?)?;
+    rejection.as_ref().map_or(Ok(()), |rejection| Err(Failure::Aside(rejection.hint.to_owned())))
 }
 
 #[cfg(test)]

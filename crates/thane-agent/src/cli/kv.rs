@@ -11,11 +11,11 @@ use super::connection::{self, failed, with_connection};
 use super::encoding::{Format, as_json, as_json_line, with_format};
 use super::interrupt::when_interrupted;
 use super::{Command, Failure, Output, Run};
+use crate::api::store::{KeyDocument, StoreStatus};
 use crate::client::{
-    Client, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys, RpcCommand, RpcError,
-    Shared, WatchKeys, WriteKeys,
+    Client, EditAction, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys, RpcCommand,
+    RpcError, Shared, WatchKeys, WriteKeys,
 };
-use crate::documents::{KeyDocument, StoreStatus};
 use crate::events::kv::shown;
 use crate::exit::Exit;
 use crate::goflags::{FlagSet, Parsed};
@@ -213,7 +213,7 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
             ));
         }
     };
-    let (action, name) = part(field, element, ["put", "put-field", "insert"])?;
+    let (action, name) = part(field, element, [EditAction::Put, EditAction::PutField, EditAction::Insert])?;
     let expects = match parsed.string("cas") {
         "" => None,
         text => Some(text.parse().map_err(|_error| {
@@ -234,13 +234,11 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
         ));
     }
     let edit = KeyEdit {
-        key: key.clone(),
-        action: action.to_owned(),
         name: name.to_owned(),
         value,
         expects,
         lasts_ms: u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX),
-        ..KeyEdit::default()
+        ..KeyEdit::new(key, action)
     };
     write(parsed, edit).map(drop)
 }
@@ -249,8 +247,8 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
 fn part<'a>(
     field: &'a str,
     element: &'a str,
-    [whole, of_field, of_element]: [&'static str; 3],
-) -> Result<(&'static str, &'a str), Failure> {
+    [whole, of_field, of_element]: [EditAction; 3],
+) -> Result<(EditAction, &'a str), Failure> {
     match (field, element) {
         ("", "") => Ok((whole, "")),
         (field, "") => Ok((of_field, field)),
@@ -261,7 +259,7 @@ fn part<'a>(
 
 fn write(parsed: &Parsed, edit: KeyEdit) -> Result<Vec<i64>, Failure> {
     // Counters have no such flag.
-    if edit.action != "count" && parsed.bool("consistent") {
+    if edit.action() != Some(EditAction::Count) && parsed.bool("consistent") {
         return consistent::write(parsed, edit).map(|()| Vec::new());
     }
     let written = ask(parsed, &mut connect(parsed)?, WriteKeys { edits: vec![edit] });
@@ -281,7 +279,7 @@ fn count_flags() -> FlagSet {
 
 fn count(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let key = the_key(parsed)?.to_owned();
-    let edit = KeyEdit { key, action: "count".to_owned(), by: parsed.int("by"), ..KeyEdit::default() };
+    let edit = KeyEdit { by: parsed.int("by"), ..KeyEdit::new(key, EditAction::Count) };
     let sums = write(parsed, edit)?;
     Ok(output.line(&sums.first().copied().unwrap_or_default().to_string())?)
 }
@@ -300,8 +298,9 @@ fn delete_flags() -> FlagSet {
 fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let key = the_key(parsed)?.to_owned();
     let (field, element) = (parsed.string("field"), parsed.string("element"));
-    let (action, name) = part(field, element, ["delete", "remove-field", "remove"])?;
-    let edit = KeyEdit { key, action: action.to_owned(), name: name.to_owned(), ..KeyEdit::default() };
+    let (action, name) =
+        part(field, element, [EditAction::Delete, EditAction::RemoveField, EditAction::Remove])?;
+    let edit = KeyEdit { name: name.to_owned(), ..KeyEdit::new(key, action) };
     write(parsed, edit).map(drop)
 }
 

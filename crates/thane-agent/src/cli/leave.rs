@@ -4,7 +4,7 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 use super::{Failure, Output};
-use crate::documents::Left;
+use crate::api::agent::Left;
 use crate::goflags::{FlagSet, Parsed};
 
 pub(super) fn flags() -> FlagSet {

@@ -12,6 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+use thane::ErrorCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::process_tree::ProcessTree;
@@ -19,6 +20,7 @@ use super::across::with_cell;
 use super::connection::{connect, failed, with_connection};
 use super::{Failure, Output};
 use crate::agent::host;
+use crate::api::locks::{LEASE_DEFAULT, LEASE_MIN};
 use crate::client::{ChangeSession, Client, LockTaken, RpcCommand, RpcError, TakeLock};
 use crate::format::for_terminal;
 use crate::goflags::{FlagSet, Parsed};
@@ -31,8 +33,6 @@ const NOT_RUN: i32 = 126;
 const NOT_FOUND: i32 = 127;
 /// A session is renewed after this part of its lease.
 const RENEWALS: u32 = 3;
-const LEASE: Duration = Duration::from_secs(15);
-const LEASE_MIN: Duration = Duration::from_secs(2);
 /// How long the end may take after that of the command.
 const FREED_MAX: Duration = Duration::from_secs(5);
 /// How often to look whether the descendants of a terminated command have ended.
@@ -65,7 +65,7 @@ pub(super) fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> 
         return Err(Failure::Usage("It takes the name of a lock and a command."));
     };
     let lease = match parsed.duration("lease").to_std() {
-        Some(Duration::ZERO) => LEASE,
+        Some(Duration::ZERO) => LEASE_DEFAULT,
         Some(lease) if lease >= LEASE_MIN => lease,
         _ => {
             return Err(Failure::mendable(
@@ -257,7 +257,7 @@ impl Held {
                     _ = tell.send(Event::Renewed(begun));
                     self.lease / RENEWALS
                 }
-                Err(RpcError::Agent(why)) if why.starts_with("there is no session") => {
+                Err(error) if error.code() == Some(ErrorCode::UnknownSession) => {
                     _ = tell.send(Event::Lost);
                     return;
                 }

@@ -3,8 +3,8 @@
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Failure, Output};
+use crate::api::topics::{MemberKeyEntry, key_made_at};
 use crate::client::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
-use crate::documents::{MemberKeyEntry, key_made_at};
 use crate::goflags::{FlagSet, Parsed};
 
 pub(super) fn keys_flags() -> FlagSet {

@@ -7,8 +7,8 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::tags::tag_map;
 use super::{Failure, Output, complain};
+use crate::api::members::{Members, Protocol, address, protocol};
 use crate::client::{Member, MemberFilter, Request, ResponseBody};
-use crate::documents::{Members, Protocol, address, protocol};
 use crate::goflags::{FlagSet, Parsed};
 use crate::terminal::Style;
 

@@ -6,8 +6,8 @@ use super::across::with_cell;
 use super::connection::{call, connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Command, Failure, Output, Run};
+use crate::api::order::{MissingVoter, OrderDocument, Outlook};
 use crate::client::{ChangeOrder, Explain, ListSessions, LockEntry, OrderStatus, OrderVoter, SessionEntry};
-use crate::documents::{MissingVoter, OrderDocument, Outlook};
 use crate::goflags::{FlagSet, Parsed};
 
 /// The commands of the group, sorted by name.

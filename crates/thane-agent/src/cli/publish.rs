@@ -6,8 +6,8 @@ use super::across::with_cells;
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Failure, Output};
+use crate::api::topics::PublishedDocument;
 use crate::client::{Publish, Published, RpcError};
-use crate::documents::PublishedDocument;
 use crate::goflags::{FlagSet, Parsed};
 use crate::output::complain;
 use feed::Feed;
@@ -88,11 +88,10 @@ impl Doubt {
 
 /// The failure of a single request. Without an answer, it is unknown whether the message was published.
 fn refused(error: &RpcError) -> Failure {
-    match (failed("publishing", error), error) {
-        (failure, RpcError::Agent(_)) => failure,
-        (Failure::Told { message, hint }, _lost) => {
-            Failure::Told { message: format!("{message}; it may have been published all the same"), hint }
-        }
-        (failure, _) => failure,
+    let failure = failed("publishing", error);
+    match error {
+        // The agent's own message says whether the outcome is in doubt.
+        RpcError::Agent(_) => failure,
+        _ => failure.map_message(|message| format!("{message}; it may have been published all the same")),
     }
 }

@@ -9,8 +9,8 @@ use super::interrupt::when_interrupted;
 use super::progress::Progress;
 use super::tags::tag_map;
 use super::{Failure, Output};
+use crate::api::queries::QueryAnswers;
 use crate::client::{Query, QueryRecord, QueryRecordKind, Record, Request, RpcError};
-use crate::documents::QueryAnswers;
 use crate::exit::Exit;
 use crate::goflags::{FlagSet, Parsed};
 

@@ -3,8 +3,8 @@
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Failure, Output};
+use crate::api::members::RoundTrip;
 use crate::client::{Client, Coordinate};
-use crate::documents::RoundTrip;
 use crate::format::go_quote;
 use crate::goflags::{FlagSet, Parsed};
 

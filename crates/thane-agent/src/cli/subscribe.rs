@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use thane::ErrorCode;
 use thane::files::Claim;
 use thane::topics::PortableCursor;
 
@@ -12,8 +13,8 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json_line};
 use super::interrupt::when_interrupted;
 use super::{Failure, Output};
-use crate::client::{Client, Message, ReadTopic, RpcError};
-use crate::documents::MessageDocument;
+use crate::api::topics::MessageDocument;
+use crate::client::{Client, Message, ReadTopic};
 use crate::exit::Exit;
 use crate::goflags::{FlagSet, Parsed};
 use crate::output::complain;
@@ -75,7 +76,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         };
         let mut part = match client.call(&read) {
             Ok(part) => part,
-            Err(RpcError::Agent(text)) if text.contains("is no cursor") && has_vector(&from) => {
+            Err(error) if error.code() == Some(ErrorCode::InvalidCursor) && has_vector(&from) => {
                 // An agent of an earlier version goes by the time in the cursor.
                 from = without_vector(&from);
                 continue;

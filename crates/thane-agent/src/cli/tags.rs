@@ -6,7 +6,7 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 use super::{Failure, Output};
-use crate::documents::TagsChange;
+use crate::api::agent::TagsChange;
 use crate::goflags::{FlagSet, Parsed};
 
 pub(super) fn flags() -> FlagSet {

@@ -6,8 +6,8 @@ use super::across::{self, with_cells};
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Command, Failure, Output, Run, member_keys};
+use crate::api::topics::TopicEntry;
 use crate::client::{CreateTopic, DeleteTopic, ListTopics, Topic};
-use crate::documents::TopicEntry;
 use crate::goflags::{FlagSet, Parsed};
 
 /// The commands of the group, sorted by name.

@@ -1,5 +1,7 @@
 //! Commands that the agent carries to other cells.
 
+use thane::{Error, ErrorKind};
+use thane_wire::legacy_errors;
 use thane_wire::rpc::{
     AskCells, CellAnswer, Command, Incoming, Record, Request, Response, ResponseDecoder, ValueDecoder,
 };
@@ -15,10 +17,8 @@ pub(crate) struct Remote {
 
 impl Remote {
     fn read(command: &Command, answer: CellAnswer) -> Result<Self, RpcError> {
-        match answer {
-            CellAnswer { is_uncertain: true, error, .. } => return Err(RpcError::Io(error)),
-            CellAnswer { error, .. } if !error.is_empty() => return Err(RpcError::Agent(error)),
-            _ => {}
+        if !answer.error.is_empty() {
+            return Err(RpcError::Agent(failed_call(&answer)));
         }
         let mut decoder = ResponseDecoder::new();
         decoder.expect(0, command.clone());
@@ -26,8 +26,8 @@ impl Remote {
         let Some(Incoming::Response(response)) = decoder.next_incoming()? else {
             return Err(RpcError::Unexpected);
         };
-        if !response.error.is_empty() {
-            return Err(RpcError::Agent(response.error));
+        if let Some(error) = decoder.error_of(&response) {
+            return Err(RpcError::Agent(error));
         }
         let mut records = Vec::new();
         while let Some(Incoming::Record { record, .. }) = decoder.next_incoming()? {
@@ -35,6 +35,18 @@ impl Remote {
         }
         Ok(Self { response, records })
     }
+}
+
+/// The error of a call that has no response from the cell. An earlier agent sends no header with its kind.
+fn failed_call(answer: &CellAnswer) -> Error {
+    let mut decoder = ResponseDecoder::new();
+    decoder.push(&answer.response);
+    let typed = match decoder.next_incoming() {
+        Ok(Some(Incoming::Response(response))) => decoder.error_of(&response),
+        _ => None,
+    };
+    let error = typed.unwrap_or_else(|| legacy_errors::agent_error(&answer.error));
+    if answer.is_uncertain { error.with_kind(ErrorKind::InDoubt) } else { error }
 }
 
 impl Client {

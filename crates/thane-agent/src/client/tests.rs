@@ -72,7 +72,7 @@ fn an_agents_refusal_and_its_end_are_told_apart() {
     });
     let refused = Client::connect(&address.to_string(), "wrong").unwrap_err();
     assert!(
-        matches!(&refused, ConnectError::Refused(text) if text == "Invalid authentication token"),
+        matches!(&refused, ConnectError::Refused(text) if text.message() == "Invalid authentication token"),
         "{refused:?}"
     );
     thread.join().unwrap();
@@ -128,20 +128,4 @@ fn whoever_is_no_agent_is_found_out() {
     let error = Client::connect(&address.to_string(), "").unwrap_err();
     assert!(matches!(error, ConnectError::Lost(_)), "{error:?}");
     thread.join().unwrap();
-}
-
-#[test]
-fn addresses_of_any_length_are_taken_or_left() {
-    let member = |addr: Option<Vec<u8>>| Member { addr, ..Member::default() };
-    let mut mapped = vec![0; 10];
-    mapped.extend([255, 255, 127, 0, 0, 1]);
-    for (addr, ip) in [
-        (Some(vec![127, 0, 0, 1]), Some("127.0.0.1")),
-        (Some(mapped), Some("127.0.0.1")),
-        (Some([0; 15].into_iter().chain([1]).collect()), Some("::1")),
-        (Some(vec![1, 2, 3]), None),
-        (None, None),
-    ] {
-        assert_eq!(ip_of(&member(addr)).map(|ip| ip.to_string()).as_deref(), ip);
-    }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::ports;
 use super::process::Scratch;
 use super::stage::{Stage, expect, failed, perform};
-use crate::client::{KeyEdit, ListCells, ReadKeys, Request, ResponseBody, Shared, WriteKeys};
+use crate::client::{EditAction, KeyEdit, ListCells, ReadKeys, Request, ResponseBody, Shared, WriteKeys};
 use crate::goflags::{FlagSet, Parsed};
 use crate::output::{Failure, Output};
 
@@ -51,7 +51,8 @@ fn tell(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
 
     let refusal = stage.clients[3].join(&[seed], false).err().map(|it| it.to_string()).unwrap_or_default();
     let reason = refusal.trim().rsplit(": ").next().unwrap_or_default();
-    expect(reason.contains("never merge"), "two cells have merged")?;
+    let has_own_cell_only = stage.clients[3].members().is_ok_and(|members| members.len() == 3);
+    expect(!refusal.is_empty() && has_own_cell_only, "two cells have merged")?;
     stage.say(&format!("By mistake elm is told to join ash. It refuses: {reason}."))?;
 
     send_event(stage)?;
@@ -116,8 +117,7 @@ fn find_databases(stage: &mut Stage<'_>) -> Result<usize, Failure> {
 fn share_key(stage: &mut Stage<'_>) -> Result<(), Failure> {
     let (key, since) = ("config/color".to_owned(), Instant::now());
     let read = Shared(ReadKeys { prefix: key.clone(), is_whole: true, ..ReadKeys::default() });
-    let edits =
-        vec![KeyEdit { key, action: "put".to_owned(), value: b"blue".to_vec(), ..KeyEdit::default() }];
+    let edits = vec![KeyEdit { value: b"blue".to_vec(), ..KeyEdit::new(key, EditAction::Put) }];
     stage.clients[4].call(&Shared(WriteKeys { edits })).map_err(|error| failed("write a key", error))?;
     stage.wait("share a key", |stage| {
         Ok(stage.clients.iter_mut().all(|it| it.call(&read).is_ok_and(|it| it.len() == 1)))

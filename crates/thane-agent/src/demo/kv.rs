@@ -7,7 +7,7 @@ use super::ports;
 use super::process::Scratch;
 use super::relay::Relays;
 use super::stage::{ASH, BIRCH, CEDAR, NAMES, Stage, failed, perform};
-use crate::client::{KeyEdit, KeyEntry, KeyValue, ReadKeys, WriteKeys};
+use crate::client::{EditAction, KeyEdit, KeyEntry, KeyValue, ReadKeys, WriteKeys};
 use crate::events::kv::shown;
 use crate::goflags::{FlagSet, Parsed};
 use crate::output::{Failure, Output};
@@ -67,7 +67,7 @@ impl<'a> Story<'a> {
         self.put(BIRCH, "config/size", "9")?;
         for agent in [ASH, CEDAR] {
             let by = agent as i64 + 1;
-            let edit = KeyEdit { key: "visits".into(), action: "count".into(), by, ..KeyEdit::default() };
+            let edit = KeyEdit { by, ..KeyEdit::new("visits", EditAction::Count) };
             self.write(agent, edit)?;
         }
         self.stage.wait("hear of it on their side", |stage| {
@@ -88,8 +88,7 @@ impl<'a> Story<'a> {
     }
 
     fn put(&mut self, agent: usize, key: &str, value: &str) -> Result<(), Failure> {
-        let (key, action, value) = (key.to_owned(), "put".to_owned(), value.as_bytes().to_vec());
-        self.write(agent, KeyEdit { key, action, value, ..KeyEdit::default() })
+        self.write(agent, KeyEdit { value: value.into(), ..KeyEdit::new(key, EditAction::Put) })
     }
 
     fn write(&mut self, agent: usize, edit: KeyEdit) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use super::places;
 use super::sealed;
 use super::services;
 use super::view::View;
-use crate::client::ip_of;
+use crate::events::event::ip_of;
 use crate::format::span;
 
 /// A leave takes a few seconds; longer than this it will not end by itself.

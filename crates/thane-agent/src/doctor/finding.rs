@@ -2,8 +2,6 @@
 
 use serde::Serialize;
 
-use crate::documents::FindingEntry;
-
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -101,4 +99,18 @@ impl Finding {
             },
         }
     }
+}
+
+/// A finding in the form that the web UI gets.
+#[derive(Debug, Serialize)]
+pub(crate) struct FindingEntry {
+    pub(crate) severity: &'static str,
+    pub(crate) kind: &'static str,
+    /// The member, service or place that it is about.
+    pub(crate) subject: String,
+    pub(crate) what: String,
+    pub(crate) remedy: String,
+    /// Milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) since: Option<u64>,
 }

@@ -1,6 +1,6 @@
 //! An event on its way to streams and handlers.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use thane::{
     Cause, Change, CoalescedEvent, Event, IncomingQuery, Member, MemberEventKind, RespondError, UserEvent,
@@ -137,18 +137,28 @@ impl AgentEvent {
     }
 }
 
+/// A member's address, or `None` if the agent gave none that is 4 or 16 bytes long.
+pub(crate) fn ip_of(member: &rpc::Member) -> Option<IpAddr> {
+    let bytes = member.addr.as_deref()?;
+    if let Ok(bytes) = <[u8; 4]>::try_from(bytes) {
+        return Some(Ipv4Addr::from(bytes).into());
+    }
+    <[u8; 16]>::try_from(bytes).ok().map(|bytes| IpAddr::from(Ipv6Addr::from(bytes)).to_canonical())
+}
+
 /// Answers a query.
 ///
 /// # Errors
 /// In Serf's words, which mention keys for every query.
-pub(crate) async fn respond(query: &IncomingQuery, answer: Vec<u8>) -> Result<(), String> {
+pub(crate) async fn respond(query: &IncomingQuery, answer: Vec<u8>) -> Result<(), thane::Error> {
     query.respond(answer).await.map_err(|refusal| {
         let refusal = match refusal {
             // The query was known, and is forgotten only after its deadline.
             RespondError::Unknown => RespondError::Late,
             other => other,
         };
-        format!("failed to respond to key query: {refusal}")
+        let message = format!("failed to respond to key query: {refusal}");
+        thane::Error::from(refusal).with_message(message)
     })
 }
 
@@ -277,5 +287,21 @@ pub(crate) mod tests {
         assert_eq!(four.versions, [1, 5, 2, 2, 5, 5]);
         let sixteen = rpc_member(&member("a", "[::1]", &[]));
         assert_eq!(sixteen.addr.map(|addr| addr.len()), Some(16));
+    }
+
+    #[test]
+    fn addresses_of_any_length_are_taken_or_left() {
+        let member = |addr: Option<Vec<u8>>| rpc::Member { addr, ..rpc::Member::default() };
+        let mut mapped = vec![0; 10];
+        mapped.extend([255, 255, 127, 0, 0, 1]);
+        for (addr, ip) in [
+            (Some(vec![127, 0, 0, 1]), Some("127.0.0.1")),
+            (Some(mapped), Some("127.0.0.1")),
+            (Some([0; 15].into_iter().chain([1]).collect()), Some("::1")),
+            (Some(vec![1, 2, 3]), None),
+            (None, None),
+        ] {
+            assert_eq!(ip_of(&member(addr)).map(|ip| ip.to_string()).as_deref(), ip);
+        }
     }
 }

@@ -11,10 +11,10 @@ use tracing::{error, warn};
 
 use super::invoke::{self, Run};
 use super::{HandlerSpec, OWN_LANE};
+use crate::api::Agent;
 use crate::events::event::AgentEvent;
 use crate::losses::{self, NOTICE_INTERVAL, NoticeLimit};
 use crate::metrics::Metrics;
-use crate::operations::Agent;
 use crate::troubles;
 
 /// Events of members that wait in one lane, and as many others. Further ones are dropped and counted.

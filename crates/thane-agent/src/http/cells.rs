@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use serde::Serialize;
 use thane::cells::Answers;
-use thane::{Coalesce, MemberFilter};
 use thane_wire::rpc::ListCells;
 
-use super::Context;
-use super::answer::{Answer, document, refused};
-use super::request::Asked;
-use crate::documents::{Fleet, Members};
+use super::request::Request;
+use super::response::{Reply, document};
+use crate::api::Caller;
+use crate::api::cells::{Fleet, InCells};
+use crate::api::events::SendEvent;
+use crate::api::members::Members;
 use crate::events::event::rpc_member;
 
 /// The answers of some cells, and why the others have none.
@@ -25,7 +26,7 @@ struct Partial<T> {
 }
 
 impl<T: Serialize> Partial<T> {
-    fn respond(&self) -> Answer {
+    fn respond(&self) -> Reply {
         let status = if self.missed.is_empty() { StatusCode::OK } else { StatusCode::BAD_GATEWAY };
         Ok((status, document(self)?).into_response())
     }
@@ -42,39 +43,27 @@ async fn gather<T: 'static>(mut answers: Answers<T>) -> Partial<BTreeMap<String,
     all
 }
 
-pub(super) async fn list(State(context): State<Context>, asked: Asked) -> Answer {
-    asked.allow(&["cached"])?;
-    let cells = context.backend.answer(ListCells { pings: !asked.flag("cached")? }).await;
-    document(&Fleet::of(&cells.map_err(refused)?))
+pub(super) async fn list(mut caller: Caller, request: Request) -> Reply {
+    request.allow(&["cached"])?;
+    let cells = caller.call(ListCells { pings: !request.flag("cached")? }).await;
+    document(&Fleet::of(&cells?))
 }
 
-pub(super) async fn members(State(context): State<Context>, asked: Asked) -> Answer {
-    asked.allow(&["cell", "name", "status", "tag"])?;
-    let filter = MemberFilter {
-        name: asked.text("name").into(),
-        status: asked.text("status").into(),
-        tags: asked.tags()?,
-    };
-    drop(filter.compile().map_err(refused)?);
-    let agent = &context.backend.agent;
-    let cells = agent.cells_named(asked.all("cell")).await.map_err(refused)?;
-    let Partial { answered, missed } = gather(agent.node.cells().members(cells, &filter)).await;
+pub(super) async fn members(mut caller: Caller, request: Request) -> Reply {
+    request.allow(&["cell", "name", "status", "tag"])?;
+    let members = InCells { cells: request.all("cell"), request: request.member_filter()? };
+    let Partial { answered, missed } = gather(caller.call(members).await?).await;
     let by_cell =
         answered.into_iter().map(|(cell, all)| (cell, all.iter().map(rpc_member).collect())).collect();
     Partial { answered: Members::of_cells(&by_cell), missed }.respond()
 }
 
-pub(super) async fn send_event(
-    State(context): State<Context>,
-    Path(name): Path<String>,
-    asked: Asked,
-) -> Answer {
-    asked.allow(&["cell", "coalesce"])?;
-    let is_off = asked.optional("coalesce").is_some() && !asked.flag("coalesce")?;
-    let (agent, coalesce) = (&context.backend.agent, if is_off { Coalesce::No } else { Coalesce::Yes });
-    let cells = agent.cells_named(asked.all("cell")).await.map_err(refused)?;
-    let Partial { answered, missed } =
-        gather(agent.node.cells().user_event(cells, &name, asked.payload()?, coalesce)).await;
+pub(super) async fn send_event(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
+    request.allow(&["cell", "coalesce"])?;
+    let coalesce = request.optional("coalesce").is_none() || request.flag("coalesce")?;
+    let event = SendEvent { name: &name, payload: request.payload()?, coalesce };
+    let sent = caller.call(InCells { cells: request.all("cell"), request: event }).await?;
+    let Partial { answered, missed } = gather(sent).await;
     let cells: Vec<_> = answered.into_keys().collect();
     Partial { answered: serde_json::json!({ "event": name, "cells": cells }), missed }.respond()
 }

@@ -6,52 +6,60 @@ use std::time::Instant;
 
 use axum::extract::{Path, State};
 use axum::response::sse::Event;
+use thane::{Error, ErrorCode};
 use thane_wire::rpc::Record;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tracing::warn;
 
 use super::Context;
-use super::answer::{Answer, document, refused};
-use super::request::{Asked, mistake};
+use super::request::Request;
+use super::response::{Reply, document};
 use super::stream::{Source, event};
-use crate::documents::{EventDocument, SentEvent};
+use crate::api::Caller;
+use crate::api::events::{EventDocument, OpenEvents, OpenLog, SendEvent, SentEvent};
+use crate::api::queries::PendingQueries;
 use crate::events::event::AgentEvent;
 use crate::events::filter::EventFilter;
 use crate::events::hub::{Hub, News, Subscriber, Timing};
 use crate::logging::{LogLevel, LogSink, Taken};
 use crate::losses::{self, NoticeLimit};
-use crate::rpc_server::pending::PendingQueries;
 
 /// Events and log lines that wait for one client. The newest are dropped beyond that, and counted.
 const WAITING_MAX: usize = 512;
 
-pub(super) async fn send(State(context): State<Context>, Path(name): Path<String>, asked: Asked) -> Answer {
-    asked.allow(&["coalesce"])?;
-    let coalesce = asked.optional("coalesce").is_none() || asked.flag("coalesce")?;
-    context.backend.agent.user_event(&name, asked.payload()?, coalesce).await.map_err(refused)?;
+pub(super) async fn send(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
+    request.allow(&["coalesce"])?;
+    let coalesce = request.optional("coalesce").is_none() || request.flag("coalesce")?;
+    caller.call(SendEvent { name: &name, payload: request.payload()?, coalesce }).await?;
     document(&SentEvent { event: &name, coalesce })
 }
 
 /// What `thane monitor` shows: events, and with `log-level` the log.
-pub(super) async fn stream(State(context): State<Context>, asked: Asked) -> Answer {
-    asked.allow(&["filter", "immediate", "log-level"])?;
-    let filters = EventFilter::parse_list(asked.text("filter")).map_err(|part| {
-        mistake(format!(
+pub(super) async fn stream(State(context): State<Context>, mut caller: Caller, request: Request) -> Reply {
+    request.allow(&["filter", "immediate", "log-level"])?;
+    let filters = EventFilter::parse_list(request.text("filter")).map_err(|part| {
+        Error::invalid(format!(
             "'{part}' is no filter: write filter=member-join,user:deploy or one of {}.",
             EventFilter::SYNTAX
         ))
     })?;
     if filters.iter().any(|filter| filter.topic().is_some() || filter.keys().is_some()) {
-        return Err(mistake("Topics and keys have streams of their own: topics/NAME/messages and kv/KEY."));
+        return Err(Error::invalid(
+            "Topics and keys have streams of their own: topics/NAME/messages and kv/KEY.",
+        )
+        .into());
     }
-    let level = asked.optional("log-level").map(|level| {
+    let level = request.optional("log-level").map(|level| {
         LogLevel::parse(level).map_err(|_unknown| {
-            mistake(format!("'{level}' is no level of the log: there are trace, debug, info, warn and err."))
+            Error::coded(
+                ErrorCode::InvalidLogLevel,
+                format!("'{level}' is no level of the log: there are trace, debug, info, warn and err."),
+            )
         })
     });
     let level = level.transpose()?;
-    let timing = if asked.flag("immediate")? { Timing::AtOnce } else { Timing::Coalesced };
-    let agent = &context.backend.agent;
+    let timing = if request.flag("immediate")? { Timing::AtOnce } else { Timing::Coalesced };
+    let hub = caller.call(OpenEvents).await?;
     let (queue, waiting) = mpsc::channel(WAITING_MAX);
     let missed = Arc::new(AtomicU64::new(0));
     let sink = Arc::new(Sink {
@@ -61,11 +69,11 @@ pub(super) async fn stream(State(context): State<Context>, asked: Asked) -> Answ
         pending: Arc::clone(&context.pending),
         notices: Mutex::default(),
     });
-    let response = context.stream(Events { waiting, missed, hub: Arc::clone(&agent.hub) })?;
+    let response = context.stream(Events { waiting, missed, hub: Arc::clone(&hub) })?;
     if let Some(level) = level {
-        agent.log.monitor(level, Arc::clone(&sink) as _);
+        caller.call(OpenLog).await?.monitor(level, Arc::clone(&sink) as _);
     }
-    agent.hub.subscribe(timing, sink);
+    hub.subscribe(timing, sink);
     Ok(response)
 }
 

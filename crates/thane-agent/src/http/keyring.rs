@@ -1,35 +1,34 @@
 //! Keys: those that the cluster encrypts with, and those that members sign messages with.
 
-use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::extract::Path;
 use serde::Deserialize;
-use thane::Status;
-use thane_http::ApiError;
+use thane::{Error, Status};
 use thane_wire::rpc::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 
-use super::Context;
-use super::answer::{Answer, document, refused};
-use super::request::{Asked, mistake};
-use crate::documents::{KeyringReport, MemberKeyEntry};
-use crate::operations::keys::KeyRequest;
+use super::request::Request;
+use super::response::{Reply, document};
+use crate::api::Caller;
+use crate::api::keyring::{KeyOutcome, KeyRequest, KeyringReport};
+use crate::api::members::ListMembers;
+use crate::api::topics::MemberKeyEntry;
 
 /// If not all members have answered, the document says so.
-pub(super) async fn list(State(context): State<Context>, asked: Asked) -> Answer {
-    asked.allow(&[])?;
-    let (report, result) = context.backend.agent.keys(KeyRequest::List).await;
-    document(&KeyringReport::of(&report, &[], result.err().as_deref()))
+pub(super) async fn list(mut caller: Caller, request: Request) -> Reply {
+    request.allow(&[])?;
+    let KeyOutcome { reply, error } = caller.call(KeyRequest::List).await?;
+    document(&KeyringReport::of(&reply, &[], error.as_ref().map(Error::message)))
 }
 
-pub(super) async fn install(State(context): State<Context>, asked: Asked) -> Answer {
-    change(&context, &asked, KeyRequest::Install(&the_key(&asked)?)).await
+pub(super) async fn install(mut caller: Caller, request: Request) -> Reply {
+    change(&mut caller, &request, KeyRequest::Install(&the_key(&request)?)).await
 }
 
-pub(super) async fn make_primary(State(context): State<Context>, asked: Asked) -> Answer {
-    change(&context, &asked, KeyRequest::Use(&the_key(&asked)?)).await
+pub(super) async fn make_primary(mut caller: Caller, request: Request) -> Reply {
+    change(&mut caller, &request, KeyRequest::Use(&the_key(&request)?)).await
 }
 
-pub(super) async fn remove(State(context): State<Context>, asked: Asked) -> Answer {
-    change(&context, &asked, KeyRequest::Remove(&the_key(&asked)?)).await
+pub(super) async fn remove(mut caller: Caller, request: Request) -> Reply {
+    change(&mut caller, &request, KeyRequest::Remove(&the_key(&request)?)).await
 }
 
 #[derive(Deserialize)]
@@ -39,65 +38,53 @@ struct Key {
 }
 
 /// The key in the body, which gets into no log, as an address would.
-fn the_key(asked: &Asked) -> Result<String, ApiError> {
-    let key = if asked.is_json() {
-        asked.json::<Key>(r#"{"key": "..."}"#)?.key
+fn the_key(request: &Request) -> Result<String, Error> {
+    let key = if request.is_json() {
+        request.json::<Key>(r#"{"key": "..."}"#)?.key
     } else {
-        String::from_utf8_lossy(asked.body()).trim().to_owned()
+        String::from_utf8_lossy(request.body()).trim().to_owned()
     };
-    if key.is_empty() { Err(mistake("The body must be a key in base64.")) } else { Ok(key) }
+    if key.is_empty() { Err(Error::invalid("The body must be a key in base64.")) } else { Ok(key) }
 }
 
-async fn change(context: &Context, asked: &Asked, request: KeyRequest<'_>) -> Answer {
-    asked.allow(&[])?;
-    let agent = &context.backend.agent;
-    let (report, result) = agent.keys(request).await;
-    if let Err(reason) = result {
-        if report.nodes == 0 {
-            return Err(refused(reason));
-        }
-        let messages = report.messages.iter().map(|(member, message)| format!("; {member}: {message}"));
-        let text = format!("{reason}{}\n", messages.collect::<String>());
-        return Err(ApiError::new(StatusCode::CONFLICT, text));
+async fn change(caller: &mut Caller, request: &Request, change: KeyRequest<'_>) -> Reply {
+    request.allow(&[])?;
+    let KeyOutcome { reply, error } = caller.call(change).await?;
+    if let Some(error) = error {
+        let details = reply.messages.iter().map(|(member, message)| format!("; {member}: {message}"));
+        let message = format!("{error}{}", details.collect::<String>());
+        return Err(error.with_message(message).into());
     }
-    let members = agent.node.members().await;
-    let failed = members.iter().filter(|member| member.status == Status::Failed);
+    let listed = caller.call(ListMembers).await?;
+    let failed = listed.members.iter().filter(|member| member.status == Status::Failed);
     let mut failed: Vec<String> = failed.map(|member| member.name.to_string()).collect();
     failed.sort();
-    document(&KeyringReport::of(&report, &failed, None))
+    document(&KeyringReport::of(&reply, &failed, None))
 }
 
-pub(super) async fn member_keys(State(context): State<Context>, asked: Asked) -> Answer {
-    asked.allow(&[])?;
-    show(context.backend.answer(MemberKeys).await)
+pub(super) async fn member_keys(mut caller: Caller, request: Request) -> Reply {
+    request.allow(&[])?;
+    show(&caller.call(MemberKeys).await?)
 }
 
-pub(super) async fn renew_member_key(State(context): State<Context>, asked: Asked) -> Answer {
-    asked.allow(&[])?;
-    show(context.backend.answer(RenewMemberKey).await)
+pub(super) async fn renew_member_key(mut caller: Caller, request: Request) -> Reply {
+    request.allow(&[])?;
+    show(&caller.call(RenewMemberKey).await?)
 }
 
 /// Without a key in the body, the newest one of the member is meant.
-pub(super) async fn trust(
-    State(context): State<Context>,
-    Path(member): Path<String>,
-    asked: Asked,
-) -> Answer {
-    asked.allow(&[])?;
-    let key = if asked.body().is_empty() { String::new() } else { the_key(&asked)? };
-    show(context.backend.answer(TrustMemberKey { member, key }).await)
+pub(super) async fn trust(mut caller: Caller, Path(member): Path<String>, request: Request) -> Reply {
+    request.allow(&[])?;
+    let key = if request.body().is_empty() { String::new() } else { the_key(&request)? };
+    show(&caller.call(TrustMemberKey { member, key }).await?)
 }
 
-pub(super) async fn distrust(
-    State(context): State<Context>,
-    Path(member): Path<String>,
-    asked: Asked,
-) -> Answer {
-    asked.allow(&[])?;
-    let key = the_key(&asked)?;
-    show(context.backend.answer(DistrustMemberKey { member, key }).await)
+pub(super) async fn distrust(mut caller: Caller, Path(member): Path<String>, request: Request) -> Reply {
+    request.allow(&[])?;
+    let key = the_key(&request)?;
+    show(&caller.call(DistrustMemberKey { member, key }).await?)
 }
 
-fn show(keys: Result<Vec<MemberKey>, String>) -> Answer {
-    document(&keys.map_err(refused)?.iter().map(MemberKeyEntry::of).collect::<Vec<_>>())
+fn show(keys: &[MemberKey]) -> Reply {
+    document(&keys.iter().map(MemberKeyEntry::of).collect::<Vec<_>>())
 }

@@ -5,40 +5,42 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::{Path, State};
 use axum::response::sse::Event;
 use serde::Serialize;
-use thane::{QueryReplies, Reply};
-use thane_wire::rpc::{self, error_text};
+use thane::QueryReplies;
+use thane_wire::rpc;
 
 use super::Context;
-use super::answer::{Answer, document, done, refused};
-use super::request::Asked;
+use super::request::Request;
+use super::response::{Reply, document, done};
 use super::stream::{Source, event};
-use crate::documents::{Payload, QueryAnswers};
-use crate::events::event::respond as respond_to;
-use crate::rpc_server::queries::to_ask;
+use crate::api::Caller;
+use crate::api::events::Payload;
+use crate::api::queries::{QueryAnswers, Respond};
 
 /// Answers once all members have, or as they come if the client wants a stream.
-pub(super) async fn ask(State(context): State<Context>, Path(name): Path<String>, asked: Asked) -> Answer {
-    asked.allow(&["node", "tag", "timeout", "no-ack", "relay-factor", "first", "until-timeout"])?;
-    let (nodes, tags) = (asked.all("node"), asked.tags()?);
-    let timeout = asked.duration("timeout")?.unwrap_or_default();
-    let payload = asked.payload()?;
+pub(super) async fn ask(
+    State(context): State<Context>,
+    mut caller: Caller,
+    Path(name): Path<String>,
+    request: Request,
+) -> Reply {
+    request.allow(&["node", "tag", "timeout", "no-ack", "relay-factor", "first", "until-timeout"])?;
+    let (nodes, tags) = (request.all("node"), request.tags()?);
+    let timeout = request.duration("timeout")?.unwrap_or_default();
+    let payload = request.payload()?;
     let query = rpc::Query {
         filter_nodes: (!nodes.is_empty()).then_some(nodes),
         filter_tags: (!tags.is_empty()).then_some(tags),
-        request_ack: !asked.flag("no-ack")?,
-        relay_factor: asked.number("relay-factor")?.unwrap_or_default(),
+        request_ack: !request.flag("no-ack")?,
+        relay_factor: request.number("relay-factor")?.unwrap_or_default(),
         timeout_ns: i64::try_from(timeout.as_nanos()).unwrap_or(i64::MAX),
-        name: name.clone(),
-        payload: Some(payload.clone()),
-        end_when_answered: !asked.flag("until-timeout")?,
+        name,
+        payload: Some(payload),
+        end_when_answered: !request.flag("until-timeout")?,
     };
-    let enough = asked.number("first")?.filter(|first| *first > 0);
-    let replies = match to_ask(query).map_err(refused)? {
-        Some(query) => Some(context.backend.agent.query(query, &name, &payload).await.map_err(refused)?),
-        None => None,
-    };
+    let enough = request.number("first")?.filter(|first| *first > 0);
+    let replies = caller.call(query).await?;
     let mut answers = Answers { replies, acks: BTreeSet::new(), responses: BTreeMap::new(), enough };
-    if asked.wants_stream() {
+    if request.wants_stream() {
         return context.stream(answers);
     }
     while answers.next_new().await.is_some() {}
@@ -46,11 +48,14 @@ pub(super) async fn ask(State(context): State<Context>, Path(name): Path<String>
 }
 
 /// Answers a query that came in an event stream.
-pub(super) async fn respond(State(context): State<Context>, Path(id): Path<u64>, asked: Asked) -> Answer {
-    asked.allow(&[])?;
-    let query = context.pending.find(id, context.backend.agent.node.now());
-    let query = query.ok_or_else(|| refused(error_text::INVALID_QUERY_ID))?;
-    respond_to(&query, asked.payload()?).await.map_err(refused)?;
+pub(super) async fn respond(
+    State(context): State<Context>,
+    mut caller: Caller,
+    Path(id): Path<u64>,
+    request: Request,
+) -> Reply {
+    request.allow(&[])?;
+    caller.call(Respond { pending: &context.pending, id, payload: request.payload()? }).await?;
     done()
 }
 
@@ -82,10 +87,10 @@ impl Answers {
         loop {
             match self.replies.as_mut()?.next().await {
                 None => self.replies = None,
-                Some(Reply::Ack { from }) if self.acks.insert(from.to_string()) => {
+                Some(thane::Reply::Ack { from }) if self.acks.insert(from.to_string()) => {
                     return Some(ReplyDocument::Ack { from: from.to_string() });
                 }
-                Some(Reply::Response { from, payload }) if !self.responses.contains_key(&*from) => {
+                Some(thane::Reply::Response { from, payload }) if !self.responses.contains_key(&*from) => {
                     self.responses.insert(from.to_string(), payload.to_vec());
                     let payload = Payload::of(Some(&payload));
                     return Some(ReplyDocument::Response { from: from.to_string(), payload });

@@ -1,21 +1,23 @@
 //! The parameters and the body of a request.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
 use axum::body::to_bytes;
-use axum::extract::{FromRequest, Request};
+use axum::extract::FromRequest;
+use axum::http::HeaderMap;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
-use axum::http::{HeaderMap, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use thane_http::{ApiError, Params};
+use thane::{Error, MemberFilter};
+use thane_http::Params;
 
+use super::response::HttpError;
+use crate::api::Consistency;
 use crate::goflags::{GoDuration, nearest, parse_duration};
 
 /// Largest body. Base64 makes a value of the greatest length, 1 MiB, a third longer; a batch of messages has room for more.
@@ -26,22 +28,23 @@ const COMMON: [&str; 2] = ["pretty", "token"];
 
 /// Parameters, headers and body.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct Request {
     params: Params,
     names: Vec<String>,
     headers: HeaderMap,
     body: Bytes,
 }
 
-impl<S: Sync> FromRequest<S> for Asked {
-    type Rejection = ApiError;
+impl<S: Sync> FromRequest<S> for Request {
+    type Rejection = HttpError;
 
-    async fn from_request(request: Request, _state: &S) -> Result<Self, ApiError> {
+    async fn from_request(request: axum::extract::Request, _state: &S) -> Result<Self, HttpError> {
         let (parts, body) = request.into_parts();
         let query = parts.uri.query().unwrap_or_default();
         let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_too_long_or_broken| {
-            let text = format!("The body did not arrive whole, or has more than {BODY_BYTES_MAX} bytes.\n");
-            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+            HttpError::body_too_large(format!(
+                "The body did not arrive whole, or has more than {BODY_BYTES_MAX} bytes."
+            ))
         })?;
         Ok(Self { params: Params::parse(query), names: names(query), headers: parts.headers, body })
     }
@@ -53,17 +56,12 @@ fn names(query: &str) -> Vec<String> {
     query.split('&').filter(|pair| !pair.is_empty()).map(name).collect()
 }
 
-/// One sentence about a mistake in the request.
-pub(super) fn mistake(text: impl Display) -> ApiError {
-    ApiError::bad_request(format!("{text}\n"))
-}
-
-impl Asked {
+impl Request {
     /// Checks that the request has no parameters but these.
-    pub(super) fn allow(&self, known: &[&str]) -> Result<(), ApiError> {
+    pub(super) fn allow(&self, known: &[&str]) -> Result<(), Error> {
         let is_known = |name: &str| known.contains(&name) || COMMON.contains(&name);
         let Some(unknown) = self.names.iter().find(|name| !is_known(name)) else { return Ok(()) };
-        Err(mistake(match nearest(unknown, known.iter().copied()) {
+        Err(Error::invalid(match nearest(unknown, known.iter().copied()) {
             Some(near) => format!("There is no parameter '{unknown}' here; did you mean '{near}'?"),
             None if known.is_empty() => format!("There is no parameter '{unknown}' here, nor any other."),
             None => format!("There is no parameter '{unknown}' here; there are {}.", known.join(", ")),
@@ -86,33 +84,60 @@ impl Asked {
     }
 
     /// Parameters of the form `tag=KEY=VALUE`.
-    pub(super) fn tags(&self) -> Result<BTreeMap<String, String>, ApiError> {
+    pub(super) fn tags(&self) -> Result<BTreeMap<String, String>, Error> {
         let pair = |tag: &str| match tag.split_once('=') {
             Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
-            None => Err(mistake(format!("'{tag}' is no tag: write tag=KEY=VALUE."))),
+            None => Err(Error::invalid(format!("'{tag}' is no tag: write tag=KEY=VALUE."))),
         };
         self.params.all("tag").map(pair).collect()
     }
 
+    /// The parameters `name`, `status` and `tag`.
+    pub(super) fn member_filter(&self) -> Result<MemberFilter, Error> {
+        Ok(MemberFilter {
+            name: self.text("name").into(),
+            status: self.text("status").into(),
+            tags: self.tags()?,
+        })
+    }
+
+    /// The consistency that the parameter `stale` selects.
+    pub(super) fn consistency(&self) -> Result<Consistency, Error> {
+        self.flag("stale").map(Consistency::unless_stale)
+    }
+
+    /// The version in the parameter `cas`. An empty one is an error, because a script's unset variable must not turn
+    /// a conditional write into an unconditional one.
+    pub(super) fn expected_version(&self) -> Result<Option<u64>, Error> {
+        if self.params.get("cas") == Some("") {
+            return Err(Error::invalid(
+                "The parameter 'cas' is empty; give the key's version, or 0 for a new key.",
+            ));
+        }
+        self.number("cas")
+    }
+
     /// A parameter that is true or false; false if it is not there.
-    pub(super) fn flag(&self, name: &str) -> Result<bool, ApiError> {
-        let flag = self.params.flag(name).map_err(|_other| mistake(format!("'{name}' is true or false.")))?;
+    pub(super) fn flag(&self, name: &str) -> Result<bool, Error> {
+        let flag =
+            self.params.flag(name).map_err(|_other| Error::invalid(format!("'{name}' is true or false.")))?;
         Ok(flag.unwrap_or_default())
     }
 
     /// A number; `None` if it is not there.
-    pub(super) fn number<N: FromStr>(&self, name: &str) -> Result<Option<N>, ApiError> {
+    pub(super) fn number<N: FromStr>(&self, name: &str) -> Result<Option<N>, Error> {
         let parsed = self.optional(name).map(|text| {
-            text.parse().map_err(|_error| mistake(format!("'{text}' is no number that '{name}' can be.")))
+            text.parse()
+                .map_err(|_error| Error::invalid(format!("'{text}' is no number that '{name}' can be.")))
         });
         parsed.transpose()
     }
 
     /// A duration in Go's syntax; `None` if it is not there.
-    pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, ApiError> {
+    pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, Error> {
         let parsed = self.optional(name).map(|text| {
             let parsed = parse_duration(text).ok().and_then(GoDuration::to_std);
-            parsed.ok_or_else(|| mistake(format!("'{text}' is no duration: write {name}=1m30s.")))
+            parsed.ok_or_else(|| Error::invalid(format!("'{text}' is no duration: write {name}=1m30s.")))
         });
         parsed.transpose()
     }
@@ -140,18 +165,18 @@ impl Asked {
     }
 
     /// The body, as JSON whatever its type says. `form`: how it must look.
-    pub(super) fn json<T: DeserializeOwned>(&self, form: &str) -> Result<T, ApiError> {
+    pub(super) fn json<T: DeserializeOwned>(&self, form: &str) -> Result<T, Error> {
         serde_json::from_slice(&self.body)
-            .map_err(|error| mistake(format!("The body is not {form}: {error}.")))
+            .map_err(|error| Error::invalid(format!("The body is not {form}: {error}.")))
     }
 
     /// The body as a payload: as it is, or JSON with its text or base64.
-    pub(super) fn payload(&self) -> Result<Vec<u8>, ApiError> {
+    pub(super) fn payload(&self) -> Result<Vec<u8>, Error> {
         if self.is_json() { self.json::<JsonPayload>(PAYLOAD)?.bytes() } else { Ok(self.body.to_vec()) }
     }
 
     /// The body as one payload, or as a JSON list of several.
-    pub(super) fn payloads(&self) -> Result<Vec<Vec<u8>>, ApiError> {
+    pub(super) fn payloads(&self) -> Result<Vec<Vec<u8>>, Error> {
         if !self.is_json() || !self.body.trim_ascii_start().starts_with(b"[") {
             return Ok(vec![self.payload()?]);
         }
@@ -172,13 +197,13 @@ struct JsonPayload {
 }
 
 impl JsonPayload {
-    fn bytes(self) -> Result<Vec<u8>, ApiError> {
+    fn bytes(self) -> Result<Vec<u8>, Error> {
         match self {
-            Self { base64: Some(base64), .. } => {
-                STANDARD.decode(base64).map_err(|error| mistake(format!("The base64 is none: {error}.")))
-            }
+            Self { base64: Some(base64), .. } => STANDARD
+                .decode(base64)
+                .map_err(|error| Error::invalid(format!("The base64 is none: {error}."))),
             Self { text: Some(text), .. } => Ok(text.into_bytes()),
-            _ => Err(mistake(format!("The body is not {PAYLOAD}."))),
+            _ => Err(Error::invalid(format!("The body is not {PAYLOAD}."))),
         }
     }
 }
@@ -189,9 +214,13 @@ mod tests {
 
     use super::*;
 
-    async fn asked(uri: &str, kind: &str, body: &'static str) -> Asked {
-        let request = Request::builder().uri(uri).header(CONTENT_TYPE, kind).body(Body::from(body)).unwrap();
-        Asked::from_request(request, &()).await.unwrap()
+    async fn request(uri: &str, kind: &str, body: &'static str) -> Request {
+        let request = axum::http::Request::builder()
+            .uri(uri)
+            .header(CONTENT_TYPE, kind)
+            .body(Body::from(body))
+            .unwrap();
+        Request::from_request(request, &()).await.unwrap()
     }
 
     #[tokio::test]
@@ -206,12 +235,12 @@ mod tests {
             ("application/json", "{}", Err("say Content-Type: text/plain")),
             ("application/json", r#"{"base64":"?"}"#, Err("The base64 is none")),
         ] {
-            let found = asked("/", kind, body).await.payloads();
+            let found = request("/", kind, body).await.payloads();
             match (found, payloads) {
                 (Ok(found), Ok(wanted)) => {
                     assert_eq!(found, wanted.iter().map(|it| it.as_bytes().to_vec()).collect::<Vec<_>>());
                 }
-                (Err(error), Err(part)) => assert!(error.text.contains(part), "{error:?}"),
+                (Err(error), Err(part)) => assert!(error.message().contains(part), "{error:?}"),
                 (found, wanted) => panic!("{body}: {found:?}, not {wanted:?}"),
             }
         }
@@ -219,11 +248,11 @@ mod tests {
 
     #[tokio::test]
     async fn mistyped_parameters_are_named() {
-        let asked = asked("/?form=oldest&token=x&wait=5&count=many", "", "").await;
-        let error = asked.allow(&["from", "wait", "count"]).unwrap_err();
-        assert_eq!(error.text, "There is no parameter 'form' here; did you mean 'from'?\n");
-        assert!(asked.allow(&["form", "wait", "count"]).is_ok());
-        assert_eq!(asked.duration("wait").unwrap_err().text, "'5' is no duration: write wait=1m30s.\n");
-        assert!(asked.number::<u64>("count").is_err());
+        let request = request("/?form=oldest&token=x&wait=5&count=many", "", "").await;
+        let error = request.allow(&["from", "wait", "count"]).unwrap_err();
+        assert_eq!(error.message(), "There is no parameter 'form' here; did you mean 'from'?");
+        assert!(request.allow(&["form", "wait", "count"]).is_ok());
+        assert_eq!(request.duration("wait").unwrap_err().message(), "'5' is no duration: write wait=1m30s.");
+        assert!(request.number::<u64>("count").is_err());
     }
 }

@@ -6,17 +6,18 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderName, StatusCode};
+use axum::http::HeaderName;
+use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::response::{IntoResponse, Response};
 use futures_util::stream::unfold;
 use serde::Serialize;
-use thane_http::ApiError;
+use thane::Error;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::response::Reply;
 use super::{Context, STREAMS_MAX};
+use crate::api::Backend;
 use crate::format::json_line;
-use crate::operations::Agent;
 
 /// Time between comments. Most proxies close a connection after a minute of silence.
 const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
@@ -36,7 +37,7 @@ pub(super) trait Source: Send + 'static {
 struct Streaming<S> {
     source: S,
     ready: VecDeque<Event>,
-    agent: Arc<Agent>,
+    backend: Arc<Backend>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -58,24 +59,25 @@ fn with_data(event: Event, document: &impl Serialize) -> Event {
 }
 
 /// The last event of a stream that has failed.
-pub(super) fn failure(reason: &str) -> Event {
+pub(super) fn failure(error: &Error) -> Event {
     #[derive(Serialize)]
     struct ErrorDocument<'a> {
         error: &'a str,
     }
-    event(&ErrorDocument { error: reason })
+    event(&ErrorDocument { error: error.message() })
 }
 
 impl Context {
     /// Answers with a stream.
-    pub(super) fn stream(&self, source: impl Source) -> Result<Response, ApiError> {
+    pub(super) fn stream(&self, source: impl Source) -> Reply {
         let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_none_left| {
-            let text = format!("There are {STREAMS_MAX} streams already; end one, or ask another agent.\n");
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)
+            Error::unavailable(format!(
+                "There are {STREAMS_MAX} streams already; end one, or ask another agent."
+            ))
         })?;
-        let agent = Arc::clone(&self.backend.agent);
+        let backend = Arc::clone(&self.backend);
         let ready = VecDeque::from([Event::default().retry(RETRY)]);
-        let events = unfold(Streaming { source, ready, agent, _permit: permit }, |mut streaming| async {
+        let events = unfold(Streaming { source, ready, backend, _permit: permit }, |mut streaming| async {
             let event = streaming.next().await?;
             Some((Ok::<_, Infallible>(event), streaming))
         });
@@ -90,8 +92,7 @@ impl<S: Source> Streaming<S> {
             let events = tokio::select! {
                 biased;
                 events = self.source.next() => events?,
-                _reason = self.agent.node.stopped() => return None,
-                () = self.agent.shutdown_requested() => return None,
+                () = self.backend.stopping() => return None,
             };
             self.ready.extend(events);
         }

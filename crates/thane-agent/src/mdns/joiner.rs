@@ -19,7 +19,7 @@ const BATCH_MAX: usize = 64;
 pub(super) async fn run<J, F>(own: SocketAddr, mut offers: Receiver<SocketAddr>, join: J)
 where
     J: Fn(Vec<String>) -> F,
-    F: Future<Output = Result<usize, String>>,
+    F: Future<Output = Result<usize, thane::Error>>,
 {
     let mut candidates = Candidates::new(own);
     while let Some(first) = offers.recv().await {
@@ -65,7 +65,7 @@ async fn gather(
 async fn attempt<J, F>(addresses: &[SocketAddr], join: &J, candidates: &mut Candidates)
 where
     J: Fn(Vec<String>) -> F,
-    F: Future<Output = Result<usize, String>>,
+    F: Future<Output = Result<usize, thane::Error>>,
 {
     let outcome = join(addresses.iter().map(ToString::to_string).collect()).await;
     let now = Instant::now();

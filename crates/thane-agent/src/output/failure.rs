@@ -2,6 +2,8 @@
 
 use std::io;
 
+use crate::exit::Exit;
+
 /// Why a command failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
@@ -12,6 +14,7 @@ pub(crate) enum Failure {
         message: String,
         /// The remedy.
         hint: Option<String>,
+        exit: Exit,
     },
     /// The arguments are invalid: prints the message, an empty line and the help.
     Usage(&'static str),
@@ -26,12 +29,20 @@ pub(crate) enum Failure {
 impl Failure {
     /// A failure with a message.
     pub(crate) fn told(message: impl Into<String>) -> Self {
-        Self::Told { message: message.into(), hint: None }
+        Self::Told { message: message.into(), hint: None, exit: Exit::Failure }
+    }
+
+    /// Replaces the message of a failure that has one.
+    pub(crate) fn map_message(self, change: impl FnOnce(String) -> String) -> Self {
+        match self {
+            Self::Told { message, hint, exit } => Self::Told { message: change(message), hint, exit },
+            other => other,
+        }
     }
 
     /// A failure with a message and a remedy.
     pub(crate) fn mendable(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self::Told { message: message.into(), hint: Some(hint.into()) }
+        Self::Told { message: message.into(), hint: Some(hint.into()), exit: Exit::Failure }
     }
 }
 

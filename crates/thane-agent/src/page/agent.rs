@@ -3,9 +3,9 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use thane::kv::Update;
+use thane::kv::{Kv, Update};
 use thane::services::InstanceEvent;
-use thane::{Event, Events};
+use thane::{Error, Event, Events, Node};
 use thane_http::BoxFuture;
 use thane_wire::rpc::{Explain, Explanation, ListTopics};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
@@ -16,9 +16,12 @@ use super::members::{Follower, member_change, millis};
 use super::services::{self, ServiceEntry};
 use super::summary::{Compared, Summary};
 use super::{About, KeyList, Snapshot, Source, StoredKey};
+use crate::api::access::Principal;
+use crate::api::doctor::AskForKeys;
+use crate::api::explain::Clock;
+use crate::api::store::InspectStore;
+use crate::api::{Backend, Caller, Operation};
 use crate::places::Measured;
-use crate::rpc_server::explain::Clock;
-use crate::rpc_server::{AskForKeys, Backend};
 
 /// One change of a key in this time is told. The others are counted by the store's numbers.
 const KEY_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,29 +31,39 @@ const KEYS_MAX_AGE: Duration = Duration::from_secs(300);
 const PAYLOAD_MAX: usize = 200;
 
 /// What an agent knows.
+///
+/// A viewer's own requests go through the API layer. The snapshot and the log of changes are computed once for all
+/// viewers, so they observe the node directly.
 #[derive(Debug)]
 pub(crate) struct AgentSource {
     backend: Arc<Backend>,
+    node: Node,
     log: Arc<ChangeLog>,
 }
 
 impl AgentSource {
     /// Follows the agent from now on. The future does that until the agent stops.
-    pub(crate) fn new(backend: &Arc<Backend>) -> (Self, impl Future<Output = ()> + use<>) {
-        let clock = Clock::now(backend.agent.node.now());
+    pub(crate) fn new(backend: &Arc<Backend>, node: &Node) -> (Self, impl Future<Output = ()> + use<>) {
+        let clock = Clock::now(node.now());
         let log = Arc::new(ChangeLog::new(millis(clock.unix_now_ns)));
         let recorder = Recorder {
-            events: backend.agent.node.events(),
-            instances: backend.agent.node.services().catalog().events(),
+            events: node.events(),
+            instances: node.services().catalog().events(),
             follower: Follower::default(),
             backend: Arc::clone(backend),
+            node: node.clone(),
             log: Arc::clone(&log),
         };
-        let keys = record_keys(Arc::clone(backend), Arc::clone(&log));
+        let keys = record_keys(node.clone(), Arc::clone(&log));
         let follows = async {
             tokio::join!(recorder.run(), keys);
         };
-        (Self { backend: Arc::clone(backend), log }, follows)
+        (Self { backend: Arc::clone(backend), node: node.clone(), log }, follows)
+    }
+
+    async fn call<O: Operation>(&self, operation: O) -> Result<O::Output, Error> {
+        // The guard of the server has already checked the token.
+        Caller::new(&self.backend, Principal::Root).call(operation).await
     }
 }
 
@@ -60,7 +73,7 @@ impl Source for AgentSource {
     }
 
     fn snapshot(&self) -> BoxFuture<'_, Snapshot> {
-        let node = &self.backend.agent.node;
+        let node = &self.node;
         Box::pin(async move {
             let members = node.members().await;
             let measured =
@@ -79,13 +92,13 @@ impl Source for AgentSource {
     }
 
     fn services(&self) -> Vec<ServiceEntry> {
-        services::all(&self.backend.agent.node.services().catalog().read())
+        services::all(&self.node.services().catalog().read())
     }
 
     fn summary(&self) -> BoxFuture<'_, Summary> {
         Box::pin(async move {
             let examination = self.backend.examine(AskForKeys::Later(KEYS_MAX_AGE)).await;
-            let node = &self.backend.agent.node;
+            let node = &self.node;
             let clock = Clock::now(node.now());
             let members = node.members().await;
             let compared = node.last_comparison().await.and_then(|last| {
@@ -95,7 +108,7 @@ impl Source for AgentSource {
             });
             Summary {
                 findings: examination.report().entries(),
-                topics: self.backend.answer(ListTopics).await.ok(),
+                topics: self.call(ListTopics).await.ok(),
                 store: node.kv().status().await.ok(),
                 voters: examination.voters,
                 compared,
@@ -104,16 +117,16 @@ impl Source for AgentSource {
         })
     }
 
-    fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, String>> {
-        Box::pin(self.backend.answer(Explain { node: name }))
+    fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>> {
+        Box::pin(self.call(Explain { node: name }))
     }
 
-    fn keys(&self, prefix: &str) -> KeyList {
-        KeyList::of(&self.backend.agent.node.kv(), prefix)
+    fn keys(&self, prefix: String) -> BoxFuture<'_, Result<KeyList, Error>> {
+        Box::pin(self.call(InspectStore(move |store: &Kv| KeyList::of(store, &prefix))))
     }
 
-    fn key(&self, key: &str) -> Option<StoredKey> {
-        self.backend.agent.node.kv().get(key).as_ref().map(StoredKey::of)
+    fn key(&self, key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
+        Box::pin(self.call(InspectStore(move |store: &Kv| store.get(&key).as_ref().map(StoredKey::of))))
     }
 }
 
@@ -123,12 +136,13 @@ struct Recorder {
     instances: Receiver<InstanceEvent>,
     follower: Follower,
     backend: Arc<Backend>,
+    node: Node,
     log: Arc<ChangeLog>,
 }
 
 impl Recorder {
     async fn run(mut self) {
-        let members = self.backend.agent.node.members().await;
+        let members = self.node.members().await;
         self.follower.catch_up(&members);
         loop {
             tokio::select! {
@@ -148,11 +162,11 @@ impl Recorder {
     }
 
     fn now(&self) -> u64 {
-        millis(Clock::now(self.backend.agent.node.now()).unix_now_ns)
+        millis(Clock::now(self.node.now()).unix_now_ns)
     }
 
     fn take(&mut self, event: Event) {
-        let node = &self.backend.agent.node;
+        let node = &self.node;
         match event {
             Event::User(event) => {
                 let Some(event) = thane_http::event_for(node.name(), node.services().catalog(), event) else {
@@ -178,8 +192,7 @@ impl Recorder {
 }
 
 /// Adds a changed key to the log, at most one in each interval.
-async fn record_keys(backend: Arc<Backend>, log: Arc<ChangeLog>) {
-    let node = &backend.agent.node;
+async fn record_keys(node: Node, log: Arc<ChangeLog>) {
     loop {
         // A new watch each time: changes in between wait nowhere.
         let Ok(mut watch) = node.kv().watch_changes("") else { return };

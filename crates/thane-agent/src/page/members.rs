@@ -8,8 +8,8 @@ use thane::recording::MemberChange;
 use thane::{Cause, Change, Event, Member, State, Status};
 
 use super::changes::{Batch, ChangeLog, Kind, MemberEntry, What};
+use crate::api::explain::Clock;
 use crate::places::Spot;
-use crate::rpc_server::explain::Clock;
 
 /// How the page shows a member.
 pub(super) fn state(member: &Member) -> &'static str {

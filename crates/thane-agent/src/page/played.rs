@@ -17,11 +17,11 @@ use tokio::sync::oneshot;
 use super::changes::{ChangeLog, Kind, What};
 use super::members::{Follower, millis};
 use super::{About, Page, Snapshot, Source, Summary};
+use crate::api::doctor::silence_sections;
+use crate::api::explain::{Clock, Known};
 use crate::doctor::{Report, View as DoctorView};
 use crate::events::event::rpc_member;
 use crate::places::{Measured, Places};
-use crate::rpc_server::diagnose::silence_sections;
-use crate::rpc_server::explain::{Clock, Known};
 
 /// What is known of the members at a moment.
 pub(crate) trait View {
@@ -84,7 +84,12 @@ impl View for Node {
 ///
 /// # Errors
 /// If there is none. The error suggests a similar name.
-pub(crate) fn explain(view: &dyn View, agent: &str, clock: Clock, name: &str) -> Result<Explanation, String> {
+pub(crate) fn explain(
+    view: &dyn View,
+    agent: &str,
+    clock: Clock,
+    name: &str,
+) -> Result<Explanation, thane::Error> {
     let known = Known {
         agent: agent.to_owned(),
         clock,
@@ -189,7 +194,7 @@ impl Source for Played {
         })
     }
 
-    fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, String>> {
+    fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, thane::Error>> {
         self.ask(move |view, about, clock| explain(view, &about.name, clock, &name))
     }
 }

@@ -7,8 +7,8 @@ use super::changes::{Change, Cursor, Kind, Located, MemberEntry, What};
 use super::members::{entry, millis};
 use super::services::ServiceEntry;
 use super::{Page, SharedTags};
+use crate::api::explain::Clock;
 use crate::places::{Measured, Place};
-use crate::rpc_server::explain::Clock;
 
 /// Changes that a new page gets as its history.
 const HISTORY_MAX: usize = 400;

@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::changes::{Kind, What};
 use super::{Page, now};
-use crate::documents::{FindingEntry, Outlook};
+use crate::api::order::Outlook;
+use crate::doctor::FindingEntry;
 use crate::format::json_line;
 
 /// Time between two summaries, and while members change.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use thane::{Coordinate, Member, Tags};
 
-use crate::documents::round_trip_ms;
+use super::round_trip_ms;
 
 /// Tags that say where a machine is. The first one that tells members apart names the places.
 const TAGS: [&str; 7] = ["dc", "datacenter", "region", "site", "zone", "az", "rack"];

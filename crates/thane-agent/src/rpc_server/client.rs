@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use thane_wire::DecodeError;
-use thane_wire::rpc::{RequestDecoder, Response, error_text};
+use thane_wire::rpc::{Request, RequestDecoder};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::ReadHalf;
@@ -123,8 +123,7 @@ async fn next_step(
         // A client without a handshake is refused without waiting for the rest.
         return Ok(match decoder.pending_header() {
             Some(header) if session.turns_away(&header.command) => {
-                let refusal = Response::new(header.seq, error_text::HANDSHAKE_REQUIRED);
-                session.refuse_and_close(&refusal, &header.command);
+                session.refuse_without_handshake(header.seq, &header.command);
                 Step::Closes
             }
             _ => {
@@ -134,6 +133,9 @@ async fn next_step(
             }
         });
     };
+    if matches!(request, Request::Handshake { .. }) {
+        session.use_typed_errors(decoder.wants_typed_errors());
+    }
     let next = {
         let handled = session.handle(seq, request);
         tokio::pin!(handled);

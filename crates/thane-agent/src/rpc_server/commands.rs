@@ -1,28 +1,33 @@
-//! The handlers of all commands.
+//! The state of a connection, and the translation of Serf's commands into operations.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use thane_wire::rpc::{self, Command, Request, Response, ResponseBody, ThaneRequest, VERSION, error_text};
-use tokio::sync::oneshot;
+use thane::{Error, ErrorCode, MemberFilter};
+use thane_wire::rpc::{
+    self, Command, KeyReply, Request, Response, ResponseBody, ResponseHeader, ThaneRequest, VERSION,
+    encode_typed_error, error_text,
+};
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
 use super::Shared;
+use super::dispatch::Dispatcher;
 use super::monitor::MonitorSink;
 use super::outbox::{Outbox, Source};
-use super::pending::PendingQueries;
 use super::queries::{self, QUERIES_MAX};
-use super::responder::Responder;
 use super::streams::EventStream;
-use crate::events::event::respond;
+use crate::api::agent::{ChangeTags, Join, Leave, ReadStats};
+use crate::api::events::{OpenEvents, OpenLog, SendEvent};
+use crate::api::keyring::KeyRequest;
+use crate::api::members::{FindMembers, ForceLeave, ListMembers, ReadCoordinate};
+use crate::api::queries::{PendingQueries, Respond};
+use crate::api::{Caller, Operation};
 use crate::events::filter::EventFilter;
-use crate::events::hub::Timing;
+use crate::events::hub::{Hub, Timing};
 use crate::logging::{LogLevel, LogSink};
-use crate::operations::Agent;
-use crate::operations::keys::KeyRequest;
 
 /// Event streams of one client.
 const STREAMS_MAX: usize = 64;
@@ -30,17 +35,18 @@ const STREAMS_MAX: usize = 64;
 /// The state of a connection.
 pub(super) struct Session {
     shared: Arc<Shared>,
-    /// The agent that all connections share.
-    agent: Arc<Agent>,
+    dispatcher: Dispatcher,
     outbox: Arc<Outbox>,
     has_shaken_hands: bool,
-    is_authenticated: bool,
+    /// Whether the client has asked for the kinds of errors in its handshake.
+    has_typed_errors: bool,
     /// By the sequence number that began it.
     streams: BTreeMap<u64, Arc<EventStream>>,
+    /// The source of the streams, once there has been one.
+    hub: Option<Arc<Hub>>,
     monitor: Option<Arc<MonitorSink>>,
     /// The queries of others that it may answer.
     pending: Arc<PendingQueries>,
-    responder: Responder,
     /// The connection's own queries. They end with it.
     queries: JoinSet<()>,
     sources: u64,
@@ -56,13 +62,13 @@ pub(super) enum Next {
 impl Session {
     pub(super) fn new(shared: Arc<Shared>, outbox: Arc<Outbox>) -> Self {
         Self {
-            agent: Arc::clone(&shared.backend.agent),
-            responder: Responder::new(Arc::clone(&shared.backend)),
+            dispatcher: Dispatcher::new(Caller::new(&shared.backend, shared.auth.anonymous())),
             shared,
             outbox,
             has_shaken_hands: false,
-            is_authenticated: false,
+            has_typed_errors: false,
             streams: BTreeMap::new(),
+            hub: None,
             monitor: None,
             pending: Arc::default(),
             queries: JoinSet::new(),
@@ -80,10 +86,21 @@ impl Session {
         !self.has_shaken_hands && *command != Command::Handshake
     }
 
-    /// Answers a request that ends the connection.
-    pub(super) fn refuse_and_close(&self, refusal: &Response, command: &Command) {
-        error!(target: "agent.ipc", "Failed to evaluate request: {} (command '{command}')", refusal.error);
-        self.respond(refusal);
+    pub(super) fn use_typed_errors(&mut self, on: bool) {
+        // A second handshake is an error, and changes nothing.
+        if !self.has_shaken_hands {
+            self.has_typed_errors = on;
+        }
+    }
+
+    /// Responds to a request that precedes the handshake. The connection is closed afterwards.
+    pub(super) fn refuse_without_handshake(&self, seq: u64, command: &Command) {
+        self.refuse_and_close(seq, &Error::invalid(error_text::HANDSHAKE_REQUIRED), command);
+    }
+
+    fn refuse_and_close(&self, seq: u64, error: &Error, command: &Command) {
+        error!(target: "agent.ipc", "Failed to evaluate request: {error} (command '{command}')");
+        self.refuse(seq, error, None);
     }
 
     /// Whether the client should take some of its answers before it asks for more.
@@ -101,249 +118,225 @@ impl Session {
         for stream in self.streams.values() {
             stream.stop();
         }
-        self.agent.hub.forget_gone();
+        self.forget_stopped_streams();
         if let Some(monitor) = self.monitor.take() {
             monitor.stop();
         }
     }
 
-    /// Answers a request.
+    /// Responds to a request.
     pub(super) async fn handle(&mut self, seq: u64, request: Request) -> Next {
         let command = request.command();
-        if let Some(metrics) = &self.agent.metrics {
+        if let Some(metrics) = self.shared.backend.metrics() {
             metrics.ipc_command();
         }
         if self.turns_away(&command) {
-            self.refuse_and_close(&Response::new(seq, error_text::HANDSHAKE_REQUIRED), &command);
+            self.refuse_without_handshake(seq, &command);
             return Next::Close;
         }
-        let needs_auth = self.shared.auth.is_required() && !self.is_authenticated;
-        if needs_auth && !matches!(command, Command::Handshake | Command::Auth) {
+        // Serf's protocol rejects even unknown commands this way, and sends no body with the error.
+        if !matches!(command, Command::Handshake | Command::Auth)
+            && let Err(error) = self.dispatcher.caller.authorize()
+        {
             warn!(target: "agent.ipc", "Client sending commands before auth");
-            self.respond(&Response::new(seq, error_text::AUTH_REQUIRED));
+            self.refuse(seq, &error, None);
             return Next::Continue;
         }
-        match request {
-            Request::Unknown { .. } => {
-                self.refuse_and_close(&Response::new(seq, error_text::UNSUPPORTED_COMMAND), &command);
-                return Next::Close;
+        if matches!(request, Request::Unknown { .. }) {
+            let error = Error::coded(ErrorCode::UnsupportedCommand, error_text::UNSUPPORTED_COMMAND);
+            self.refuse_and_close(seq, &error, &command);
+            return Next::Close;
+        }
+        let responded = match ThaneRequest::try_from(request) {
+            Ok(request) => {
+                let response = request.serve(seq, &mut self.dispatcher).await;
+                response.map(|response| self.outbox.respond([response.into()]))
             }
-            // These begin after their answer.
-            Request::Stream { filter, immediate } => {
-                self.stream(seq, &filter, if immediate { Timing::AtOnce } else { Timing::Coalesced });
-            }
-            Request::Monitor { log_level } => self.monitor(seq, &log_level),
-            Request::Query(query) => self.query(seq, query).await,
-            Request::Leave => self.leave(seq).await,
-            // The most frequent request, with one answer for all.
-            Request::Members => {
-                let listed = self.shared.backend.members.now(&self.agent.node).await;
-                self.outbox.respond([encoded(&Response::new(seq, "")), listed.body()]);
-            }
-            request => match ThaneRequest::try_from(request) {
-                Ok(request) => {
-                    let response = request.answer_by(seq, &mut self.responder).await;
-                    self.outbox.respond([response.into()]);
-                }
-                Err(request) => {
-                    let response = self.answer(seq, request).await;
-                    self.respond(&response);
-                }
-            },
+            Err(request) => self.serf_command(seq, request).await,
+        };
+        if let Err(error) = responded {
+            self.refuse(seq, &error, empty_body(&command));
         }
         Next::Continue
     }
 
-    /// Answers one of Serf's commands.
-    async fn answer(&mut self, seq: u64, request: Request) -> Response {
-        match request {
-            Request::Handshake { version } => Response::new(seq, self.handshake(version)),
-            Request::Auth { key } => Response::new(seq, self.authenticate(&key)),
-            Request::Stop { stop } => {
-                self.stop(stop);
-                Response::new(seq, "")
+    /// Executes one of Serf's commands, and responds unless it fails.
+    async fn serf_command(&mut self, seq: u64, request: Request) -> Result<(), Error> {
+        let body = match request {
+            Request::Stream { filter, immediate } => {
+                return self
+                    .stream(seq, &filter, if immediate { Timing::AtOnce } else { Timing::Coalesced })
+                    .await;
             }
-            Request::Event { name, payload, coalesce } => {
-                without_body(seq, self.agent.user_event(&name, payload.unwrap_or_default(), coalesce).await)
-            }
-            Request::ForceLeave { node, prune } => {
-                without_body(seq, self.agent.force_leave(&node, prune).await)
-            }
+            Request::Monitor { log_level } => return self.monitor(seq, &log_level).await,
+            Request::Query(query) => return self.query(seq, query).await,
+            Request::Leave => return self.leave(seq).await,
+            Request::Members => return self.members(seq).await,
+            Request::InstallKey { key } => return self.keys(seq, KeyRequest::Install(&key)).await,
+            Request::UseKey { key } => return self.keys(seq, KeyRequest::Use(&key)).await,
+            Request::RemoveKey { key } => return self.keys(seq, KeyRequest::Remove(&key)).await,
+            Request::ListKeys => return self.keys(seq, KeyRequest::List).await,
             Request::Join { existing, replay } => {
-                let joined = self.agent.join(&existing.unwrap_or_default(), replay).await;
-                let contacted = i32::try_from(*joined.as_ref().unwrap_or(&0)).unwrap_or(i32::MAX);
-                with_body(seq, joined.map(drop), ResponseBody::Join { contacted })
+                let contacted = self.call(Join { addresses: &existing.unwrap_or_default(), replay }).await?;
+                Some(ResponseBody::Join { contacted: i32::try_from(contacted).unwrap_or(i32::MAX) })
             }
+            // Differs from Serf, which closes the connection over an invalid expression without a response.
             Request::MembersFiltered { tags, status, name } => {
-                self.members_filtered(seq, &tags.unwrap_or_default(), &status, &name).await
-            }
-            Request::Tags { tags, delete } => {
-                let (set, delete) = (tags.unwrap_or_default(), delete.unwrap_or_default());
-                without_body(seq, self.agent.change_tags(set, &delete).await)
+                let found = self
+                    .call(FindMembers(MemberFilter { name, status, tags: tags.unwrap_or_default() }))
+                    .await;
+                let found = found
+                    .inspect_err(|error| error!(target: "agent.ipc", "Failed to evaluate request: {error}"));
+                Some(ResponseBody::Members(found?))
             }
             Request::GetCoordinate { node } => {
-                let coordinate = self.agent.node.cached_coordinate(&node).await;
-                with_body(seq, Ok(()), ResponseBody::Coordinate(coordinate))
+                Some(ResponseBody::Coordinate(self.call(ReadCoordinate(&node)).await?))
             }
-            Request::Stats => with_body(seq, Ok(()), ResponseBody::Stats(self.agent.stats().await)),
-            Request::InstallKey { key } => self.keys(seq, KeyRequest::Install(&key)).await,
-            Request::UseKey { key } => self.keys(seq, KeyRequest::Use(&key)).await,
-            Request::RemoveKey { key } => self.keys(seq, KeyRequest::Remove(&key)).await,
-            Request::ListKeys => self.keys(seq, KeyRequest::List).await,
+            Request::Stats => Some(ResponseBody::Stats(self.call(ReadStats).await?)),
+            request => self.command_without_body(request).await.map(|()| None)?,
+        };
+        self.respond(seq, body);
+        Ok(())
+    }
+
+    async fn command_without_body(&mut self, request: Request) -> Result<(), Error> {
+        match request {
+            Request::Handshake { version } => self.handshake(version),
+            Request::Auth { key } => self.dispatcher.caller.authenticate(&self.shared.auth, &key),
+            Request::Stop { stop } => {
+                self.stop(stop);
+                Ok(())
+            }
+            Request::Event { name, payload, coalesce } => {
+                self.call(SendEvent { name: &name, payload: payload.unwrap_or_default(), coalesce }).await
+            }
+            Request::ForceLeave { node, prune } => self.call(ForceLeave { name: &node, prune }).await,
+            Request::Tags { tags, delete } => {
+                self.call(ChangeTags { set: tags.unwrap_or_default(), delete: &delete.unwrap_or_default() })
+                    .await
+            }
             Request::Respond { id, payload } => {
-                without_body(seq, self.answer_query(id, payload.unwrap_or_default()).await)
+                let respond = Respond { pending: &self.pending, id, payload: payload.unwrap_or_default() };
+                self.dispatcher.caller.call(respond).await
             }
             other => unreachable!("invariant: {} is answered elsewhere", other.command()),
         }
     }
 
-    async fn keys(&self, seq: u64, request: KeyRequest<'_>) -> Response {
-        let (report, result) = self.agent.keys(request).await;
-        with_body(seq, result, ResponseBody::Keys(report))
+    async fn call<O: Operation>(&mut self, operation: O) -> Result<O::Output, Error> {
+        self.dispatcher.caller.call(operation).await
     }
 
-    /// Answers a query that was delivered to this connection.
-    async fn answer_query(&self, id: u64, payload: Vec<u8>) -> Result<(), String> {
-        let query = self.pending.find(id, self.agent.node.now()).ok_or(error_text::INVALID_QUERY_ID)?;
-        respond(&query, payload).await
-    }
-
-    /// Starts a query, whose replies come as records.
-    async fn query(&mut self, seq: u64, request: rpc::Query) {
-        while self.queries.try_join_next().is_some() {}
-        let replies = if self.queries.len() >= QUERIES_MAX {
-            Err(format!("This connection has {QUERIES_MAX} queries under way; wait until some of them end"))
-        } else {
-            queries::start(&self.agent, request).await
-        };
-        match replies {
-            Err(refusal) => self.respond(&Response::new(seq, refusal)),
-            Ok(replies) => {
-                self.respond(&Response::new(seq, ""));
-                let source = self.next_source();
-                self.queries.spawn(queries::forward(replies, seq, source, Arc::clone(&self.outbox)));
-            }
-        }
-    }
-
-    fn handshake(&mut self, version: i32) -> &'static str {
+    fn handshake(&mut self, version: i32) -> Result<(), Error> {
         if version != VERSION {
-            return error_text::UNSUPPORTED_VERSION;
+            return Err(Error::invalid(error_text::UNSUPPORTED_VERSION));
         }
         if self.has_shaken_hands {
-            return error_text::DUPLICATE_HANDSHAKE;
+            return Err(Error::conflict(error_text::DUPLICATE_HANDSHAKE));
         }
         self.has_shaken_hands = true;
-        ""
+        Ok(())
     }
 
-    /// A wrong key after the right one takes nothing away.
-    fn authenticate(&mut self, key: &str) -> &'static str {
-        if self.shared.auth.accepts(key) {
-            self.is_authenticated = true;
-            ""
-        } else {
-            error_text::INVALID_AUTH_TOKEN
+    /// The most frequent request. All clients share one encoded body.
+    async fn members(&mut self, seq: u64) -> Result<(), Error> {
+        let listed = self.call(ListMembers).await?;
+        self.outbox.respond([encoded(&Response::new(seq, "")), listed.body()]);
+        Ok(())
+    }
+
+    async fn keys(&mut self, seq: u64, request: KeyRequest<'_>) -> Result<(), Error> {
+        let outcome = self.call(request).await?;
+        let body = Some(ResponseBody::Keys(outcome.reply));
+        match outcome.error {
+            Some(error) => self.refuse(seq, &error, body),
+            None => self.respond(seq, body),
         }
+        Ok(())
     }
 
-    /// A bad expression is answered, and the connection goes on. Differs from Serf, which closes it without a word.
-    async fn members_filtered(
-        &self,
-        seq: u64,
-        tags: &BTreeMap<String, String>,
-        status: &str,
-        name: &str,
-    ) -> Response {
-        match self.shared.backend.members_filtered(tags, status, name).await {
-            Ok(members) => with_body(seq, Ok(()), ResponseBody::Members(members)),
-            Err(reason) => {
-                error!(target: "agent.ipc", "Failed to evaluate request: {reason}");
-                with_body(seq, Err(reason), ResponseBody::Members(Vec::new()))
-            }
+    /// Starts a query, whose replies follow as records.
+    async fn query(&mut self, seq: u64, query: rpc::Query) -> Result<(), Error> {
+        while self.queries.try_join_next().is_some() {}
+        if self.queries.len() >= QUERIES_MAX {
+            return Err(Error::overloaded(format!(
+                "This connection has {QUERIES_MAX} queries under way; wait until some of them end"
+            )));
         }
+        let replies = self.call(query).await?;
+        self.respond(seq, None);
+        let source = self.next_source();
+        self.queries.spawn(queries::forward(replies, seq, source, Arc::clone(&self.outbox)));
+        Ok(())
     }
 
-    fn stream(&mut self, seq: u64, filter: &str, timing: Timing) {
-        let refusal = match EventFilter::parse_list(filter) {
-            Err(_bad_part) => error_text::INVALID_FILTER.to_owned(),
-            Ok(filters) if filters.iter().any(|filter| filter.topic().is_some()) => {
-                "Messages of topics are no events; read them with 'read-topic'".to_owned()
-            }
-            Ok(filters) if filters.iter().any(|filter| filter.keys().is_some()) => {
-                "Changes of keys are no events; watch them with 'kv-watch'".to_owned()
-            }
-            Ok(_) if self.streams.contains_key(&seq) => error_text::STREAM_EXISTS.to_owned(),
-            Ok(_) if self.streams.len() >= STREAMS_MAX => {
-                format!(
-                    "This connection has {STREAMS_MAX} streams already; stop one or open another connection"
-                )
-            }
-            Ok(filters) => {
-                self.respond(&Response::new(seq, ""));
-                let (outbox, pending) = (Arc::clone(&self.outbox), Arc::clone(&self.pending));
-                let stream = Arc::new(EventStream::new(filters, seq, self.next_source(), outbox, pending));
-                self.streams.insert(seq, Arc::clone(&stream));
-                self.agent.hub.subscribe(timing, stream);
-                return;
-            }
-        };
-        self.respond(&Response::new(seq, refusal));
+    async fn stream(&mut self, seq: u64, filter: &str, timing: Timing) -> Result<(), Error> {
+        let filters =
+            EventFilter::parse_list(filter).map_err(|_part| Error::invalid(error_text::INVALID_FILTER))?;
+        if filters.iter().any(|filter| filter.topic().is_some()) {
+            return Err(Error::invalid("Messages of topics are no events; read them with 'read-topic'"));
+        }
+        if filters.iter().any(|filter| filter.keys().is_some()) {
+            return Err(Error::invalid("Changes of keys are no events; watch them with 'kv-watch'"));
+        }
+        if self.streams.contains_key(&seq) {
+            return Err(Error::conflict(error_text::STREAM_EXISTS));
+        }
+        if self.streams.len() >= STREAMS_MAX {
+            return Err(Error::overloaded(format!(
+                "This connection has {STREAMS_MAX} streams already; stop one or open another connection"
+            )));
+        }
+        let hub = self.call(OpenEvents).await?;
+        self.respond(seq, None);
+        let (outbox, pending) = (Arc::clone(&self.outbox), Arc::clone(&self.pending));
+        let stream = Arc::new(EventStream::new(filters, seq, self.next_source(), outbox, pending));
+        self.streams.insert(seq, Arc::clone(&stream));
+        self.hub.insert(hub).subscribe(timing, stream);
+        Ok(())
     }
 
-    fn monitor(&mut self, seq: u64, log_level: &str) {
-        let level = match LogLevel::parse(log_level) {
-            Err(unknown) => {
-                self.respond(&Response::new(seq, format!("Unknown log level: {unknown}")));
-                return;
-            }
-            Ok(level) => level,
-        };
+    async fn monitor(&mut self, seq: u64, log_level: &str) -> Result<(), Error> {
+        let level = LogLevel::parse(log_level).map_err(|unknown| {
+            Error::coded(ErrorCode::InvalidLogLevel, format!("Unknown log level: {unknown}"))
+        })?;
         if self.monitor.is_some() {
-            self.respond(&Response::new(seq, error_text::MONITOR_EXISTS));
-            return;
+            return Err(Error::conflict(error_text::MONITOR_EXISTS));
         }
-        self.respond(&Response::new(seq, ""));
+        let log = self.call(OpenLog).await?;
+        self.respond(seq, None);
         let sink = Arc::new(MonitorSink::new(Arc::clone(&self.outbox), seq, self.next_source()));
         self.monitor = Some(Arc::clone(&sink));
-        self.agent.log.monitor(level, sink as Arc<dyn LogSink>);
+        log.monitor(level, sink as Arc<dyn LogSink>);
+        Ok(())
     }
 
     /// Ends the stream and the monitor of a sequence number, whichever there are.
     fn stop(&mut self, seq: u64) {
         if let Some(stream) = self.streams.remove(&seq) {
             stream.stop();
-            self.agent.hub.forget_gone();
+            self.forget_stopped_streams();
         }
         if let Some(monitor) = self.monitor.take_if(|monitor| monitor.seq() == seq) {
             monitor.stop();
         }
     }
 
-    /// Leaves, answers, and ends the agent once the answer is written. All of it happens even if the client goes away.
-    async fn leave(&mut self, seq: u64) {
-        info!(target: "agent.ipc", "Graceful leave triggered");
-        let agent = Arc::clone(&self.agent);
-        let (left, has_left) = oneshot::channel();
-        let (answered, is_answered) = oneshot::channel::<()>();
-        tokio::spawn(async move {
-            let result = agent.leave().await;
-            let ends = result.is_ok();
-            // If the client is gone, the result is dropped.
-            _ = left.send(result);
-            if ends {
-                _ = is_answered.await;
-                agent.request_shutdown();
-            }
-        });
-        let result = has_left.await.unwrap_or_else(|_stopped| Err("the agent is stopping".to_owned()));
-        if let Err(reason) = &result {
-            error!(target: "agent.ipc", "leave failed: {reason}");
+    fn forget_stopped_streams(&self) {
+        if let Some(hub) = &self.hub {
+            hub.forget_gone();
         }
-        self.respond(&without_body(seq, result));
+    }
+
+    /// Leaves, responds, and stops the agent once the response is written.
+    async fn leave(&mut self, seq: u64) -> Result<(), Error> {
+        info!(target: "agent.ipc", "Graceful leave triggered");
+        let left = self.call(Leave).await;
+        let _shutdown = left.inspect_err(|error| error!(target: "agent.ipc", "leave failed: {error}"))?;
+        self.respond(seq, None);
         self.outbox.wake_writer();
         self.outbox.responses_written().await;
-        drop(answered);
+        Ok(())
     }
 
     fn next_source(&mut self) -> Source {
@@ -351,8 +344,21 @@ impl Session {
         Source(self.sources)
     }
 
-    fn respond(&self, response: &Response) {
-        self.outbox.respond([encoded(response)]);
+    fn respond(&self, seq: u64, body: Option<ResponseBody>) {
+        self.outbox.respond([encoded(&Response { seq, error: String::new(), body })]);
+    }
+
+    fn refuse(&self, seq: u64, error: &Error, body: Option<ResponseBody>) {
+        let mut bytes = Vec::new();
+        if self.has_typed_errors {
+            encode_typed_error(seq, error, &mut bytes);
+        } else {
+            ResponseHeader { seq, error: error.to_string() }.encode(&mut bytes);
+        }
+        if let Some(body) = body {
+            body.encode(&mut bytes);
+        }
+        self.outbox.respond([bytes.into()]);
     }
 }
 
@@ -362,11 +368,28 @@ fn encoded(response: &Response) -> Bytes {
     bytes.into()
 }
 
-fn without_body(seq: u64, result: Result<(), String>) -> Response {
-    Response::new(seq, result.err().unwrap_or_default())
+/// The body that follows an error. Serf's clients read one whether the command has failed or not.
+fn empty_body(command: &Command) -> Option<ResponseBody> {
+    Some(match command {
+        Command::Join => ResponseBody::Join { contacted: 0 },
+        Command::Members | Command::MembersFiltered => ResponseBody::Members(Vec::new()),
+        Command::InstallKey | Command::UseKey | Command::RemoveKey | Command::ListKeys => {
+            ResponseBody::Keys(KeyReply::default())
+        }
+        Command::Stats => ResponseBody::Stats(rpc::Stats::new()),
+        Command::GetCoordinate => ResponseBody::Coordinate(None),
+        _ => return None,
+    })
 }
 
-/// Clients read the body whether there is an error or not.
-fn with_body(seq: u64, result: Result<(), String>, body: ResponseBody) -> Response {
-    Response { seq, error: result.err().unwrap_or_default(), body: Some(body) }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_has_a_body_exactly_when_clients_expect_one() {
+        for command in Command::known() {
+            assert_eq!(empty_body(&command).is_some(), command.has_response_body("failed"), "{command}");
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tracing::warn;
 
 use super::outbox::{Outbox, Pushed, Source};
-use super::pending::PendingQueries;
+use crate::api::queries::PendingQueries;
 use crate::events::event::AgentEvent;
 use crate::events::filter::EventFilter;
 use crate::events::hub::{News, Subscriber};

@@ -1,5 +1,8 @@
 //! What the RPC can do, over HTTP: each route as a user asks it.
 
+mod errors;
+mod locks;
+
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::thread::sleep;

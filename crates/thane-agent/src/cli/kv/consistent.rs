@@ -1,13 +1,13 @@
 //! `thane kv -consistent`: keys that the voters decide.
 
 use super::{ask, connect};
+use crate::api::store::KeyDocument;
 use crate::cli::Failure;
 use crate::cli::connection::failed;
 use crate::client::{
-    Client, ConsistentEdit, ConsistentKey, KeyEdit, KeyEntry, KeyValue, ReadConsistentKeys, ReadKeys,
-    RpcError, WriteConsistentKeys,
+    Client, ConsistentEdit, ConsistentKey, EditAction, KeyEdit, KeyEntry, KeyValue, ReadConsistentKeys,
+    ReadKeys, RpcError, WriteConsistentKeys,
 };
-use crate::documents::KeyDocument;
 use crate::goflags::Parsed;
 
 /// Edits in one request, and their bytes: those of one transaction.
@@ -30,7 +30,7 @@ pub(super) fn read(parsed: &Parsed, client: &mut Client, read: ReadKeys) -> Resu
 }
 
 pub(super) fn write(parsed: &Parsed, edit: KeyEdit) -> Result<(), Failure> {
-    if !matches!(edit.action.as_str(), "put" | "delete") || edit.lasts_ms > 0 {
+    if !matches!(edit.action(), Some(EditAction::Put | EditAction::Delete)) || edit.lasts_ms > 0 {
         return Err(Failure::mendable(
             "Consistent keys have one value each, which stays.",
             "Sets, maps and -ttl are for keys of the store: leave out -consistent.",
@@ -51,7 +51,7 @@ pub(super) fn write_all(client: &mut Client, edits: Vec<KeyEdit>) -> Result<(), 
 }
 
 /// The edit for a line of an export.
-pub(super) fn imported(document: KeyDocument) -> Result<KeyEdit, String> {
+pub(super) fn imported(document: KeyDocument) -> Result<KeyEdit, thane::Error> {
     let (key, value) = document.plain()?;
-    Ok(KeyEdit { key, value, action: "put".to_owned(), ..KeyEdit::default() })
+    Ok(KeyEdit { value, ..KeyEdit::new(key, EditAction::Put) })
 }

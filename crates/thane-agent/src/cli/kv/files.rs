@@ -8,12 +8,12 @@ use std::io::{self, BufRead, BufReader};
 use super::{
     ask, connect, consistent, for_each_page, the_prefix, with_consistent, with_consistent_reads, with_shared,
 };
+use crate::api::store::KeyDocument;
 use crate::cli::across::with_cell;
-use crate::cli::connection::{remedy, with_connection};
+use crate::cli::connection::with_connection;
 use crate::cli::encoding::as_json_line;
-use crate::cli::{Failure, Output};
+use crate::cli::{Failure, Output, remedy};
 use crate::client::{Client, KeyEdit, KeyEntry, RpcError, WriteKeys};
-use crate::documents::KeyDocument;
 use crate::goflags::{FlagSet, Parsed};
 
 /// Edits in one request, and their bytes.
@@ -85,7 +85,8 @@ pub(super) fn import(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
             if line.is_empty() {
                 return Ok(None);
             }
-            let document = serde_json::from_str(line).map_err(|error| error.to_string());
+            let document =
+                serde_json::from_str(line).map_err(|error| thane::Error::invalid(error.to_string()));
             let edits = if is_consistent {
                 document.and_then(consistent::imported).map(|edit| vec![edit])
             } else {
@@ -170,14 +171,10 @@ fn before(line: u64) -> String {
 }
 
 fn refused(line: u64, error: &RpcError) -> Failure {
-    let state = match error {
-        RpcError::Agent(_) => before(line),
-        // The agent may still carry it out.
-        _ => format!("Line {line} and those behind it may be written; import the file again."),
+    let state = if error.is_in_doubt() {
+        format!("Line {line} and those behind it may be written; import the file again.")
+    } else {
+        before(line)
     };
-    let message = format!("Error writing line {line}: {error}. {state}");
-    match remedy(error) {
-        Some(remedy) => Failure::mendable(message, remedy),
-        None => Failure::told(message),
-    }
+    remedy::failure(format!("Error writing line {line}: {error}. {state}"), error)
 }

@@ -5,6 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use thane::topics::limits::{BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX};
+use thane::{ErrorCode, ErrorKind};
 
 use super::Doubt;
 use crate::cli::Failure;
@@ -42,6 +43,25 @@ struct Setback {
     is_in_doubt: bool,
     /// Whether it is worth trying again.
     may_pass: bool,
+}
+
+impl Setback {
+    /// Classifies a failed request. `has_reconnected`: the agent may have been restarted since the last success.
+    fn of(error: &RpcError, has_reconnected: bool) -> Self {
+        let is_stopping = error.code() == Some(ErrorCode::Stopped);
+        let may_pass = match error {
+            // An agent that has just started gets its topics when it has joined.
+            _ if error.code() == Some(ErrorCode::UnknownTopic) => has_reconnected,
+            RpcError::Agent(error) => is_stopping || error.kind() == ErrorKind::Overloaded,
+            _ => true,
+        };
+        // A stopping agent may have published the lines, and earlier releases do not report that as in doubt.
+        Self {
+            failure: failed("publishing", error),
+            is_in_doubt: error.is_in_doubt() || is_stopping,
+            may_pass,
+        }
+    }
 }
 
 impl<'a> Feed<'a> {
@@ -117,12 +137,7 @@ impl<'a> Feed<'a> {
             let since = *trouble_since.get_or_insert_with(Instant::now);
             if !setback.may_pass || since.elapsed() >= PATIENCE {
                 let account = account(self.confirmed, if is_in_doubt { messages.len() } else { 0 });
-                return Err(match setback.failure {
-                    Failure::Told { message, hint } => {
-                        Failure::Told { message: format!("{account} {message}"), hint }
-                    }
-                    other => other,
-                });
+                return Err(setback.failure.map_message(|message| format!("{account} {message}")));
             }
             if is_new {
                 let reason = match &setback.failure {
@@ -153,20 +168,10 @@ impl<'a> Feed<'a> {
             Ok(published) => return Ok(published),
             Err(error) => error,
         };
-        let failure = failed("publishing", &error);
-        let RpcError::Agent(text) = error else {
+        if !matches!(error, RpcError::Agent(_)) {
             self.client = None;
-            return Err(Setback { failure, is_in_doubt: true, may_pass: true });
-        };
-        let says = |words: &[&str]| words.iter().any(|words| text.contains(words));
-        Err(Setback {
-            failure,
-            // A node that is stopping may have published them without an answer.
-            is_in_doubt: says(&["may be published", "whether the messages were published", "has shut down"]),
-            // An agent that has just started gets its topics when it has joined.
-            may_pass: says(&["has shut down", "was not sent; try again"])
-                || (is_again || is_new) && says(&["there is no topic"]),
-        })
+        }
+        Err(Setback::of(&error, is_again || is_new))
     }
 
     /// The failure of a line that is no message.
@@ -230,6 +235,27 @@ mod tests {
             (b"\xef\xbb\xbfv1\n", false, b"\xef\xbb\xbfv1"),
         ] {
             assert_eq!(message(line.to_vec(), is_first), expected);
+        }
+    }
+
+    #[test]
+    fn the_kind_decides_whether_lines_are_retried_and_whether_they_are_in_doubt() {
+        use thane::Error;
+
+        let agent = RpcError::Agent;
+        let no_topic = || agent(Error::coded(ErrorCode::UnknownTopic, "x"));
+        for (error, has_reconnected, expected) in [
+            (RpcError::Closed, false, (true, true)),
+            (agent(Error::coded(ErrorCode::Stopped, "x")), false, (true, true)),
+            (agent(Error::overloaded("x")), false, (true, false)),
+            (agent(Error::in_doubt("x")), false, (false, true)),
+            (agent(Error::unavailable("x")), false, (false, false)),
+            (agent(Error::invalid("the node has shut down")), true, (false, false)),
+            (no_topic(), false, (false, false)),
+            (no_topic(), true, (true, false)),
+        ] {
+            let setback = Setback::of(&error, has_reconnected);
+            assert_eq!((setback.may_pass, setback.is_in_doubt), expected, "{error:?}");
         }
     }
 

@@ -16,16 +16,16 @@ use self::ledger::Ledger;
 use self::moment::Clocks;
 use self::timeline::{Filter, Line, Timeline};
 use super::ui;
+use crate::api::explain::Clock;
+use crate::api::explain::{ExplanationDocument, utc};
 use crate::cli::encoding::{Format, as_json, with_format};
 use crate::cli::explain::{self, width};
 use crate::cli::{Failure, Output};
 use crate::client::Explanation;
-use crate::documents::{ExplanationDocument, utc};
 use crate::format::{span, table, wrap};
 use crate::goflags::{FlagSet, Parsed, nearest};
 use crate::local_time;
 use crate::page::played::{self, View};
-use crate::rpc_server::explain::Clock;
 use crate::terminal::Style;
 
 /// A recording is read into memory; larger ones were not made with any sensible limit.

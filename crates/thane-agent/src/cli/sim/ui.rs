@@ -6,11 +6,11 @@ use thane::Time;
 use thane_sim::lab::{self, Setup};
 
 use super::run::told;
+use crate::api::explain::Clock;
 use crate::browser;
 use crate::cli::{Failure, Output};
 use crate::page::played::{Played, Player};
 use crate::page::{About, server};
-use crate::rpc_server::explain::Clock;
 
 /// Nanoseconds since 1970.
 fn unix_now_ns() -> i64 {

@@ -11,7 +11,8 @@ use serde::Serialize;
 
 use crate::cli::Failure;
 use crate::cli::connection::connect;
-use crate::client::{Client, KeyEntry, ListServices, ReadKeys, RpcError, ServiceEntry, ip_of};
+use crate::client::{Client, KeyEntry, ListServices, ReadKeys, RpcError, ServiceEntry};
+use crate::events::event::ip_of;
 use crate::events::kv::shown;
 use crate::goflags::Parsed;
 

@@ -7,8 +7,8 @@ use thane::recording::{Happening, Input, MemberChange, Node, Output, Passage, St
 use thane::{Change, Evidence, Level, Path, State, Time};
 
 use super::moment::Clocks;
+use crate::api::explain::{Clock, People, record};
 use crate::page::played::View;
-use crate::rpc_server::explain::{Clock, People, record};
 use crate::terminal::Style;
 
 /// What is shown.

@@ -1,0 +1,395 @@
+//! The running agent: its state, and the operations on the agent itself. Log lines and messages are those of Serf's agent.
+
+mod json;
+mod operations;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use thane::{Error, ErrorCode, LeaveError, Network, Replay, SetTagsError, Tags, announced_tags};
+use thane_services::Registry;
+use thane_wire::rpc;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::spawn_blocking;
+use tracing::{error, info, warn};
+
+pub(crate) use self::json::{Joined, Left, TagsChange};
+pub(crate) use self::operations::{ChangeTags, Join, Leave, ReadMetrics, ReadStats, ReadTags, Reload};
+use crate::events::hub::Hub;
+use crate::logging::Log;
+use crate::metrics::Metrics;
+
+/// Largest metadata of a node, in bytes: its tags, encoded.
+const TAGS_BYTES_MAX: usize = thane_wire::limits::META_BYTES_MAX;
+
+/// The latest version of the protocol, and the default.
+pub(crate) const PROTOCOL_MAX: u8 = 5;
+
+/// Writes tags where the next start finds them.
+#[derive(Clone)]
+pub(crate) struct KeepTags(Arc<SaveTags>);
+
+type SaveTags = dyn Fn(&Tags) -> Result<(), String> + Send + Sync;
+
+impl KeepTags {
+    pub(crate) fn new(save: impl Fn(&Tags) -> Result<(), String> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(save))
+    }
+}
+
+impl fmt::Debug for KeepTags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("KeepTags(..)")
+    }
+}
+
+/// A running agent, shared by all that serve it.
+#[derive(Debug)]
+pub(crate) struct Agent {
+    pub(crate) node: thane::Node,
+    pub(crate) log: Log,
+    /// The hub of its events.
+    pub(crate) hub: Arc<Hub>,
+    /// For the stats: the scripts by their events.
+    handlers: Mutex<BTreeMap<String, String>>,
+    /// The metrics; none in tests.
+    pub(crate) metrics: Option<Metrics>,
+    keep_tags: Option<KeepTags>,
+    /// The node's protocol version, which limits its tags.
+    protocol: u8,
+    /// Locked while tags change, so that no concurrent change is lost.
+    tags_change: tokio::sync::Mutex<()>,
+    leaving: watch::Sender<Leaving>,
+    shutdown: watch::Sender<bool>,
+    /// Requests to read the configuration again, for the task that can.
+    reloads: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
+    reload_requests: tokio::sync::Mutex<mpsc::Receiver<oneshot::Sender<Result<(), String>>>>,
+    /// The services of this member, if it lists any.
+    registry: OnceLock<Registry>,
+    /// Whether programs have registered services that would not outlive the agent.
+    pub(crate) loses_services: AtomicBool,
+    /// Where it serves HTTP, if it does: `http://127.0.0.1:8500`.
+    pub(crate) http: OnceLock<String>,
+}
+
+/// How far the agent's own leave has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Leaving {
+    /// The agent is a member.
+    NotYet,
+    /// The leave is being announced.
+    UnderWay,
+    /// The agent has left.
+    Done,
+}
+
+impl Agent {
+    pub(crate) fn new(node: thane::Node, log: Log, handlers: BTreeMap<String, String>) -> Self {
+        let (reloads, reload_requests) = mpsc::channel(1);
+        Self {
+            node,
+            log,
+            hub: Arc::default(),
+            handlers: Mutex::new(handlers),
+            metrics: None,
+            keep_tags: None,
+            protocol: PROTOCOL_MAX,
+            tags_change: tokio::sync::Mutex::new(()),
+            leaving: watch::Sender::new(Leaving::NotYet),
+            shutdown: watch::Sender::new(false),
+            reloads,
+            reload_requests: reload_requests.into(),
+            registry: OnceLock::new(),
+            loses_services: AtomicBool::new(false),
+            http: OnceLock::new(),
+        }
+    }
+
+    /// Counts here what it does.
+    pub(crate) fn with_metrics(mut self, metrics: Metrics) -> Self {
+        self.metrics = Some(metrics);
+        self
+    }
+
+    /// Has tags that change kept, if they fit into what this version of the protocol announces.
+    pub(crate) fn with_tags_kept(mut self, keep: Option<KeepTags>, protocol: u8) -> Self {
+        self.keep_tags = keep;
+        self.protocol = protocol;
+        self
+    }
+
+    /// Lists other handlers in the stats.
+    pub(crate) fn list_handlers(&self, handlers: BTreeMap<String, String>) {
+        *lock(&self.handlers) = handlers;
+    }
+
+    /// Joins a cluster; the number of addresses that answered. One is enough.
+    ///
+    /// # Errors
+    /// All failures, as Serf lists them.
+    async fn join(&self, addresses: &[String], replay: bool) -> Result<usize, Error> {
+        info!(target: "agent", "joining: [{}] replay: {replay}", addresses.join(" "));
+        let replay = if replay { Replay::Old } else { Replay::Ignore };
+        match self.node.join_with(addresses, replay).await {
+            Ok(report) => {
+                info!(target: "agent", "joined: {} nodes", report.contacted);
+                for (_address, reason) in &report.failed {
+                    warn!(target: "agent", "error joining: {reason}");
+                }
+                Ok(report.contacted)
+            }
+            Err(failure) => {
+                warn!(target: "agent", "error joining: {failure}");
+                Err(failure.into())
+            }
+        }
+    }
+
+    /// As [`Self::join`], but a seed in another cell of the fleet will do: the node finds its own cell through it.
+    pub(crate) async fn join_seeds(&self, addresses: &[String], replay: bool) -> Result<usize, Error> {
+        let cells = self.node.cells();
+        if cells.own().is_none() {
+            return self.join(addresses, replay).await;
+        }
+        match self.node.join_with(addresses, if replay { Replay::Old } else { Replay::Ignore }).await {
+            Ok(report) => Ok(report.contacted),
+            Err(_refused) if cells.has_met_other_cell().await => Ok(1),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    /// Leaves the cluster. It cannot join again; [`request_shutdown`](Self::request_shutdown) is what follows.
+    ///
+    /// # Errors
+    /// If a leave is under way already, or the node has stopped.
+    async fn leave(&self) -> Result<(), Error> {
+        if self.begins_to_leave() { self.leave_now().await } else { Err(LeaveError::InProgress.into()) }
+    }
+
+    /// Begins a leave. Returns false if one is under way, or complete.
+    fn begins_to_leave(&self) -> bool {
+        self.leaving.send_if_modified(|leaving| {
+            let begins = *leaving == Leaving::NotYet;
+            if begins {
+                *leaving = Leaving::UnderWay;
+            }
+            begins
+        })
+    }
+
+    async fn leave_now(&self) -> Result<(), Error> {
+        info!(target: "agent", "requesting graceful leave from Serf");
+        let left = self.node.leave().await;
+        let state = if left.is_ok() { Leaving::Done } else { Leaving::NotYet };
+        self.leaving.send_replace(state);
+        Ok(left?)
+    }
+
+    /// Leaves the cluster, or waits for the leave that is under way.
+    ///
+    /// # Errors
+    /// If the node has stopped.
+    pub(crate) async fn leave_or_wait(&self) -> Result<(), Error> {
+        while !self.begins_to_leave() {
+            let mut leaving = self.leaving.subscribe();
+            match leaving.wait_for(|leaving| *leaving != Leaving::UnderWay).await.map(|state| *state) {
+                Ok(Leaving::Done) => return Ok(()),
+                Ok(_failed) => {}
+                Err(_closed) => return Err(stopping()),
+            }
+        }
+        self.leave_now().await
+    }
+
+    /// Whether the agent has left, or is about to.
+    pub(crate) fn leaving(&self) -> Leaving {
+        *self.leaving.borrow()
+    }
+
+    /// Ends the agent; returns at once.
+    pub(crate) fn request_shutdown(&self) {
+        self.shutdown.send_replace(true);
+    }
+
+    /// Waits until the agent's end is requested.
+    pub(crate) async fn shutdown_requested(&self) {
+        // The sender is a field of this, so it cannot be dropped.
+        _ = self.shutdown.subscribe().wait_for(|requested| *requested).await;
+    }
+
+    /// Has the configuration read again, and waits for the result.
+    ///
+    /// # Errors
+    /// What is wrong with the files; nothing has changed then.
+    async fn reload(&self) -> Result<(), Error> {
+        let (reply, reloaded) = oneshot::channel();
+        self.reloads.send(reply).await.map_err(|_closed| stopping())?;
+        reloaded.await.map_err(|_dropped| stopping())?.map_err(Error::invalid)
+    }
+
+    /// The next request to read the configuration again. For one task only.
+    pub(crate) async fn next_reload(&self) -> oneshot::Sender<Result<(), String>> {
+        match self.reload_requests.lock().await.recv().await {
+            Some(reply) => reply,
+            // The sender is a field of this, so it cannot be dropped.
+            None => std::future::pending().await,
+        }
+    }
+
+    /// The services of this member.
+    ///
+    /// # Errors
+    /// When it takes no part in services.
+    pub(crate) fn registry(&self) -> Result<&Registry, Error> {
+        self.registry.get().ok_or_else(|| {
+            Error::disabled("this agent knows no services: start it with -http-addr, -dns-addr or -services")
+        })
+    }
+
+    /// Sets the registry, once it has started.
+    pub(crate) fn set_registry(&self, registry: Registry) {
+        // Only the start of the agent does so.
+        _ = self.registry.set(registry);
+    }
+
+    /// Deletes tags, then sets tags: one in both is set.
+    ///
+    /// # Errors
+    /// In Serf's words, if they are too large or could not be announced.
+    async fn change_tags(&self, set: Tags, delete: &[String]) -> Result<(), Error> {
+        let _change = self.tags_change.lock().await;
+        let mut tags = self.node.tags().await;
+        tags.retain(|key, _value| !delete.contains(key));
+        tags.extend(set);
+        self.replace_tags(tags).await
+    }
+
+    /// Replaces all tags.
+    ///
+    /// # Errors
+    /// As [`change_tags`](Self::change_tags).
+    pub(crate) async fn set_tags(&self, tags: Tags) -> Result<(), Error> {
+        let _change = self.tags_change.lock().await;
+        self.replace_tags(tags).await
+    }
+
+    /// Keeps the tags in their file and announces them. Tags that do not fit get into neither.
+    async fn replace_tags(&self, tags: Tags) -> Result<(), Error> {
+        if let Some(keep) = self.keep_tags.clone() {
+            let mut announced = tags.clone();
+            if let Some(cell) = self.node.cells().own() {
+                cell.announce(&mut announced);
+            }
+            if let Err(reason) = check_tags(self.protocol, &announced, self.node.networks()) {
+                error!(target: "agent", "Failed to set tags: {reason}");
+                return Err(reason);
+            }
+            let saved = tags.clone();
+            let saved = spawn_blocking(move || keep.0(&saved)).await;
+            if let Err(reason) = saved.unwrap_or_else(|failure| Err(failure.to_string())) {
+                error!(target: "agent", "{reason}");
+                return Err(Error::internal(reason));
+            }
+        }
+        self.node.set_tags(tags).await.map_err(|failure| {
+            let reason = match failure {
+                SetTagsError::NotSpread(_) => {
+                    Error::from(failure).with_message("timeout waiting for update broadcast")
+                }
+                refused => refused.into(),
+            };
+            error!(target: "agent", "Failed to set tags: {reason}");
+            reason
+        })
+    }
+
+    /// The five sections of Serf's stats, all of them text. (Serf: `agent.go`, Stats, and `serf.go`, Stats.)
+    pub(crate) async fn stats(&self) -> rpc::Stats {
+        let node = self.node.stats().await;
+        let handlers = lock(&self.handlers).clone();
+        let mut serf = section([
+            ("members", node.members.to_string()),
+            ("failed", node.failed.to_string()),
+            ("left", node.left.to_string()),
+            ("health_score", node.health_score.to_string()),
+            ("member_time", node.member_time.to_string()),
+            ("event_time", node.event_time.to_string()),
+            ("query_time", node.query_time.to_string()),
+            ("intent_queue", node.intent_queue.to_string()),
+            ("event_queue", node.event_queue.to_string()),
+            ("query_queue", node.query_queue.to_string()),
+            ("encrypted", node.encrypted.to_string()),
+        ]);
+        if let Some(resets) = node.coordinate_resets {
+            serf.insert("coordinate_resets".to_owned(), resets.to_string());
+        }
+        let mut agent = section([("name", self.node.name().to_owned())]);
+        if let Some(cell) = self.node.cells().own() {
+            agent.extend(section([("cell", cell.name.clone()), ("fleet", cell.fleet.clone())]));
+        }
+        BTreeMap::from([
+            ("agent".to_owned(), agent),
+            ("runtime".to_owned(), runtime_section()),
+            ("serf".to_owned(), serf),
+            ("tags".to_owned(), self.node.tags().await),
+            ("event_handlers".to_owned(), handlers),
+        ])
+    }
+}
+
+fn stopping() -> Error {
+    Error::coded(ErrorCode::Stopped, "the agent is stopping")
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether tags fit into what a member can announce. Protocol 2 announces nothing but the role.
+///
+/// # Errors
+/// In Serf's words.
+pub(crate) fn check_tags(protocol: u8, tags: &Tags, networks: &[Network]) -> Result<(), Error> {
+    let bytes = match protocol {
+        2 => tags.get("role").map_or(0, String::len),
+        _ => thane_wire::tags::encode(&announced_tags(tags, networks)).len(),
+    };
+    if bytes > TAGS_BYTES_MAX {
+        return Err(Error::coded(
+            ErrorCode::TagsTooLarge,
+            format!("Encoded length of tags exceeds limit of {TAGS_BYTES_MAX} bytes"),
+        ));
+    }
+    Ok(())
+}
+
+fn section<const N: usize>(entries: [(&str, String); N]) -> BTreeMap<String, String> {
+    entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+/// The section that describes Go's runtime, with what corresponds to it here: the agent's tasks for goroutines, and the two threads that
+/// run tasks, the agent's and the node's.
+fn runtime_section() -> BTreeMap<String, String> {
+    let arch = match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "x86" => "386",
+        "aarch64" => "arm64",
+        other => other,
+    };
+    let os = match std::env::consts::OS {
+        "macos" => "darwin",
+        other => other,
+    };
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    section([
+        ("os", os.to_owned()),
+        ("arch", arch.to_owned()),
+        ("version", concat!("thane-", env!("CARGO_PKG_VERSION")).to_owned()),
+        ("max_procs", "2".to_owned()),
+        ("goroutines", tasks.to_string()),
+        ("cpu_count", cpus.to_string()),
+    ])
+}

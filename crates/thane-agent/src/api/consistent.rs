@@ -1,0 +1,113 @@
+//! Consistent keys: reads from this agent's replica, and transactions that the voters decide.
+
+mod json;
+
+use thane::consistent::{ConsistentError, Pair, SessionId, Step};
+use thane::{Error, ErrorKind, Node};
+use thane_wire::rpc::{ConsistentEdit, ConsistentKey, ReadConsistentKeys, WriteConsistentKeys};
+
+pub(crate) use self::json::{ConsistentEditDocument, ConsistentKeyDocument, WrittenKey};
+use super::{Consistency, Context, Operation, View, doubtful_if_stopped};
+
+/// Maximum number of keys in one page.
+const PAGE_KEYS_MAX: usize = 1024;
+/// Approximate maximum size of a page. A larger key is returned alone.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// Waits until this agent's replica has every write that was acknowledged before the call.
+pub(super) async fn catch_up(node: &Node) -> Result<(), Error> {
+    node.consistent_kv().await?.catch_up().await.map_err(|error| match error {
+        // A read changes nothing, so it is never in doubt.
+        ConsistentError::Unheard => Error::from(error).with_kind(ErrorKind::Unavailable),
+        error => error.into(),
+    })
+}
+
+/// Reads one key, or one page of the keys with a prefix.
+impl Operation for ReadConsistentKeys {
+    type Output = Vec<ConsistentKey>;
+    const VIEW: View = View::ConsistentKeys;
+
+    fn consistency(&self) -> Consistency {
+        Consistency::unless_stale(self.is_stale)
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let kv = cx.node().consistent_kv().await?;
+        if self.is_whole {
+            return Ok(kv.get(&self.prefix).iter().map(key).collect());
+        }
+        let after = Some(self.after.as_str()).filter(|after| !after.is_empty());
+        let mut room = PAGE_BYTES;
+        Ok(kv.read(|store| {
+            let fits = |pair: &&Pair| {
+                let has_room = room > 0;
+                room = room.saturating_sub(pair.key.len() + pair.value.len() + 1);
+                has_room
+            };
+            store.list(&self.prefix, after).take(PAGE_KEYS_MAX).take_while(fits).map(key).collect()
+        }))
+    }
+}
+
+/// Reads all keys with a prefix at a single revision. The pairs share their memory with the replica.
+#[derive(Debug)]
+pub(crate) struct ListConsistentKeys<'a> {
+    pub(crate) prefix: &'a str,
+    pub(crate) consistency: Consistency,
+}
+
+impl Operation for ListConsistentKeys<'_> {
+    type Output = Vec<Pair>;
+    const VIEW: View = View::ConsistentKeys;
+
+    fn consistency(&self) -> Consistency {
+        self.consistency
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Vec<Pair>, Error> {
+        Ok(cx.node().consistent_kv().await?.list(self.prefix))
+    }
+}
+
+/// Applies all edits or none. The output has the keys that were written, without their values.
+impl Operation for WriteConsistentKeys {
+    type Output = Vec<ConsistentKey>;
+    const VIEW: View = View::ConsistentKeys;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let steps = self.edits.into_iter().map(step).collect::<Result<_, _>>()?;
+        Ok(transact(cx.node(), steps).await?.iter().map(key).collect())
+    }
+}
+
+pub(super) async fn transact(node: &Node, steps: Vec<Step>) -> Result<Vec<Pair>, Error> {
+    node.consistent_kv().await?.transact(steps).await.map_err(doubtful_if_stopped)
+}
+
+fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit) -> Result<Step, Error> {
+    let (key, value) = (key.into(), value.into());
+    match action.as_str() {
+        "put" => Ok(Step::Put { key, value, flags: 0, expects }),
+        "delete" => Ok(Step::Delete { key, expects }),
+        "acquire" => Ok(Step::Acquire { key, value, flags: 0, session: session_id(&session)? }),
+        "release" => Ok(Step::Release { key, value, flags: 0, session: session_id(&session)? }),
+        other => Err(Error::invalid(format!(
+            "consistent keys know no edit {other:?}: put, delete, acquire and release are"
+        ))),
+    }
+}
+
+pub(crate) fn session_id(text: &str) -> Result<SessionId, Error> {
+    text.parse().map_err(|error| Error::invalid(format!("{text:?}: {error}")))
+}
+
+pub(crate) fn key(pair: &Pair) -> ConsistentKey {
+    ConsistentKey {
+        key: pair.key.to_string(),
+        value: pair.value.to_vec(),
+        version: pair.modified,
+        session: pair.holder.map(|holder| holder.session.to_string()).unwrap_or_default(),
+        fence: pair.holder.map_or(0, |holder| holder.fence),
+    }
+}

@@ -1,0 +1,72 @@
+//! The agent's diagnosis of itself and of its cluster, which `thane doctor`, HTTP and the web UI judge.
+
+mod diagnosis;
+mod history;
+
+use thane::Error;
+use thane_wire::rpc::{Diagnose, Explanation, OrderVoter, Stats};
+
+pub(super) use self::diagnosis::Diagnostics;
+pub(crate) use self::diagnosis::{AskForKeys, silence_sections};
+pub(super) use self::history::SAMPLE_INTERVAL;
+use super::explain::explain;
+use super::{Backend, Context, Operation, View, order};
+use crate::doctor::{self, Report};
+use crate::events::event::rpc_member;
+
+impl Operation for Diagnose {
+    type Output = Stats;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<Stats, Error> {
+        Ok(cx.backend.diagnose(AskForKeys::Now).await)
+    }
+}
+
+/// What the agent knows about its cluster and itself.
+#[derive(Debug)]
+pub(crate) struct Examination {
+    own: doctor::View,
+    troubled: Vec<Explanation>,
+    pub(crate) voters: Vec<OrderVoter>,
+}
+
+impl Examination {
+    pub(crate) fn report(&self) -> Report<'_> {
+        Report::of(&self.own, &self.troubled, &self.voters, &[], &[])
+    }
+}
+
+/// Gathers everything that `doctor` can learn from this agent alone.
+#[derive(Debug)]
+pub(crate) struct Examine(pub(crate) AskForKeys);
+
+impl Operation for Examine {
+    type Output = Examination;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<Examination, Error> {
+        Ok(cx.backend.examine(self.0).await)
+    }
+}
+
+impl Backend {
+    /// The result of [`Examine`], for the summary that all viewers of the web UI share.
+    pub(crate) async fn examine(&self, ask: AskForKeys) -> Examination {
+        let node = &self.agent.node;
+        let diagnosis = self.diagnose(ask).await;
+        let members = self.members.now(node).await.members.iter().map(rpc_member).collect();
+        let mut own = doctor::View::new("", diagnosis, members);
+        if let Ok(explanation) = explain(node, node.name()).await {
+            own.add_own(&explanation);
+        }
+        let mut troubled = Vec::new();
+        for name in own.troubled_members() {
+            // A member that was forgotten in the meantime has no explanation.
+            troubled.extend(explain(node, name).await);
+        }
+        // Most clusters have no voters.
+        let voters = order::voters(node).await.unwrap_or_default();
+        Examination { own, troubled, voters }
+    }
+}

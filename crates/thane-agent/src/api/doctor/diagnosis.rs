@@ -1,0 +1,405 @@
+//! The answer to `diagnose`: what `thane doctor` judges. Sections of text, as those of `stats`, so that a later version may add.
+//!
+//! | section | what |
+//! | --- | --- |
+//! | `agent` | name, version, address, uptime in seconds, wall clock in milliseconds since 1970 |
+//! | `health` | health score, queue depths |
+//! | `settings` | what bears on faults: packet size, intervals |
+//! | `total` | every counter since the start |
+//! | `recent` | what was added to it in the last `window_seconds` |
+//! | `suspect` | members under suspicion |
+//! | `tcp_only` | members that answered our last probe over TCP alone |
+//! | `dropped` | the last packet that could not be used |
+//! | `sealed` | how much the agent has sealed with the present key, in how many seconds, and for how long the key has been in use at least |
+//! | `files_failed` | files that cannot be written, with what the log says of each |
+//! | `handler_failed.N` | a script that has failed: the last time, and how often |
+//! | `kv` | how the store of keys and values is |
+//! | `checks_failing` | health checks of the agent's machine that do not pass, and why |
+//! | `service_failing.N` | a service of the cluster with instances that are not healthy |
+//! | `silent_place.N`, `silent_members` | a place whose members fell silent together, and the names of all such |
+//! | `cell` | `has_fleet`: false until a seed has answered |
+//! | `cells_live`, `cells_silent` | by cell: its live members; the seconds since a silent one was heard of |
+//! | `services` | `lost_at_restart`: programs have registered services, and there is no disk for them |
+//! | `topics_differ` | topics of which other members have something else, and for how many seconds |
+//! | `topics_set_aside` | topics whose name another one has taken, and that name |
+//! | `keys_doubted` | members with a key that is not trusted here |
+//! | `order` | `missing`: why nobody gives messages one order, though somebody should |
+//! | `unproven` | members that cannot prove who they are when they ask the voters |
+//! | `key_doubted_by` | members that do not trust the key of this one |
+//! | `keys`, `primary_keys`, `key_messages` | of all members, if encryption is on; `keys_asked` and `keys_answered` in `health` |
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use thane::services::{Health, Instance};
+use thane::topics::{MemberKey, Summary, Trust};
+use thane::{AnswerWay, Node, State};
+use thane_wire::rpc::Stats;
+
+use super::history::{History, Readings};
+use crate::api::explain::Clock;
+use crate::api::{Agent, Backend, store};
+use crate::places::{Measured, Silence};
+use crate::{losses, troubles};
+
+/// Unhealthy services that are reported.
+const UNHEALTHY_MAX: usize = 20;
+/// The time for the members to list their keys. A paused one would delay the answer for longer.
+const KEYS_PATIENCE: Duration = Duration::from_secs(30);
+
+/// When all members are asked for their keys. A silent one delays the result by some seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AskForKeys {
+    /// Before anything is answered.
+    Now,
+    /// In the background, once the last result is older than this. Until then that is taken, if there is one.
+    Later(Duration),
+}
+
+impl Backend {
+    /// Everything there is.
+    pub(super) async fn diagnose(&self, ask: AskForKeys) -> Stats {
+        let node = &self.agent.node;
+        let mut sections = self.diagnostics.diagnose(node, ask).await;
+        add_services(&self.agent, &mut sections);
+        add_cells(node, &mut sections).await;
+        let members = node.members().await;
+        let measured = Measured { coordinates: node.coordinates().await, answers: node.last_answers().await };
+        let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+        places.update(node.name(), &members, &measured);
+        sections.extend(silence_sections(&places.silent(&members), &Clock::now(node.now())));
+        sections
+    }
+}
+
+/// The history that an agent needs to diagnose itself.
+#[derive(Debug, Default)]
+pub(crate) struct Diagnostics {
+    history: History,
+    keys: Arc<Mutex<KnownKeys>>,
+}
+
+/// The keys of all members, as they were last told.
+#[derive(Debug, Default)]
+struct KnownKeys {
+    /// When the members were last asked.
+    asked: Option<Instant>,
+    sections: Stats,
+}
+
+impl Diagnostics {
+    /// Takes a reading; to be called every [`super::history::SAMPLE_INTERVAL`].
+    pub(in crate::api) async fn sample(&self, node: &Node) {
+        self.history.add(Instant::now(), readings(node).await);
+    }
+
+    async fn diagnose(&self, node: &Node, ask: AskForKeys) -> Stats {
+        let total = readings(node).await;
+        let uptime = node.now().since_start();
+        let (window, recent) = self.history.recent(Instant::now(), &total, uptime);
+        let mut sections = Stats::from([
+            ("agent".to_owned(), agent_section(node)),
+            ("health".to_owned(), health_section(node).await),
+            ("settings".to_owned(), settings_section(node).await),
+            ("total".to_owned(), numbers(&total)),
+            ("recent".to_owned(), numbers(&recent)),
+        ]);
+        let windows = sections.entry("recent".to_owned()).or_default();
+        windows.insert("window_seconds".to_owned(), window.as_secs().to_string());
+        self.add_members(node, &mut sections).await;
+        add_dropped(node, &mut sections).await;
+        add_sealed(node, &mut sections).await;
+        self.add_keys(node, &mut sections, ask).await;
+        add_topics(node, &mut sections).await;
+        add_order(node, &mut sections).await;
+        let files = troubles::files().into_iter().map(|(file, why)| (file.to_owned(), why));
+        sections.insert("files_failed".to_owned(), files.collect());
+        sections.extend(scripts());
+        // A node without a store has no status.
+        if let Ok(status) = node.kv().status().await {
+            sections.insert("kv".to_owned(), store::numbers(&status));
+        }
+        sections
+    }
+
+    async fn add_members(&self, node: &Node, sections: &mut Stats) {
+        let (mut suspect, mut tcp_only) = (BTreeMap::new(), BTreeMap::new());
+        let answers = node.last_answers().await;
+        for member in node.members().await {
+            if member.state == State::Suspect {
+                suspect.insert(member.name.to_string(), member.addr.to_string());
+            }
+            if answers.get(&member.name).is_some_and(|answer| answer.way == AnswerWay::TcpOnly) {
+                tcp_only.insert(member.name.to_string(), member.addr.to_string());
+            }
+        }
+        sections.insert("suspect".to_owned(), suspect);
+        sections.insert("tcp_only".to_owned(), tcp_only);
+    }
+
+    async fn add_keys(&self, node: &Node, sections: &mut Stats, ask: AskForKeys) {
+        if !node.stats().await.encrypted {
+            return;
+        }
+        match ask {
+            AskForKeys::Now => {
+                let told = keys(node).await;
+                *self.known_keys() = KnownKeys { asked: Some(Instant::now()), sections: told };
+            }
+            AskForKeys::Later(max_age) => self.ask_for_keys_later(node, max_age),
+        }
+        for (section, values) in &self.known_keys().sections {
+            sections.entry(section.clone()).or_default().extend(values.clone());
+        }
+    }
+
+    fn ask_for_keys_later(&self, node: &Node, max_age: Duration) {
+        let mut known = self.known_keys();
+        if known.asked.is_some_and(|at| at.elapsed() < max_age) {
+            return;
+        }
+        known.asked = Some(Instant::now());
+        let (node, known) = (node.clone(), Arc::clone(&self.keys));
+        tokio::spawn(async move {
+            let told = keys(&node).await;
+            known.lock().unwrap_or_else(PoisonError::into_inner).sections = told;
+        });
+    }
+
+    fn known_keys(&self) -> MutexGuard<'_, KnownKeys> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// An agent without a cell has no such sections.
+async fn add_cells(node: &Node, sections: &mut Stats) {
+    if node.cells().own().is_none() {
+        return;
+    }
+    let cells = node.cells().list();
+    let has_fleet = cells.len() > 1 || node.joined(Duration::ZERO).await.is_ok();
+    let live = cells.iter().map(|it| (it.name.clone(), it.summary.live.to_string()));
+    let silent =
+        cells.iter().filter(|it| it.is_silent()).map(|it| (it.name.clone(), it.age.as_secs().to_string()));
+    sections.extend([
+        ("cell".to_owned(), section([("has_fleet", has_fleet.to_string())])),
+        ("cells_live".to_owned(), live.collect()),
+        ("cells_silent".to_owned(), silent.collect()),
+    ]);
+}
+
+/// An agent without services has no such section.
+fn add_services(agent: &Agent, sections: &mut Stats) {
+    let Ok(registry) = agent.registry() else { return };
+    let failing = registry.checks().into_iter().filter(|it| it.service.is_none());
+    let failing = failing.filter(|it| it.check.health != Health::Passing).map(|it| {
+        let first_line = it.check.output.lines().next().unwrap_or_default();
+        (it.check.id, format!("is {}: {first_line}", it.check.health))
+    });
+    sections.insert("checks_failing".to_owned(), failing.collect());
+    let is_lost = agent.loses_services.load(Ordering::Relaxed);
+    sections.insert("services".to_owned(), section([("lost_at_restart", is_lost.to_string())]));
+    let services = agent.node.services();
+    let index = services.catalog().read();
+    let failing = index.services().filter_map(|(_, instances)| unhealthy(&instances.collect::<Vec<_>>()));
+    sections.extend(numbered("service_failing", failing.take(UNHEALTHY_MAX)));
+}
+
+/// A service with instances whose checks do not pass. Those whose member has failed are another matter.
+fn unhealthy(instances: &[&Instance]) -> Option<BTreeMap<String, String>> {
+    let health = |it: &Instance| Health::worst(&it.service.checks);
+    let is_there = |it: &&&Instance| Health::worst(&it.node.checks) != Health::Critical;
+    let failing: Vec<_> =
+        instances.iter().filter(is_there).filter(|it| health(it) != Health::Passing).collect();
+    let worst = failing.iter().max_by_key(|it| health(it))?;
+    let check = worst.service.checks.iter().find(|it| it.health == health(worst))?;
+    Some(section([
+        ("service", worst.service.name.clone()),
+        ("failing", failing.len().to_string()),
+        ("instances", instances.len().to_string()),
+        ("member", worst.node.name.to_string()),
+        ("check", if check.name.is_empty() { &check.id } else { &check.name }.clone()),
+        ("output", check.output.lines().next().unwrap_or_default().to_owned()),
+        ("since_ms", worst.changed.to_string()),
+    ]))
+}
+
+/// The sections about places that fell silent.
+pub(crate) fn silence_sections(silent: &[Silence], clock: &Clock) -> Stats {
+    let of_member = |silence: &Silence| {
+        let place = silence.place.clone();
+        silence.failed.iter().map(move |name| (name.to_string(), place.clone())).collect::<Vec<_>>()
+    };
+    let members = silent.iter().flat_map(of_member).collect();
+    let places = silent.iter().map(|Silence { place, failed, members, since }| {
+        let since_ns = clock.unix_ns(*since);
+        section([
+            ("place", place.clone()),
+            ("failed", failed.len().to_string()),
+            ("members", members.to_string()),
+            ("seconds_ago", ((clock.unix_now_ns - since_ns) / 1_000_000_000).to_string()),
+            ("since_ms", (since_ns / 1_000_000).to_string()),
+        ])
+    });
+    numbered("silent_place", places).chain([("silent_members".to_owned(), members)]).collect()
+}
+
+/// Sections of the same kind.
+fn numbered(
+    name: &str,
+    sections: impl Iterator<Item = BTreeMap<String, String>>,
+) -> impl Iterator<Item = (String, BTreeMap<String, String>)> {
+    sections.zip(1..).map(move |(values, number)| (format!("{name}.{number}"), values))
+}
+
+fn scripts() -> impl Iterator<Item = (String, BTreeMap<String, String>)> {
+    troubles::scripts().into_iter().zip(1..).map(|((script, trouble), number)| {
+        let facts = section([
+            ("script", script.to_string()),
+            ("failures", trouble.failures.to_string()),
+            ("seconds_ago", trouble.at.elapsed().as_secs().to_string()),
+            ("ended", trouble.ended),
+            ("output", trouble.output),
+            ("is_over", trouble.is_over.to_string()),
+        ]);
+        (format!("handler_failed.{number}"), facts)
+    })
+}
+
+async fn add_topics(node: &Node, sections: &mut Stats) {
+    // A node without topics has no list of them.
+    let topics: Vec<Summary> = node.topics().await.unwrap_or_default();
+    let aside = topics.iter().filter_map(|it| Some((it.name.clone(), it.settings.get("was")?.clone())));
+    sections.insert("topics_set_aside".to_owned(), aside.collect());
+    let doubters = node.key_doubters().await.unwrap_or_default();
+    let doubters = doubters.into_iter().map(|member| (member, String::new()));
+    sections.insert("key_doubted_by".to_owned(), doubters.collect());
+    let differ = topics.into_iter().filter(|topic: &Summary| topic.differs > 0);
+    let differ = differ.map(|topic: Summary| (topic.name, topic.differs.to_string()));
+    sections.insert("topics_differ".to_owned(), differ.collect());
+    let keys: Vec<MemberKey> = node.member_keys().await.unwrap_or_default();
+    let doubted = keys.into_iter().filter(|key: &MemberKey| key.trust == Trust::Doubted);
+    let doubted = doubted.map(|key: MemberKey| (key.member, key.made.to_string()));
+    sections.insert("keys_doubted".to_owned(), doubted.collect());
+}
+
+async fn add_order(node: &Node, sections: &mut Stats) {
+    let missing = node.missing_authority().await.map(|why| ("missing".to_owned(), why));
+    sections.insert("order".to_owned(), missing.into_iter().collect());
+    let unproven = node.unproven_members().await.unwrap_or_default();
+    let unproven = unproven.into_iter().map(|member| (member, String::new()));
+    sections.insert("unproven".to_owned(), unproven.collect());
+}
+
+/// The core's counters, those of the sockets (`io_...`) and those of the agent (`agent_...`).
+async fn readings(node: &Node) -> Readings {
+    let mut readings: Readings = node.counters().await.iter().collect();
+    let io = node.io_counters().await;
+    readings.extend([
+        ("io_packets_unsent", io.packets_unsent),
+        ("io_send_errors", io.send_errors),
+        ("io_receive_errors", io.receive_errors),
+        ("io_accept_errors", io.accept_errors),
+        ("io_streams_overflowed", io.streams_overflowed),
+        ("io_snapshot_records_lost", io.snapshot_records_lost),
+        ("io_events_missed", io.events_missed),
+        ("io_inputs_unrecorded", io.inputs_unrecorded),
+        ("agent_handler_events_dropped", losses::HANDLER_EVENTS.total()),
+        ("agent_rpc_records_dropped", losses::RPC_RECORDS.total()),
+    ]);
+    readings
+}
+
+fn numbers(readings: &Readings) -> BTreeMap<String, String> {
+    readings.iter().map(|(name, count)| ((*name).to_owned(), count.to_string())).collect()
+}
+
+fn section<const N: usize>(entries: [(&str, String); N]) -> BTreeMap<String, String> {
+    entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+fn agent_section(node: &Node) -> BTreeMap<String, String> {
+    let clock = Clock::now(node.now());
+    section([
+        ("name", node.name().to_owned()),
+        ("version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("addr", node.advertise_addr().to_string()),
+        ("uptime_seconds", node.now().since_start().as_secs().to_string()),
+        ("wall_clock_ms", (clock.unix_now_ns / 1_000_000).to_string()),
+    ])
+}
+
+async fn health_section(node: &Node) -> BTreeMap<String, String> {
+    let stats = node.stats().await;
+    section([
+        ("health_score", stats.health_score.to_string()),
+        ("membership_queue", stats.membership_queue.to_string()),
+        ("intent_queue", stats.intent_queue.to_string()),
+        ("event_queue", stats.event_queue.to_string()),
+        ("query_queue", stats.query_queue.to_string()),
+        ("encrypted", stats.encrypted.to_string()),
+    ])
+}
+
+async fn settings_section(node: &Node) -> BTreeMap<String, String> {
+    let Some(config) = node.config().await else { return BTreeMap::new() };
+    section([
+        ("udp_buffer_size", config.udp_buffer_size.to_string()),
+        ("probe_interval_ms", config.probe_interval.as_millis().to_string()),
+        ("probe_timeout_ms", config.probe_timeout.as_millis().to_string()),
+        ("tombstone_timeout_seconds", config.tombstone_timeout.as_secs().to_string()),
+        ("label", config.label),
+    ])
+}
+
+async fn add_dropped(node: &Node, sections: &mut Stats) {
+    let Some(dropped) = node.last_dropped_packet().await else { return };
+    let seconds = node.now().since(dropped.at).as_secs().to_string();
+    let dropped = section([
+        ("from", dropped.from.to_string()),
+        ("seconds_ago", seconds),
+        ("error", dropped.error.to_string()),
+    ]);
+    sections.insert("dropped".to_owned(), dropped);
+}
+
+async fn add_sealed(node: &Node, sections: &mut Stats) {
+    let (uses, Some(age)) = (node.key_uses().await, node.key_age().await) else { return };
+    let Some(used) = uses.last() else { return };
+    let sealed = section([
+        ("packets", used.packets.to_string()),
+        ("streams", used.streams.to_string()),
+        ("window_seconds", node.now().since(used.since).as_secs().to_string()),
+        ("age_seconds", age.as_secs().to_string()),
+    ]);
+    sections.insert("sealed".to_owned(), sealed);
+}
+
+/// What all members say of their keys.
+async fn keys(node: &Node) -> Stats {
+    let mut sections = Stats::new();
+    let health = sections.entry("health".to_owned()).or_default();
+    let report = match tokio::time::timeout(KEYS_PATIENCE, node.list_keys()).await {
+        Ok(Ok(report)) => report,
+        Ok(Err(refusal)) => {
+            health.insert("keys_failure".to_owned(), refusal.to_string());
+            return sections;
+        }
+        Err(_elapsed) => {
+            let text = format!("not all members told their keys within {} seconds", KEYS_PATIENCE.as_secs());
+            health.insert("keys_failure".to_owned(), text);
+            return sections;
+        }
+    };
+    health.insert("keys_asked".to_owned(), report.nodes.to_string());
+    health.insert("keys_answered".to_owned(), report.responses.to_string());
+    let counts = |counts: &BTreeMap<String, usize>| {
+        counts.iter().map(|(key, count)| (key.clone(), count.to_string())).collect()
+    };
+    sections.insert("keys".to_owned(), counts(&report.keys));
+    sections.insert("primary_keys".to_owned(), counts(&report.primary_keys));
+    sections.insert("key_messages".to_owned(), report.messages);
+    sections
+}

@@ -1,0 +1,69 @@
+//! User events, and the streams of events and log lines.
+
+mod json;
+
+use std::sync::Arc;
+
+use thane::{Coalesce, Error};
+use tracing::{debug, warn};
+
+pub(crate) use self::json::{EventDocument, Payload, SentEvent};
+use super::{Context, Operation, View};
+use crate::events::hub::Hub;
+use crate::format::go_quote;
+use crate::logging::Log;
+
+/// Sends a user event to the cluster.
+#[derive(Debug)]
+pub(crate) struct SendEvent<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) payload: Vec<u8>,
+    pub(crate) coalesce: bool,
+}
+
+impl SendEvent<'_> {
+    pub(super) fn mode(&self) -> Coalesce {
+        if self.coalesce { Coalesce::Yes } else { Coalesce::No }
+    }
+}
+
+impl Operation for SendEvent<'_> {
+    type Output = ();
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let (mode, Self { name, payload, coalesce }) = (self.mode(), self);
+        let shown = go_quote(&String::from_utf8_lossy(&payload));
+        debug!(target: "agent", "Requesting user event send: {name}. Coalesced: {coalesce}. Payload: {shown}");
+        let sent = cx.node().user_event(name, payload, mode).await;
+        sent.inspect_err(|error| warn!(target: "agent", "failed to send user event: {error}"))?;
+        Ok(())
+    }
+}
+
+/// Grants access to the hub of events. The entrance subscribes after it has responded, so that no event overtakes
+/// the response.
+#[derive(Debug)]
+pub(crate) struct OpenEvents;
+
+impl Operation for OpenEvents {
+    type Output = Arc<Hub>;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<Arc<Hub>, Error> {
+        Ok(Arc::clone(&cx.agent().hub))
+    }
+}
+
+/// Like [`OpenEvents`], for the agent's log.
+#[derive(Debug)]
+pub(crate) struct OpenLog;
+
+impl Operation for OpenLog {
+    type Output = Log;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<Log, Error> {
+        Ok(cx.agent().log.clone())
+    }
+}

@@ -1,0 +1,194 @@
+//! The checks that every operation passes before it runs: who is calling, and whether the data can be served.
+
+use std::sync::Arc;
+
+use thane::{CommandError, Error, Node};
+
+use super::access::{AuthKey, Principal};
+use super::store::Watches;
+use super::{Agent, Backend, consistent};
+use crate::events::kv::Store;
+
+/// A request to the agent. It declares what it needs, and [`Caller::call`] checks that before it runs.
+pub(crate) trait Operation: Send + Sized {
+    /// The result of a success.
+    type Output: Send;
+
+    /// The data that it reads or changes.
+    const VIEW: View;
+
+    /// How current that data has to be.
+    fn consistency(&self) -> Consistency {
+        Consistency::Local
+    }
+
+    /// Carries it out.
+    fn run(self, cx: Context<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+}
+
+/// A body of data that an agent serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum View {
+    /// The agent itself, the members of its cluster, and their events and queries. Every agent has it.
+    Cluster,
+    /// Topics, the members' signing keys, and the voters.
+    Topics,
+    Store(Store),
+    /// Consistent keys, sessions and locks.
+    ConsistentKeys,
+    /// Services and their checks.
+    Catalog,
+    /// The directory of cells.
+    Cells,
+}
+
+/// How current a read has to be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Consistency {
+    /// This agent's copy is enough.
+    Local,
+    /// The read must see every write that was acknowledged before it began. Only consistent keys offer this.
+    Linearizable,
+}
+
+impl Consistency {
+    /// The consistency of a read that has an option to accept stale data.
+    pub(crate) fn unless_stale(is_stale: bool) -> Self {
+        if is_stale { Self::Local } else { Self::Linearizable }
+    }
+}
+
+/// One client of the agent: an RPC connection, an HTTP request, or a call from another cell.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    backend: Arc<Backend>,
+    principal: Principal,
+    watches: Watches,
+}
+
+impl Caller {
+    pub(crate) fn new(backend: &Arc<Backend>, principal: Principal) -> Self {
+        Self { backend: Arc::clone(backend), principal, watches: Watches::default() }
+    }
+
+    /// Checks an operation, and runs it.
+    pub(crate) async fn call<O: Operation>(&mut self, operation: O) -> Result<O::Output, Error> {
+        self.authorize()?;
+        self.backend.require(O::VIEW, operation.consistency()).await?;
+        operation.run(Context { backend: &self.backend, watches: &mut self.watches }).await
+    }
+
+    /// Fails unless the caller may use the agent.
+    pub(crate) fn authorize(&self) -> Result<(), Error> {
+        self.principal.authorize()
+    }
+
+    /// Presents a token. A wrong token after the right one takes nothing away.
+    pub(crate) fn authenticate(&mut self, key: &AuthKey, token: &str) -> Result<(), Error> {
+        self.principal = key.authenticate(token)?;
+        Ok(())
+    }
+}
+
+/// What a running operation may use. Only [`Caller::call`] creates one, so no entrance can skip the checks.
+#[derive(Debug)]
+pub(crate) struct Context<'a> {
+    pub(super) backend: &'a Backend,
+    pub(super) watches: &'a mut Watches,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn agent(&self) -> &'a Arc<Agent> {
+        &self.backend.agent
+    }
+
+    pub(super) fn node(&self) -> &'a Node {
+        &self.backend.agent.node
+    }
+}
+
+/// The optional layers that the node runs. They are fixed at its start.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Layers {
+    has_topics: bool,
+    has_store: bool,
+}
+
+impl Backend {
+    /// Fails unless the view can be served. A view that is turned off would otherwise look empty.
+    async fn require(&self, view: View, consistency: Consistency) -> Result<(), Error> {
+        let node = &self.agent.node;
+        let has_cell = node.cells().own().is_some();
+        let reason = match view {
+            View::Topics if !self.layers().await?.has_topics => {
+                "this agent takes no part in topics: it runs with disable_topics"
+            }
+            View::ConsistentKeys if !self.layers().await?.has_topics => {
+                "this agent has no consistent keys: it runs with disable_topics"
+            }
+            View::Store(Store::Own) if !self.layers().await?.has_store => {
+                "this agent has no store: it runs with disable_kv"
+            }
+            View::Store(Store::Shared) if !has_cell => "this member has no cell, and so no shared keys",
+            View::Cells if !has_cell => "this agent has no cell: start it with -cell",
+            View::Catalog => return self.agent.registry().map(drop),
+            View::ConsistentKeys if consistency == Consistency::Linearizable => {
+                // Boxed, so that the futures of all other operations stay small.
+                return Box::pin(consistent::catch_up(node)).await;
+            }
+            View::Cluster | View::Topics | View::Store(_) | View::ConsistentKeys | View::Cells => {
+                return Ok(());
+            }
+        };
+        Err(Error::disabled(reason))
+    }
+
+    async fn layers(&self) -> Result<Layers, Error> {
+        if let Some(layers) = self.layers.get() {
+            return Ok(*layers);
+        }
+        let config = self.agent.node.config().await.ok_or(CommandError::Stopped)?;
+        Ok(*self.layers.get_or_init(|| Layers { has_topics: config.topics, has_store: config.kv }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use thane::{ErrorCode, ErrorKind};
+    use thane_wire::rpc::{ListCells, ListServices, ListSessions, ListTopics, ReadKeys, Shared};
+
+    use super::super::agent::ReadStats;
+    use super::super::testing::backend;
+    use super::*;
+
+    #[tokio::test]
+    async fn an_anonymous_caller_may_do_nothing_until_it_presents_the_token() {
+        let key = AuthKey::required("sesame");
+        let mut caller = Caller::new(&backend(Node::builder()).await, key.anonymous());
+        assert_eq!(caller.call(ReadStats).await.unwrap_err().code(), Some(ErrorCode::AuthRequired));
+        assert_eq!(caller.authenticate(&key, "wrong").unwrap_err().kind(), ErrorKind::Denied);
+        assert!(caller.call(ReadStats).await.is_err());
+        caller.authenticate(&key, "sesame").unwrap();
+        assert!(caller.authenticate(&key, "wrong").is_err());
+        assert!(caller.call(ReadStats).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_view_that_is_turned_off_is_an_error_and_never_an_empty_list() {
+        let mut caller = Caller::new(&backend(Node::builder()).await, Principal::Root);
+        for (error, remedy) in [
+            (caller.call(ListTopics).await.unwrap_err(), "disable_topics"),
+            (caller.call(ListSessions).await.unwrap_err(), "disable_topics"),
+            (caller.call(ReadKeys::default()).await.unwrap_err(), "disable_kv"),
+            (caller.call(Shared(ReadKeys::default())).await.unwrap_err(), "no cell"),
+            (caller.call(ListCells::default()).await.unwrap_err(), "-cell"),
+            (caller.call(ListServices::default()).await.unwrap_err(), "-services"),
+        ] {
+            assert_eq!(error.kind(), ErrorKind::Disabled, "{error}");
+            assert!(error.message().contains(remedy), "{error}");
+        }
+        let mut caller = Caller::new(&backend(Node::builder().topics(true).kv(true)).await, Principal::Root);
+        assert_eq!(caller.call(ListTopics).await, Ok(Vec::new()));
+        assert_eq!(caller.call(ReadKeys::default()).await, Ok(Vec::new()));
+    }
+}

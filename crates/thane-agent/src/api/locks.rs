@@ -1,0 +1,215 @@
+//! Sessions, and the locks that they hold. A lock is a consistent key with a holder.
+
+mod json;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::Error;
+use thane::consistent::{
+    Check, ConsistentStore, OnEnd, Pair, Scope, Session, SessionId, Step, Why, lock_key,
+};
+use thane_wire::rpc::{ChangeSession, ListSessions, LockEntry, LockTaken, SessionEntry, TakeLock};
+use tokio::time::{Instant, timeout_at};
+
+pub(crate) use self::json::{AcquiredLock, LockDocument, OpenedSession, SessionDocument};
+use super::consistent::{session_id, transact};
+use super::{Consistency, Context, Operation, View, doubtful_if_stopped};
+
+/// Maximum time that one request waits for a lock.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
+/// The lease of a session whose client names none.
+pub(crate) const LEASE_DEFAULT: Duration = Duration::from_secs(15);
+/// Minimum lease. A shorter one would expire during an ordinary leader election.
+pub(crate) const LEASE_MIN: Duration = Duration::from_secs(2);
+
+/// Opens a session. Its locks are deleted when it ends.
+#[derive(Debug)]
+pub(crate) struct OpenSession {
+    pub(crate) name: String,
+    pub(crate) lease_ms: u64,
+}
+
+impl Operation for OpenSession {
+    type Output = SessionId;
+    const VIEW: View = View::ConsistentKeys;
+
+    async fn run(self, cx: Context<'_>) -> Result<SessionId, Error> {
+        let (Self { name, lease_ms }, member) = (self, cx.node().name().to_owned());
+        let session = Session { name, member, lease_ms, on_end: OnEnd::Delete, ..Session::default() };
+        cx.node().consistent_kv().await?.open_session(session).await.map_err(doubtful_if_stopped)
+    }
+}
+
+/// Restarts the lease of a session.
+#[derive(Debug)]
+pub(crate) struct RenewSession(pub(crate) SessionId);
+
+impl Operation for RenewSession {
+    type Output = ();
+    const VIEW: View = View::ConsistentKeys;
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        Ok(cx.node().consistent_kv().await?.renew_session(self.0).await?)
+    }
+}
+
+/// Ends a session, and frees its locks.
+#[derive(Debug)]
+pub(crate) struct EndSession(pub(crate) SessionId);
+
+impl Operation for EndSession {
+    type Output = ();
+    const VIEW: View = View::ConsistentKeys;
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        cx.node().consistent_kv().await?.end_session(self.0).await.map_err(doubtful_if_stopped)
+    }
+}
+
+/// The RPC's single command for the three operations above.
+impl Operation for ChangeSession {
+    type Output = String;
+    const VIEW: View = View::ConsistentKeys;
+
+    async fn run(self, cx: Context<'_>) -> Result<String, Error> {
+        let Self { change, id, name, lease_ms } = self;
+        match change.as_str() {
+            "open" => OpenSession { name, lease_ms }.run(cx).await.map(|id| id.to_string()),
+            "renew" => RenewSession(session_id(&id)?).run(cx).await.map(|()| id),
+            "end" => EndSession(session_id(&id)?).run(cx).await.map(|()| id),
+            other => {
+                Err(Error::invalid(format!("{other:?} is no change of a session: open, renew and end are")))
+            }
+        }
+    }
+}
+
+/// Lists all sessions with their locks.
+#[derive(Debug)]
+pub(crate) struct ReadSessions(pub(crate) Consistency);
+
+impl Operation for ReadSessions {
+    type Output = Vec<SessionEntry>;
+    const VIEW: View = View::ConsistentKeys;
+
+    fn consistency(&self) -> Consistency {
+        self.0
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        Ok(cx.node().consistent_kv().await?.read(sessions))
+    }
+}
+
+/// Reads the local replica, so that `thane order status` can show the holders during an outage.
+impl Operation for ListSessions {
+    type Output = Vec<SessionEntry>;
+    const VIEW: View = View::ConsistentKeys;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        ReadSessions(Consistency::Local).run(cx).await
+    }
+}
+
+fn sessions(store: &ConsistentStore) -> Vec<SessionEntry> {
+    let lock = |key: &Arc<str>| {
+        let holder = store.get(key).and_then(|pair| pair.holder);
+        let (fence, time) = holder.map_or((0, 0), |holder| (holder.fence, holder.since));
+        LockEntry { key: key.to_string(), fence, time }
+    };
+    let entry = |(id, session): (SessionId, &Session)| SessionEntry {
+        id: id.to_string(),
+        name: session.name.clone(),
+        member: session.member.clone(),
+        lease_ms: session.lease_ms,
+        time: session.since,
+        locks: store.locks_of(id).map(lock).collect(),
+    };
+    store.sessions().map(entry).collect()
+}
+
+/// Acquires a lock, and waits for it if it is held. A lock that does not become free in time has the fence 0.
+impl Operation for TakeLock {
+    type Output = LockTaken;
+    const VIEW: View = View::ConsistentKeys;
+
+    async fn run(self, cx: Context<'_>) -> Result<LockTaken, Error> {
+        let Self { name, session, value, wait_ns } = self;
+        let (session, key) = (session_id(&session)?, lock_key(&name));
+        let kv = cx.node().consistent_kv().await?;
+        let until = Instant::now() + Duration::from_nanos(wait_ns).min(WAIT_MAX);
+        let mut changes = kv.changes(Scope::Key(key.to_string()));
+        loop {
+            let step = Step::Acquire { key: key.clone(), value: value.clone().into(), flags: 0, session };
+            match kv.transact(vec![step]).await {
+                Ok(taken) => {
+                    let fence = taken.first().and_then(|pair| pair.holder).map_or(0, |holder| holder.fence);
+                    return Ok(LockTaken { fence, holder: Vec::new() });
+                }
+                Err(error) if matches!(error.refusal(), Some(Why::Held | Why::Delayed)) => {
+                    if timeout_at(until, changes.next()).await.is_err() {
+                        let holder = kv.get(&key).map(|pair| pair.value.to_vec()).unwrap_or_default();
+                        return Ok(LockTaken { fence: 0, holder });
+                    }
+                }
+                Err(error) => return Err(doubtful_if_stopped(error)),
+            }
+        }
+    }
+}
+
+/// Frees a lock that the session holds. The session stays open.
+#[derive(Debug)]
+pub(crate) struct ReleaseLock<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) session: SessionId,
+}
+
+impl Operation for ReleaseLock<'_> {
+    type Output = ();
+    const VIEW: View = View::ConsistentKeys;
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let (key, session) = (lock_key(self.name), self.session);
+        // The key is deleted, as at the end of a session, so that free locks take no space.
+        let steps = vec![
+            Step::Check { key: key.clone(), is: Check::HeldBy(session) },
+            Step::Delete { key, expects: None },
+        ];
+        match transact(cx.node(), steps).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.kind() == thane::ErrorKind::NotFound => {
+                Err(Error::conflict(Why::NotHeld.to_string()))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Lists the locks that are held, or only the one with this name.
+#[derive(Debug)]
+pub(crate) struct ReadLocks<'a> {
+    pub(crate) name: Option<&'a str>,
+    pub(crate) consistency: Consistency,
+}
+
+impl Operation for ReadLocks<'_> {
+    type Output = Vec<LockDocument>;
+    const VIEW: View = View::ConsistentKeys;
+
+    fn consistency(&self) -> Consistency {
+        self.consistency
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let (kv, prefix) = (cx.node().consistent_kv().await?, lock_key(""));
+        let pairs = match self.name {
+            Some(name) => Vec::from_iter(kv.get(&lock_key(name))),
+            None => kv.list(&prefix),
+        };
+        let lock =
+            |pair: &Pair| Some(LockDocument::of(pair.key.strip_prefix(&*prefix)?, pair.holder?, &pair.value));
+        Ok(pairs.iter().filter_map(lock).collect())
+    }
+}

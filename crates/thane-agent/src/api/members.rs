@@ -1,0 +1,102 @@
+//! The members of the cluster.
+
+mod json;
+mod list;
+
+use std::sync::Arc;
+
+use thane::{Coordinate, Error, ErrorCode, ForceLeaveError, Member, MemberFilter, Prune};
+use thane_wire::rpc;
+use tracing::{info, warn};
+
+pub(crate) use self::json::{
+    CoordinateDocument, ForcedLeave, MemberEntry, Members, Protocol, RoundTrip, address, protocol,
+};
+use self::list::Listed;
+pub(super) use self::list::MemberList;
+use super::{Context, Operation, View};
+use crate::events::event::rpc_member;
+
+/// Lists all members. The result is shared between callers until the node learns something new.
+#[derive(Debug)]
+pub(crate) struct ListMembers;
+
+impl Operation for ListMembers {
+    type Output = Arc<Listed>;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        Ok(cx.backend.members.now(cx.node()).await)
+    }
+}
+
+/// Lists the members that match a filter.
+#[derive(Debug)]
+pub(crate) struct FindMembers(pub(crate) MemberFilter);
+
+impl Operation for FindMembers {
+    type Output = Vec<rpc::Member>;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let matches = compile(&self.0)?;
+        let listed = ListMembers.run(cx).await?;
+        Ok(listed.members.iter().filter(|member| matches(member)).map(rpc_member).collect())
+    }
+}
+
+pub(super) fn compile(filter: &MemberFilter) -> Result<impl Fn(&Member) -> bool + use<>, Error> {
+    filter.compile().map_err(|reason| Error::coded(ErrorCode::InvalidPattern, reason))
+}
+
+/// Declares that a failed member has left. With `prune`, the cluster also forgets it.
+#[derive(Debug)]
+pub(crate) struct ForceLeave<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) prune: bool,
+}
+
+impl Operation for ForceLeave<'_> {
+    type Output = ();
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let Self { name, prune } = self;
+        let (mode, note) = if prune { (Prune::Erase, " (prune)") } else { (Prune::Keep, "") };
+        info!(target: "agent", "Force leaving node{note}: {name}");
+        let result = cx.node().force_leave(name, mode).await.map_err(|error| match error {
+            // Serf's message.
+            ForceLeaveError::NotSpread(_) => {
+                Error::from(error).with_message("timed out broadcasting node removal")
+            }
+            error => error.into(),
+        });
+        result.inspect_err(|error| warn!(target: "agent", "failed to remove node: {error}"))
+    }
+}
+
+/// Reads a member's network coordinate. A member has none until this agent has probed it.
+#[derive(Debug)]
+pub(crate) struct ReadCoordinate<'a>(pub(crate) &'a str);
+
+impl Operation for ReadCoordinate<'_> {
+    type Output = Option<Coordinate>;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        Ok(cx.node().cached_coordinate(self.0).await)
+    }
+}
+
+/// Reads the name of the member that this agent is.
+#[derive(Debug)]
+pub(crate) struct ReadOwnName;
+
+impl Operation for ReadOwnName {
+    type Output = String;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<String, Error> {
+        Ok(cx.node().name().to_owned())
+    }
+}

@@ -1,0 +1,112 @@
+//! A cached list of members for clients, valid until the node has news.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use thane::{Member, Node};
+use thane_wire::rpc::ResponseBody;
+
+use crate::events::event::rpc_member;
+
+/// The latest list that was requested.
+#[derive(Debug, Default)]
+pub(crate) struct MemberList {
+    kept: Mutex<Kept>,
+}
+
+#[derive(Debug, Default)]
+struct Kept {
+    list: Option<Arc<Listed>>,
+    /// Whether it was requested since the last check.
+    is_wanted: bool,
+}
+
+/// All members at one moment.
+#[derive(Debug)]
+pub(crate) struct Listed {
+    /// The [`Node::revision`] from before the list was made.
+    revision: u64,
+    pub(crate) members: Vec<Member>,
+    /// The body of the answer that lists them all.
+    body: OnceLock<Bytes>,
+}
+
+impl MemberList {
+    /// The members now. Asks the node only if it may know something new.
+    pub(crate) async fn now(&self, node: &Node) -> Arc<Listed> {
+        let revision = node.revision();
+        let before = {
+            let mut kept = self.lock();
+            kept.is_wanted = true;
+            kept.list.clone()
+        };
+        if let Some(listed) = before.as_ref().filter(|listed| listed.revision == revision) {
+            return Arc::clone(listed);
+        }
+        let members = node.members().await;
+        // Most news of a node changes nothing here, and encoding a large cluster takes long.
+        let body = match before {
+            Some(before) if looks_same(&before.members, &members) => before.body.clone(),
+            _ => OnceLock::new(),
+        };
+        let listed = Arc::new(Listed { revision, members, body });
+        self.lock().list = Some(Arc::clone(&listed));
+        listed
+    }
+
+    /// Frees the list if it was not requested since the last call.
+    pub(in crate::api) fn tidy(&self) {
+        let mut kept = self.lock();
+        if !std::mem::take(&mut kept.is_wanted) {
+            kept.list = None;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Kept> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Listed {
+    /// The encoded body of the answer that lists all members.
+    pub(crate) fn body(&self) -> Bytes {
+        let encoded = || {
+            let mut bytes: Vec<u8> = Vec::new();
+            ResponseBody::Members(self.members.iter().map(rpc_member).collect()).encode(&mut bytes);
+            bytes.into()
+        };
+        self.body.get_or_init(encoded).clone()
+    }
+}
+
+/// Whether clients get the same list from both.
+fn looks_same(before: &[Member], now: &[Member]) -> bool {
+    let looks = |member: &Member| (member.addr, member.status, member.versions);
+    before.len() == now.len()
+        && before.iter().zip(now).all(|(before, now)| {
+            looks(before) == looks(now) && before.name == now.name && before.meta == now.meta
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn what_is_new_is_listed_at_once_and_what_is_not_is_encoded_once() {
+        let node = Node::builder().name("a").bind("127.0.0.1:0").start().await.unwrap();
+        let list = MemberList::default();
+        let first: Bytes = list.now(&node).await.body();
+        // An event is news that does not change the list.
+        node.user_event("e", "", thane::Coalesce::No).await.unwrap();
+        assert_eq!(list.now(&node).await.body().as_ptr(), first.as_ptr());
+        node.set_tags([("role".to_owned(), "web".to_owned())].into()).await.unwrap();
+        let listed: Arc<Listed> = list.now(&node).await;
+        assert_eq!(listed.members[0].tags()["role"], "web");
+        assert_ne!(listed.body(), first);
+        list.tidy();
+        assert!(list.lock().list.is_some(), "somebody has asked since the start");
+        list.tidy();
+        assert!(list.lock().list.is_none());
+    }
+}

@@ -1,0 +1,221 @@
+//! The voters, and whether messages can be ordered.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use thane_wire::rpc::{Explanation, OrderVoter, SessionEntry};
+
+use crate::api::locks::SessionDocument;
+use crate::format::span;
+
+/// How the voters are.
+#[derive(Serialize)]
+pub(crate) struct OrderDocument<'a> {
+    /// Whether messages can be ordered.
+    works: bool,
+    /// The number of further voters that may fail.
+    may_fail: usize,
+    /// The number of voters that must be present.
+    needed: usize,
+    /// The missing ones, if nothing can be ordered.
+    missing: &'a [MissingVoter],
+    voters: Vec<VoterEntry<'a>>,
+    /// Sessions, which can hold locks.
+    sessions: Vec<SessionDocument<'a>>,
+}
+
+impl<'a> OrderDocument<'a> {
+    pub(crate) fn of(
+        voters: &'a [OrderVoter],
+        outlook: &Outlook,
+        missing: &'a [MissingVoter],
+        sessions: &'a [SessionEntry],
+    ) -> Self {
+        let Outlook { works, may_fail, needed, .. } = *outlook;
+        let voters = voters.iter().map(VoterEntry::of).collect();
+        let sessions = sessions.iter().map(SessionDocument::of).collect();
+        Self { works, may_fail, needed, missing, voters, sessions }
+    }
+}
+
+#[derive(Serialize)]
+struct VoterEntry<'a> {
+    group: u64,
+    member: &'a str,
+    state: &'a str,
+    decided: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    behind: Option<u64>,
+    write_us: u64,
+    slowest_write_us: u64,
+    disk_used: u64,
+    disk_free: u64,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    problem: &'a str,
+}
+
+impl<'a> VoterEntry<'a> {
+    fn of(voter: &'a OrderVoter) -> Self {
+        Self {
+            group: voter.group,
+            member: &voter.member,
+            state: &voter.state,
+            decided: voter.decided,
+            behind: u64::try_from(voter.behind).ok(),
+            write_us: voter.sync,
+            slowest_write_us: voter.slowest,
+            disk_used: voter.used,
+            disk_free: voter.free,
+            problem: &voter.problem,
+        }
+    }
+}
+
+/// A voter that is needed and takes no part.
+#[derive(Debug, Serialize, PartialEq, Eq)]
+pub(crate) struct MissingVoter {
+    member: String,
+    /// For how long it has been gone, as the agent that was asked has seen it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seconds: Option<u64>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    problem: String,
+}
+
+impl MissingVoter {
+    /// `why`: the agent's explanation of the member. One that it has forgotten has none.
+    pub(crate) fn of(voter: &OrderVoter, why: Option<&Explanation>) -> Self {
+        let why = why.filter(|it| voter.state == "unreachable" && it.state != "alive");
+        let nanos = why.map(|it| u64::try_from(it.now_ns.saturating_sub(it.since_ns)).unwrap_or(0));
+        let seconds = nanos.map(|nanos| Duration::from_nanos(nanos).as_secs());
+        Self { member: voter.member.clone(), seconds, problem: voter.problem.clone() }
+    }
+
+    pub(crate) fn sentence(&self) -> String {
+        let Self { member, seconds, problem } = self;
+        match seconds {
+            _ if !problem.is_empty() => format!("{member} takes no part: {problem}"),
+            Some(0) => format!("{member} has just gone."),
+            Some(seconds) => format!("{member} has been gone for {}.", span(Duration::from_secs(*seconds))),
+            None => format!("{member} cannot be reached."),
+        }
+    }
+}
+
+/// An assessment of the voters.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Outlook {
+    /// Whether messages can be ordered.
+    pub(crate) works: bool,
+    /// The number of further voters that may fail.
+    pub(crate) may_fail: usize,
+    /// The number of voters that must be present, and of those that are.
+    needed: usize,
+    there: usize,
+    voters: usize,
+    group: u64,
+}
+
+impl Outlook {
+    /// Of the group that is worst off.
+    pub(crate) fn of(voters: &[OrderVoter]) -> Self {
+        let groups = (0..=voters.iter().map(|it| it.group).max().unwrap_or_default()).map(|group: u64| {
+            let votes = || voters.iter().filter(|it| it.group == group && it.state != "learns");
+            let there = votes().filter(|it| matches!(it.state.as_str(), "leads" | "follows")).count();
+            let (all, has_leader) = (votes().count(), votes().any(|it| it.state == "leads"));
+            let needed = all / 2 + 1;
+            // A leader that was cut off from the others may not have noticed.
+            let works = has_leader && there >= needed;
+            Self { works, may_fail: there.saturating_sub(needed), needed, there, voters: all, group }
+        });
+        groups.min_by_key(|it| (it.works, it.may_fail)).unwrap_or_default()
+    }
+
+    pub(crate) fn sentence(&self) -> String {
+        match self {
+            Self { works: false, needed, there, voters, .. } if there < needed => format!(
+                "Nothing can be ordered: {there} of {voters} voters can take part, and {needed} are needed."
+            ),
+            Self { works: false, .. } => {
+                "Nobody leads: nothing can be ordered until one is elected.".to_owned()
+            }
+            Self { voters: 1, .. } => "There is one voter. If it fails, nothing can be ordered.".to_owned(),
+            Self { may_fail: 0, .. } => "If one more fails, nothing can be ordered.".to_owned(),
+            Self { may_fail: 1, .. } => "If one more fails, the others go on.".to_owned(),
+            Self { may_fail, .. } => format!("If {may_fail} more fail, the others go on."),
+        }
+    }
+
+    /// The voters that are missing, if nothing can be ordered.
+    pub(crate) fn missing<'a>(&self, voters: &'a [OrderVoter]) -> impl Iterator<Item = &'a OrderVoter> {
+        let Self { works, group, .. } = *self;
+        let is_missing = move |it: &&OrderVoter| {
+            !works && it.group == group && matches!(it.state.as_str(), "unreachable" | "rests")
+        };
+        voters.iter().filter(is_missing)
+    }
+
+    /// The remedy if nothing can be ordered.
+    pub(crate) fn remedy(&self, missing: &[MissingVoter]) -> String {
+        if self.there >= self.needed || missing.is_empty() {
+            return "An election takes a second or two; then look again.".to_owned();
+        }
+        if missing.iter().all(|it| !it.problem.is_empty()) {
+            return "Mend what they name. If most voters are lost for good, see 'thane order recover -h'."
+                .to_owned();
+        }
+        let gone: Vec<_> =
+            missing.iter().filter(|it| it.problem.is_empty()).map(|it| it.member.as_str()).collect();
+        format!(
+            "Start the agents of {} again, with their -data-dir. If those are lost for good, one voter can go on alone: 'thane order recover -h'.",
+            gone.join(", ")
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_outlook_is_that_of_the_group_that_is_worst_off() {
+        let voter =
+            |group: u64, state: &str| OrderVoter { group, state: state.into(), ..OrderVoter::default() };
+        let outlook = |states: &[(u64, &str)]| {
+            let voters: Vec<OrderVoter> = states.iter().map(|(group, state)| voter(*group, state)).collect();
+            let Outlook { works, may_fail, .. } = Outlook::of(&voters);
+            (works, may_fail)
+        };
+        let all: [(u64, &str); 3] = [(0, "leads"), (0, "follows"), (0, "follows")];
+        assert_eq!(outlook(&all), (true, 1));
+        assert_eq!(outlook(&[all[0], all[1], (0, "unreachable"), (0, "learns")]), (true, 0));
+        assert_eq!(outlook(&[all[1], (0, "unreachable"), (0, "rests")]), (false, 0));
+        assert_eq!(outlook(&[all[0], (0, "unreachable"), (0, "unreachable")]), (false, 0));
+        assert_eq!(outlook(&[all[0], all[1], all[2], (1, "leads"), (1, "rests"), (1, "follows")]), (true, 0));
+        assert_eq!(outlook(&[]), (false, 0));
+    }
+
+    #[test]
+    fn without_a_majority_it_says_whom_it_takes() {
+        let voter = |member: &str, state: &str| OrderVoter {
+            member: member.into(),
+            state: state.into(),
+            ..OrderVoter::default()
+        };
+        let outlook =
+            Outlook::of(&[voter("a", "follows"), voter("b", "unreachable"), voter("c", "unreachable")]);
+        assert_eq!(
+            outlook.sentence(),
+            "Nothing can be ordered: 1 of 3 voters can take part, and 2 are needed."
+        );
+        let missing = |seconds: Option<u64>, problem: &str| MissingVoter {
+            member: "b".to_owned(),
+            seconds,
+            problem: problem.to_owned(),
+        };
+        assert_eq!(missing(Some(90), "").sentence(), "b has been gone for 90s.");
+        assert_eq!(missing(None, "").sentence(), "b cannot be reached.");
+        assert_eq!(missing(None, "disk full").sentence(), "b takes no part: disk full");
+        assert!(outlook.remedy(&[missing(None, "")]).starts_with("Start the agents of b again"));
+    }
+}

@@ -1,0 +1,85 @@
+//! Queries to the members, and responses to theirs.
+
+mod json;
+mod pending;
+
+use std::time::Duration;
+
+use thane::{Error, ErrorCode, Query, QueryReplies};
+use thane_wire::rpc::{self, error_text};
+use tracing::{debug, warn};
+
+pub(crate) use self::json::QueryAnswers;
+pub(crate) use self::pending::PendingQueries;
+use super::{Context, Operation, View};
+use crate::events::event::respond;
+use crate::format::go_quote;
+
+/// Names that begin so are the members' own. (Serf: `internal_query.go`.)
+const INTERNAL_PREFIX: &str = "_serf_";
+
+/// The one of them that clients may ask, without a payload: all acknowledge it and none answers.
+const PING: &str = "_serf_ping";
+
+/// Starts a query. There are no replies if its timeout is over before it begins.
+impl Operation for rpc::Query {
+    type Output = Option<QueryReplies>;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let name = self.name.clone();
+        let shown = go_quote(&String::from_utf8_lossy(self.payload.as_deref().unwrap_or_default()));
+        let Some(query) = to_query(self)? else { return Ok(None) };
+        debug!(target: "agent", "Requesting query send: {name}. Payload: {shown}");
+        let replies = cx.node().query(query).await;
+        Ok(Some(replies.inspect_err(|error| warn!(target: "agent", "failed to start user query: {error}"))?))
+    }
+}
+
+/// Converts a client's query. `None` if its timeout is over before it begins.
+///
+/// # Errors
+/// In Serf's words, if clients may not send it.
+fn to_query(request: rpc::Query) -> Result<Option<Query>, Error> {
+    let payload = request.payload.unwrap_or_default();
+    if request.name.starts_with(INTERNAL_PREFIX) && (request.name != PING || !payload.is_empty()) {
+        return Err(Error::coded(
+            ErrorCode::ReservedQueryName,
+            format!("Queries cannot contain the '{INTERNAL_PREFIX}' prefix"),
+        ));
+    }
+    let Ok(timeout) = u64::try_from(request.timeout_ns) else { return Ok(None) };
+    let mut query = Query::new(request.name)
+        .payload(payload)
+        .to_nodes(request.filter_nodes.unwrap_or_default())
+        .relay_factor(request.relay_factor)
+        .timeout(Duration::from_nanos(timeout));
+    for (tag, expression) in request.filter_tags.unwrap_or_default() {
+        query = query.to_tag(tag, expression);
+    }
+    if request.request_ack {
+        query = query.acks();
+    }
+    if !request.end_when_answered {
+        query = query.until_deadline();
+    }
+    Ok(Some(query))
+}
+
+/// Responds to a query that a stream has delivered to the client.
+#[derive(Debug)]
+pub(crate) struct Respond<'a> {
+    pub(crate) pending: &'a PendingQueries,
+    pub(crate) id: u64,
+    pub(crate) payload: Vec<u8>,
+}
+
+impl Operation for Respond<'_> {
+    type Output = ();
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let query = self.pending.find(self.id, cx.node().now());
+        respond(&query.ok_or_else(|| Error::not_found(error_text::INVALID_QUERY_ID))?, self.payload).await
+    }
+}

@@ -1,0 +1,165 @@
+//! The catalog of services, and this agent's own services and checks.
+
+use std::time::Duration;
+
+use thane::Error;
+use thane::services::{Check, Instance, Subject};
+use thane_services::definition::{self, Problem};
+use thane_services::{RegistryError, Source};
+use thane_wire::rpc::{
+    CheckEntry, DeregisterService, ListChecks, ListServices, MaintainService, RegisterServices, ServiceEntry,
+    ServicesChanged, WaitForServices,
+};
+
+use super::{Agent, Context, Operation, View};
+
+/// The longest time for which a client may wait in one request.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+fn entry(instance: &Instance) -> ServiceEntry {
+    let service = &instance.service;
+    ServiceEntry {
+        name: service.name.clone(),
+        id: service.id.clone(),
+        node: instance.node.name.to_string(),
+        address: instance.address().to_owned(),
+        port: service.port,
+        health: instance.health().to_string(),
+        tags: service.tags.clone(),
+        meta: service.meta.clone(),
+    }
+}
+
+impl Operation for ListServices {
+    type Output = Vec<ServiceEntry>;
+    const VIEW: View = View::Catalog;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let Self { name } = self;
+        let services = cx.node().services();
+        let catalog = services.catalog().read();
+        Ok(if name.is_empty() {
+            catalog.instances().map(entry).collect()
+        } else {
+            catalog.service(&name).map(entry).collect()
+        })
+    }
+}
+
+impl Operation for ListChecks {
+    type Output = Vec<CheckEntry>;
+    const VIEW: View = View::Catalog;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let Self { service, node } = self;
+        // The agent knows the newest outputs of its own checks, and others hear of them when a state changes.
+        let own = cx.agent().registry()?.checks();
+        let own_name = cx.node().name();
+        let entry = |node: &str, of: Option<&Instance>, check: &Check| CheckEntry {
+            id: check.id.clone(),
+            name: check.name.clone(),
+            notes: check.notes.clone(),
+            kind: check.kind.clone(),
+            node: node.to_owned(),
+            service: of.map_or_else(String::new, |it| it.service.name.clone()),
+            service_id: of.map_or_else(String::new, |it| it.service.id.clone()),
+            health: check.health.to_string(),
+            output: match own.iter().find(|it| node == own_name && it.check.id == check.id) {
+                Some(newest) => newest.check.output.clone(),
+                None => check.output.clone(),
+            },
+        };
+        let services = cx.node().services();
+        let catalog = services.catalog().read();
+        let mut checks = Vec::new();
+        for it in catalog.nodes().filter(|it| node.is_empty() || *it.name == *node) {
+            let on_node: Vec<_> = catalog.on_node(it).collect();
+            let is_wanted =
+                |of: &Instance| service.is_empty() || of.service.name.eq_ignore_ascii_case(&service);
+            if on_node.iter().any(|of| is_wanted(of)) || service.is_empty() {
+                checks.extend(it.checks.iter().map(|check| entry(&it.name, None, check)));
+            }
+            for of in on_node.into_iter().filter(|of| is_wanted(of)) {
+                checks.extend(of.service.checks.iter().map(|check| entry(&it.name, Some(of), check)));
+            }
+        }
+        Ok(checks)
+    }
+}
+
+impl Operation for WaitForServices {
+    type Output = ServicesChanged;
+    const VIEW: View = View::Catalog;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let mut changes = cx.node().services().catalog().watch(Subject::Any);
+        let wait = Duration::from_nanos(self.wait_ns).min(WAIT_MAX);
+        // Without news until then, the client learns that nothing has changed.
+        _ = tokio::time::timeout(wait, changes.wait_for(|changed| *changed > self.after)).await;
+        let changed = *changes.borrow();
+        Ok(ServicesChanged { changed })
+    }
+}
+
+impl Operation for RegisterServices {
+    type Output = Vec<String>;
+    const VIEW: View = View::Catalog;
+
+    async fn run(self, cx: Context<'_>) -> Result<Vec<String>, Error> {
+        let Self { file, text } = self;
+        let registry = cx.agent().registry()?.clone();
+        let read = definition::files::read_contents(&file, &text).map_err(|problems| {
+            Error::invalid(problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("\n"))
+        })?;
+        let Some(definitions) = read else {
+            return Err(Error::invalid(format!("{file}: there is no service and no check in it")));
+        };
+        let services: Vec<_> = definitions.services.into_iter().map(|it| it.definition).collect();
+        let checks = definitions.checks.into_iter().map(|it| it.definition).collect();
+        let ids = services.iter().map(|it| it.service.id.clone()).collect();
+        registry.register_all(services, checks, Source::Program).await?;
+        Ok(ids)
+    }
+}
+
+impl Operation for DeregisterService {
+    type Output = ();
+    const VIEW: View = View::Catalog;
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let Self { id } = self;
+        let removed = cx.agent().registry()?.deregister_service(&id);
+        removed.await.map_err(|refused| explained(cx.agent(), refused))
+    }
+}
+
+impl Operation for MaintainService {
+    type Output = ();
+    const VIEW: View = View::Catalog;
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let Self { id, begins, reason } = self;
+        let registry = cx.agent().registry()?;
+        let reason = begins.then_some(reason);
+        let maintained = if id.is_empty() {
+            registry.maintain_node(reason).await
+        } else {
+            registry.maintain_service(&id, reason).await
+        };
+        maintained.map_err(|refused| explained(cx.agent(), refused))
+    }
+}
+
+/// Only the agent of a service can change it, and the catalog knows which one that is.
+fn explained(agent: &Agent, refused: RegistryError) -> Error {
+    let RegistryError::UnknownService(id) = &refused else { return refused.into() };
+    let services = agent.node.services();
+    let catalog = services.catalog().read();
+    match catalog.instances().find(|it| it.service.id == *id) {
+        Some(found) => Error::not_found(format!(
+            "the service {id:?} is one of {}: name that agent with -rpc-addr",
+            found.node.owner
+        )),
+        None => refused.into(),
+    }
+}

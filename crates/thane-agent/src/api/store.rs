@@ -1,0 +1,231 @@
+//! The eventually consistent store, and the store that all cells share.
+
+mod json;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use thane::kv::{Action, Edit, Kv, Status, Update, Watch};
+use thane::{CommandError, Error};
+use thane_wire::rpc::{
+    EditAction, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeysStatus, ReadKeys, Shared, WatchKeys, WriteKeys,
+    Written,
+};
+use tokio::time::timeout;
+
+pub(crate) use self::json::{EditDocument, KeyDocument, StoreStatus};
+pub(super) use self::json::{decoded, timestamp, version};
+use super::{Caller, Context, Operation, View, doubtful_if_stopped};
+use crate::events::kv::{Store, entry, size};
+
+/// Entries in one answer, unless the client asks for fewer.
+const ENTRIES_MAX: usize = 1024;
+/// About how many bytes they have. A longer one comes alone.
+const ANSWER_BYTES: usize = 1 << 20;
+/// The longest time for which a client may wait for an update in one request.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// Watches of one client.
+const WATCHES_MAX: usize = 64;
+
+/// An operation that works on either store. By itself it uses the cluster's store, and in [`Shared`] the fleet's.
+pub(crate) trait StoreOperation: Send {
+    type Output: Send;
+
+    fn apply(self, kv: Kv, cx: Context<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+}
+
+impl<O: StoreOperation> Operation for O {
+    type Output = O::Output;
+    const VIEW: View = View::Store(Store::Own);
+
+    async fn run(self, cx: Context<'_>) -> Result<O::Output, Error> {
+        self.apply(cx.node().kv(), cx).await
+    }
+}
+
+impl<O: StoreOperation> Operation for Shared<O> {
+    type Output = O::Output;
+    const VIEW: View = View::Store(Store::Shared);
+
+    async fn run(self, cx: Context<'_>) -> Result<O::Output, Error> {
+        self.0.apply(cx.node().shared(), cx).await
+    }
+}
+
+impl Caller {
+    /// Like [`Caller::call`], for a store that is chosen at run time.
+    pub(crate) async fn call_on<O: StoreOperation>(
+        &mut self,
+        store: Store,
+        operation: O,
+    ) -> Result<O::Output, Error> {
+        match store {
+            Store::Own => self.call(operation).await,
+            Store::Shared => self.call(Shared(operation)).await,
+        }
+    }
+}
+
+/// Reads one key, or one page of the keys with a prefix.
+impl StoreOperation for ReadKeys {
+    type Output = Vec<KeyEntry>;
+
+    async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Vec<KeyEntry>, Error> {
+        if self.is_whole {
+            return Ok(kv.get(&self.prefix).as_ref().map(entry).into_iter().collect());
+        }
+        let count = match usize::try_from(self.count) {
+            Ok(count @ 1..ENTRIES_MAX) => count,
+            _ => ENTRIES_MAX,
+        };
+        let after = Some(self.after.as_str()).filter(|after| !after.is_empty());
+        Ok(first_that_fit(kv.list_after(&self.prefix, after, count).iter().map(entry).collect()))
+    }
+}
+
+fn first_that_fit(entries: Vec<KeyEntry>) -> Vec<KeyEntry> {
+    let mut bytes = 0;
+    let fits = |it: &KeyEntry| {
+        let is_first = bytes == 0;
+        bytes += size(it);
+        is_first || bytes <= ANSWER_BYTES
+    };
+    entries.into_iter().take_while(fits).collect()
+}
+
+impl StoreOperation for WriteKeys {
+    type Output = Written;
+
+    async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Written, Error> {
+        let edits = self.edits.into_iter().map(edit).collect::<Result<Vec<_>, _>>()?;
+        Ok(Written { sums: kv.write(edits).await.map_err(doubtful_if_stopped)? })
+    }
+}
+
+fn edit(edit: KeyEdit) -> Result<Edit, Error> {
+    let action =
+        edit.action().ok_or_else(|| Error::invalid(format!("the store knows no edit {:?}", edit.action)))?;
+    let KeyEdit { key, name, value, by, expects, lasts_ms, .. } = edit;
+    let action = match action {
+        EditAction::Put => Action::Put(value.into()),
+        EditAction::Delete => Action::Delete,
+        EditAction::Count => Action::Count(by),
+        EditAction::Insert => Action::Insert(name),
+        EditAction::Remove => Action::Remove(name),
+        EditAction::PutField => Action::PutField(name, value.into()),
+        EditAction::RemoveField => Action::RemoveField(name),
+    };
+    Ok(Edit { key, action, expects, lasts: (lasts_ms > 0).then(|| Duration::from_millis(lasts_ms)) })
+}
+
+/// A watch belongs to the caller that began it.
+impl StoreOperation for WatchKeys {
+    type Output = KeyUpdates;
+
+    async fn apply(self, kv: Kv, cx: Context<'_>) -> Result<KeyUpdates, Error> {
+        cx.watches.next(&kv, self).await
+    }
+}
+
+impl StoreOperation for KeysStatus {
+    type Output = BTreeMap<String, String>;
+
+    async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Self::Output, Error> {
+        Ok(numbers(&kv.status().await?))
+    }
+}
+
+/// Reads the store in a way that the other operations do not offer, as the web UI does to list directories.
+pub(crate) struct InspectStore<F>(pub(crate) F);
+
+impl<T: Send, F: FnOnce(&Kv) -> T + Send> StoreOperation for InspectStore<F> {
+    type Output = T;
+
+    async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<T, Error> {
+        Ok(self.0(&kv))
+    }
+}
+
+/// The numbers of the store by name, for clients and for the doctor.
+pub(super) fn numbers(status: &Status) -> BTreeMap<String, String> {
+    let Status { keys, bytes, conflicts, writers, watches, spreading, to_come, differs, .. } = *status;
+    [
+        ("keys", keys),
+        ("bytes", bytes),
+        ("conflicts", conflicts),
+        ("writers", writers),
+        ("watches", watches),
+        ("spreading", spreading),
+        ("to_come", to_come),
+        ("differs", differs),
+        ("complete", status.is_complete.into()),
+        ("kept", status.is_kept.into()),
+    ]
+    .map(|(name, number)| (name.to_owned(), number.to_string()))
+    .into()
+}
+
+/// The watches of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Watches {
+    all: BTreeMap<u64, Watch>,
+    last: u64,
+}
+
+impl Watches {
+    /// The next updates of a watch: those that are there, or the first that comes within the time that the client waits.
+    async fn next(&mut self, kv: &Kv, request: WatchKeys) -> Result<KeyUpdates, Error> {
+        let number = if request.watch == 0 { self.begin(kv, &request.prefix)? } else { request.watch };
+        let watch = self.all.get_mut(&number).ok_or_else(|| {
+            Error::not_found("this connection has no such watch; begin one with the number 0")
+        })?;
+        let mut updates = Vec::new();
+        let mut bytes = 0;
+        let mut wait = Duration::from_nanos(request.wait_ns).min(WAIT_MAX);
+        while updates.len() < ENTRIES_MAX && bytes < ANSWER_BYTES {
+            // Present entries arrive at once.
+            let Ok(update) = timeout(wait, watch.next()).await else { break };
+            wait = Duration::ZERO;
+            updates.push(match update.ok_or(CommandError::Stopped)? {
+                Update::Is(it) => {
+                    let it = entry(&it);
+                    bytes += size(&it);
+                    KeyUpdate::Is(it)
+                }
+                Update::Gone(key) => KeyUpdate::Gone(key.to_string()),
+                Update::Complete => KeyUpdate::Complete,
+                Update::Again => KeyUpdate::Again,
+            });
+        }
+        Ok(KeyUpdates { watch: number, updates })
+    }
+
+    fn begin(&mut self, kv: &Kv, prefix: &str) -> Result<u64, Error> {
+        if self.all.len() >= WATCHES_MAX {
+            return Err(Error::overloaded(format!(
+                "This connection has {WATCHES_MAX} watches already; open another one"
+            )));
+        }
+        let watch = kv.watch(prefix)?;
+        self.last += 1;
+        self.all.insert(self.last, watch);
+        Ok(self.last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use thane_wire::rpc::KeyValue;
+
+    use super::*;
+
+    #[test]
+    fn an_answer_is_bounded_but_never_empty() {
+        let entries = |bytes: usize, count: usize| {
+            vec![KeyEntry { value: KeyValue::Value(vec![0; bytes]), ..KeyEntry::default() }; count]
+        };
+        assert_eq!(first_that_fit(entries(ANSWER_BYTES * 2, 3)).len(), 1);
+        assert_eq!(first_that_fit(entries(ANSWER_BYTES / 4 + 1, 9)).len(), 3);
+        assert_eq!(first_that_fit(entries(1, 9)).len(), 9);
+    }
+}

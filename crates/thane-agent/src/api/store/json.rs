@@ -1,0 +1,298 @@
+//! Keys of the store.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use thane::Error;
+use thane_wire::rpc::{EditAction, KeyEdit, KeyEntry, KeyValue};
+
+use crate::goflags::{GoDuration, parse_duration};
+
+/// A key in JSON. Exactly one of its fields has the value.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KeyDocument {
+    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// A value that is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    counter: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    set: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    map: Option<BTreeMap<String, FieldValue>>,
+    /// When the lease expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ends: Option<String>,
+    /// Ignored by `import`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
+    /// Concurrent values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    others: Option<Vec<KeyDocument>>,
+    /// The key was deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gone: Option<bool>,
+}
+
+/// The value of a field: text, or an object with the bytes in base64.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum FieldValue {
+    Text(String),
+    Bytes { base64: String },
+}
+
+/// A time in milliseconds since 1970 as text; `None` for 0.
+pub(crate) fn timestamp(milliseconds: u64) -> Option<String> {
+    let time = i64::try_from(milliseconds).ok().filter(|time: &i64| *time > 0);
+    Some(Timestamp::from_millisecond(time?).ok()?.to_string())
+}
+
+const NO_VALUE: &str = r#"it must have one of "value", "base64", "counter", "set" and "map""#;
+
+fn text(value: &[u8]) -> Result<String, String> {
+    String::from_utf8(value.to_vec()).map_err(|_no_text| STANDARD.encode(value))
+}
+
+pub(crate) fn decoded(text: &str) -> Result<Vec<u8>, Error> {
+    STANDARD.decode(text).map_err(|error| Error::invalid(format!("its base64 is none: {error}")))
+}
+
+/// Parses the version of a key. JSON has it as a string, because it exceeds the integers of JavaScript.
+pub(crate) fn version(text: &str) -> Result<u64, Error> {
+    text.parse().map_err(|_error| Error::invalid(format!("'{text}' is no version of a key")))
+}
+
+impl KeyDocument {
+    pub(crate) fn of(entry: &KeyEntry) -> Self {
+        let others: Vec<Self> = entry.others.iter().map(Self::of_value).collect();
+        Self {
+            time: timestamp(entry.time),
+            ends: timestamp(entry.ends),
+            version: Some(entry.version.to_string()),
+            others: (!others.is_empty()).then_some(others),
+            ..Self::exported(entry)
+        }
+    }
+
+    /// A counter with this sum.
+    pub(crate) fn counter(key: &str, sum: i64) -> Self {
+        Self { key: key.to_owned(), counter: Some(sum), ..Self::default() }
+    }
+
+    pub(crate) fn gone(key: &str) -> Self {
+        Self { key: key.to_owned(), gone: Some(true), ..Self::default() }
+    }
+
+    /// Without the fields that differ between members or change with time.
+    pub(crate) fn exported(entry: &KeyEntry) -> Self {
+        Self { key: entry.key.clone(), ends: timestamp(entry.ends), ..Self::of_value(&entry.value) }
+    }
+
+    fn of_value(value: &KeyValue) -> Self {
+        let mut document = Self::default();
+        match value {
+            KeyValue::Value(value) => match text(value) {
+                Ok(text) => document.value = Some(text),
+                Err(base64) => document.base64 = Some(base64),
+            },
+            KeyValue::Counter(sum) => document.counter = Some(*sum),
+            KeyValue::Set(elements) => document.set = Some(elements.clone()),
+            KeyValue::Map(fields) => {
+                let field = |(name, value): (&String, &Vec<u8>)| {
+                    let value =
+                        text(value).map_or_else(|base64| FieldValue::Bytes { base64 }, FieldValue::Text);
+                    (name.clone(), value)
+                };
+                document.map = Some(fields.iter().map(field).collect());
+            }
+        }
+        document
+    }
+
+    /// The key and its value for consistent keys, which have no types: what has one becomes JSON.
+    pub(crate) fn plain(self) -> Result<(String, Vec<u8>), Error> {
+        let json =
+            |value: serde_json::Result<Vec<u8>>| value.map_err(|error| Error::internal(error.to_string()));
+        let value = match (self.value, self.base64, self.counter, self.set, self.map) {
+            (Some(value), None, None, None, None) => value.into_bytes(),
+            (None, Some(base64), None, None, None) => decoded(&base64)?,
+            (None, None, Some(sum), None, None) => sum.to_string().into_bytes(),
+            (None, None, None, Some(set), None) => json(serde_json::to_vec(&set))?,
+            (None, None, None, None, Some(map)) => json(serde_json::to_vec(&map))?,
+            _ => return Err(Error::invalid(NO_VALUE)),
+        };
+        Ok((self.key, value))
+    }
+
+    /// The edits that create the key, whatever it was before.
+    pub(crate) fn edits(self) -> Result<Vec<KeyEdit>, Error> {
+        let lasts_ms = match &self.ends {
+            None => 0,
+            Some(ends) => {
+                let ends: Timestamp =
+                    ends.parse().map_err(|error| Error::invalid(format!("\"ends\" is no time: {error}")))?;
+                let left: i64 = ends.as_millisecond() - Timestamp::now().as_millisecond();
+                match u64::try_from(left) {
+                    Ok(left @ 1..) => left,
+                    _ => return Ok(Vec::new()),
+                }
+            }
+        };
+        let edit = |action| KeyEdit { lasts_ms, ..KeyEdit::new(&self.key, action) };
+        let mut edits = match (self.value, self.base64, self.counter, self.set, self.map) {
+            (Some(value), None, None, None, None) => {
+                return Ok(vec![KeyEdit { value: value.into_bytes(), ..edit(EditAction::Put) }]);
+            }
+            (None, Some(base64), None, None, None) => {
+                return Ok(vec![KeyEdit { value: decoded(&base64)?, ..edit(EditAction::Put) }]);
+            }
+            (None, None, Some(by), None, None) => vec![KeyEdit { by, ..edit(EditAction::Count) }],
+            (None, None, None, Some(set), None) => {
+                set.into_iter().map(|name| KeyEdit { name, ..edit(EditAction::Insert) }).collect()
+            }
+            (None, None, None, None, Some(map)) => map
+                .into_iter()
+                .map(|(name, value)| {
+                    let value = match value {
+                        FieldValue::Text(text) => text.into_bytes(),
+                        FieldValue::Bytes { base64 } => decoded(&base64)?,
+                    };
+                    Ok(KeyEdit { name, value, ..edit(EditAction::PutField) })
+                })
+                .collect::<Result<_, Error>>()?,
+            _ => {
+                return Err(Error::invalid(NO_VALUE));
+            }
+        };
+        edits.insert(0, edit(EditAction::Delete));
+        Ok(edits)
+    }
+}
+
+/// A change to one key, or to a part of it, as one of several that go together.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct EditDocument {
+    key: String,
+    /// As in [`KeyEdit`].
+    action: String,
+    /// The element of a set, or the name of a field.
+    name: String,
+    value: String,
+    /// A value that is not UTF-8.
+    base64: Option<String>,
+    by: i64,
+    /// The version that the key must have; "0": there must be none.
+    cas: Option<String>,
+    /// The duration of the lease, as `30s`.
+    ttl: Option<String>,
+}
+
+impl EditDocument {
+    /// The edit for the agent.
+    pub(crate) fn edit(self) -> Result<KeyEdit, Error> {
+        let Self { key, action, name, value, base64, by, cas, ttl } = self;
+        let value = base64.map_or_else(|| Ok(value.into_bytes()), |text| decoded(&text))?;
+        let expects = cas.as_deref().map(version);
+        let lasts = ttl.map(|text| {
+            let lasts = parse_duration(&text).ok().and_then(GoDuration::to_std);
+            let lasts = lasts.map(|lasts| lasts.as_millis()).filter(|millis| *millis > 0);
+            lasts.ok_or_else(|| Error::invalid(format!("'{text}' is no \"ttl\": write \"30s\"")))
+        });
+        Ok(KeyEdit {
+            key,
+            action,
+            name,
+            value,
+            by,
+            expects: expects.transpose()?,
+            lasts_ms: u64::try_from(lasts.transpose()?.unwrap_or_default()).unwrap_or(u64::MAX),
+        })
+    }
+}
+
+/// How the store is, by name.
+#[derive(Serialize)]
+#[serde(transparent)]
+pub(crate) struct StoreStatus<'a>(BTreeMap<&'a str, serde_json::Value>);
+
+impl<'a> StoreStatus<'a> {
+    /// `numbers`: the agent's, as text.
+    pub(crate) fn of(numbers: &'a BTreeMap<String, String>) -> Self {
+        let value = |(name, number): (&'a String, &String)| {
+            let number = number.parse::<u64>().unwrap_or_default();
+            let value = match name.as_str() {
+                "complete" | "kept" => (number == 1).into(),
+                _ => number.into(),
+            };
+            (name.as_str(), value)
+        };
+        Self(numbers.iter().map(value).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The edits of a line, as text.
+    fn shape(line: &str) -> Result<Vec<String>, String> {
+        let document: KeyDocument = serde_json::from_str(line).map_err(|error| error.to_string())?;
+        let edits: Vec<KeyEdit> = document.edits().map_err(|error| error.to_string())?;
+        Ok(edits
+            .into_iter()
+            .map(|it| format!("{} {} {} {:?}", it.action, it.name, it.by, String::from_utf8_lossy(&it.value)))
+            .collect())
+    }
+
+    #[test]
+    fn a_key_is_written_as_it_was_exported() {
+        let map = [("a".to_owned(), b"1".to_vec()), ("b".to_owned(), vec![0xff])].into();
+        for (value, line, edits) in [
+            (KeyValue::Value(b"blue".to_vec()), r#"{"key":"k","value":"blue"}"#, vec!["put  0 \"blue\""]),
+            (KeyValue::Value(vec![0xff]), r#"{"key":"k","base64":"/w=="}"#, vec!["put  0 \"\u{fffd}\""]),
+            (KeyValue::Counter(-2), r#"{"key":"k","counter":-2}"#, vec!["delete  0 \"\"", "count  -2 \"\""]),
+            (
+                KeyValue::Set(vec!["a".to_owned()]),
+                r#"{"key":"k","set":["a"]}"#,
+                vec!["delete  0 \"\"", "insert a 0 \"\""],
+            ),
+            (
+                KeyValue::Map(map),
+                r#"{"key":"k","map":{"a":"1","b":{"base64":"/w=="}}}"#,
+                vec!["delete  0 \"\"", "put-field a 0 \"1\"", "put-field b 0 \"\u{fffd}\""],
+            ),
+        ] {
+            let entry = KeyEntry { key: "k".to_owned(), value, version: 7, time: 9, ..KeyEntry::default() };
+            assert_eq!(serde_json::to_string(&KeyDocument::exported(&entry)).unwrap(), line);
+            assert_eq!(shape(line).unwrap(), edits);
+        }
+    }
+
+    #[test]
+    fn what_is_no_key_is_named() {
+        for (line, reason) in [
+            (r#"{"key":"k"}"#, "one of"),
+            (r#"{"key":"k","value":"a","counter":1}"#, "one of"),
+            (r#"{"key":"k","valve":"a"}"#, "valve"),
+            (r#"{"key":"k","base64":"?"}"#, "base64"),
+            (r#"{"key":"k","value":"a","ends":"soon"}"#, "no time"),
+            ("blue", "expected"),
+        ] {
+            let found = shape(line).unwrap_err();
+            assert!(found.contains(reason), "{line}: {found}");
+        }
+        // The lease has expired by now.
+        assert_eq!(shape(r#"{"key":"k","value":"a","ends":"2001-01-01T00:00:00Z"}"#), Ok(vec![]));
+    }
+}

@@ -1,0 +1,190 @@
+//! Topics and their messages.
+
+mod json;
+mod member_keys;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane::topics::{Delivery, GapReason, Moved, PortableCursor, SequencedBy, StartAt, Summary, authority};
+use thane::{Error, ErrorCode};
+use thane_wire::rpc::{
+    CreateTopic, DeleteTopic, ListTopics, Message, Publish, Published, ReadTopic, Topic, TopicPart,
+};
+use tokio::time::timeout;
+
+pub(crate) use self::json::{MemberKeyEntry, MessageDocument, PublishedDocument, TopicEntry, key_made_at};
+use super::{Context, Operation, View, doubtful_if_stopped};
+
+/// Messages in one answer, unless the client asks for fewer.
+const MESSAGES_MAX: usize = 1024;
+/// The mark of a message without a place in its topic's total order.
+const UNORDERED: &str = "unordered";
+/// The longest time for which a client may wait for a message in one request.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+impl Operation for CreateTopic {
+    type Output = ();
+    const VIEW: View = View::Topics;
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let Self { name, settings } = self;
+        Ok(cx.node().create_topic(&name, settings).await?)
+    }
+}
+
+impl Operation for DeleteTopic {
+    type Output = ();
+    const VIEW: View = View::Topics;
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let Self { name } = self;
+        Ok(cx.node().delete_topic(&name).await?)
+    }
+}
+
+impl Operation for ListTopics {
+    type Output = Vec<Topic>;
+    const VIEW: View = View::Topics;
+
+    async fn run(self, cx: Context<'_>) -> Result<Vec<Topic>, Error> {
+        let topics = cx.node().topics().await?;
+        let topic = |Summary { name, by, settings, messages, bytes, waiting, differs }| Topic {
+            name,
+            by,
+            settings,
+            messages,
+            bytes,
+            waiting,
+            differs,
+        };
+        Ok(topics.into_iter().map(topic).collect())
+    }
+}
+
+impl Operation for Publish {
+    type Output = Published;
+    const VIEW: View = View::Topics;
+
+    async fn run(self, cx: Context<'_>) -> Result<Published, Error> {
+        let Self { topic, messages, key } = self;
+        let topic = cx.node().topic(&topic);
+        let key = (!key.is_empty()).then(|| key.into());
+        let (published, doubters) = tokio::join!(
+            topic.publish_with_key(key, messages.into_iter().map(Bytes::from)),
+            topic.doubters()
+        );
+        let published = published.map_err(doubtful_if_stopped)?;
+        // The authority signs what it has ordered with a key of its own.
+        let (doubted_by, is_doubted_by_all) =
+            doubters.ok().filter(|_| published.group.is_none()).unwrap_or_default();
+        Ok(Published {
+            member: published.sender.member.to_string(),
+            life: published.sender.life.into(),
+            first: published.first,
+            ordered_by: published.group.map(authority::name).unwrap_or_default(),
+            doubted_by,
+            is_doubted_by_all,
+        })
+    }
+}
+
+/// Messages from there on: those that are there, or the first that comes within the time that the client waits.
+impl Operation for ReadTopic {
+    type Output = TopicPart;
+    const VIEW: View = View::Topics;
+
+    async fn run(self, cx: Context<'_>) -> Result<TopicPart, Error> {
+        let topic = cx.node().topic(&self.topic);
+        let (from, mut note) = match self.from.as_str() {
+            "" | "now" => (Ok(StartAt::Now), ""),
+            "oldest" => (Ok(StartAt::Oldest), ""),
+            cursor => (
+                Err(cursor
+                    .parse::<PortableCursor>()
+                    .map_err(|reason| Error::coded(ErrorCode::InvalidCursor, reason))?),
+                "",
+            ),
+        };
+        let most = match usize::try_from(self.count) {
+            Ok(count @ 1..MESSAGES_MAX) => count,
+            _ => MESSAGES_MAX,
+        };
+        if self.catches_up {
+            topic.catch_up().await?;
+        }
+        // A client whose cursor has a version vector can read further ones.
+        let is_portable = self.portable || from.as_ref().is_err_and(|cursor| cursor.read.is_some());
+        let mut messages = match from {
+            Ok(from) => topic.subscribe(from),
+            Err(cursor) => {
+                let (messages, moved) = topic.resume(cursor).await?;
+                note = moved.map(why_moved).unwrap_or_default();
+                messages
+            }
+        };
+        let start = if is_portable {
+            messages.portable_cursor().await
+        } else {
+            messages.cursor().await.map(Into::into)
+        };
+        let mut cursor = start?;
+        let wait = Duration::from_nanos(self.wait_ns).min(WAIT_MAX);
+        let items = match timeout(wait, messages.next_some(most)).await {
+            Ok(items) => items?,
+            Err(_nothing_came) => Vec::new(),
+        };
+        let mut answer = Vec::new();
+        for (item, behind) in items {
+            cursor.advance(&item, behind);
+            answer.push(message(item, cursor.to_string()));
+        }
+        Ok(TopicPart { messages: answer, cursor: cursor.to_string(), note: note.to_owned() })
+    }
+}
+
+/// The reason why a cursor did not fit, for its owner.
+fn why_moved(moved: Moved) -> &'static str {
+    match moved {
+        Moved::OtherTopic => {
+            "the cursor is of another topic, or of one that was deleted and made anew; all that the topic keeps comes"
+        }
+        Moved::Restored => {
+            "the agent has lost what it had when it gave the cursor; what came since then comes, also if you had it before"
+        }
+        _ => {
+            "the cursor is of another agent, or of this one without its data; messages of the last 10 s before it come again, and older ones that the other agent had not got yet are left out"
+        }
+    }
+}
+
+fn message(item: Delivery, cursor: String) -> Message {
+    match item {
+        Delivery::Message { sender, number, time, payload, placed } => Message {
+            member: sender.member.to_string(),
+            life: sender.life.into(),
+            number,
+            time,
+            payload: Some(payload.to_vec()),
+            why: if placed == SequencedBy::Nowhere { UNORDERED.to_owned() } else { String::new() },
+            ordered_by: match placed {
+                SequencedBy::ByAuthority { group } => authority::name(group),
+                SequencedBy::BySender | SequencedBy::Nowhere => String::new(),
+            },
+            cursor,
+            ..Message::default()
+        },
+        Delivery::Gap { sender, count, why } => Message {
+            member: sender.as_ref().map(|sender| sender.member.to_string()).unwrap_or_default(),
+            life: sender.map_or(0, |sender| sender.life.into()),
+            missing: count,
+            why: match why {
+                GapReason::Trimmed => "trimmed",
+                GapReason::Lost => "lost",
+            }
+            .to_owned(),
+            cursor,
+            ..Message::default()
+        },
+    }
+}

@@ -1,0 +1,78 @@
+//! The keys with which members sign their messages to topics.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use thane::topics::{MemberKey, PublicKey};
+use thane::{CommandError, Error, Node};
+use thane_wire::rpc::{self, DistrustMemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
+
+use crate::api::{Context, Operation, View};
+use crate::base64_key;
+
+impl Operation for MemberKeys {
+    type Output = Vec<rpc::MemberKey>;
+    const VIEW: View = View::Topics;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        list(cx.node()).await
+    }
+}
+
+impl Operation for TrustMemberKey {
+    type Output = Vec<rpc::MemberKey>;
+    const VIEW: View = View::Topics;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let (node, Self { member, key }) = (cx.node(), self);
+        let key = if key.is_empty() { None } else { Some(read(&key)?) };
+        of_member(node, &member, node.trust_member_key(&member, key).await.map(drop)).await
+    }
+}
+
+impl Operation for DistrustMemberKey {
+    type Output = Vec<rpc::MemberKey>;
+    const VIEW: View = View::Topics;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let (node, Self { member, key }) = (cx.node(), self);
+        of_member(node, &member, node.distrust_member_key(&member, read(&key)?).await).await
+    }
+}
+
+impl Operation for RenewMemberKey {
+    type Output = Vec<rpc::MemberKey>;
+    const VIEW: View = View::Topics;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let node = cx.node();
+        of_member(node, node.name(), node.renew_member_key().await.map(drop)).await
+    }
+}
+
+async fn list(node: &Node) -> Result<Vec<rpc::MemberKey>, Error> {
+    let keys = node.member_keys().await?;
+    let key = |MemberKey { member, key, made, trust }| rpc::MemberKey {
+        member,
+        key: STANDARD.encode(key),
+        made,
+        trust: trust.to_string(),
+    };
+    Ok(keys.into_iter().map(key).collect())
+}
+
+async fn of_member(
+    node: &Node,
+    member: &str,
+    done: Result<(), CommandError>,
+) -> Result<Vec<rpc::MemberKey>, Error> {
+    done?;
+    let mut keys = list(node).await?;
+    keys.retain(|key| key.member == member);
+    Ok(keys)
+}
+
+fn read(key: &str) -> Result<PublicKey, Error> {
+    base64_key::decode(key).ok().and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| {
+        Error::invalid(format!("{key:?} is no key of a member: take one that 'thane topics keys' shows"))
+    })
+}

@@ -1,0 +1,136 @@
+//! Consistent keys, sessions and locks below `/v1/thane/`.
+
+use super::*;
+use crate::voters::{Folders, output_of};
+
+impl Served {
+    /// An agent that is the only voter, once it has become the leader.
+    fn voter(last: u8, folders: &Folders) -> Self {
+        let voter =
+            Self::start(last, &["-node=a", "-order-voters=a", &format!("-data-dir={}", folders.of("a"))]);
+        voter.until_ok("GET", "consistent");
+        voter
+    }
+
+    /// Repeats a request without a body until it succeeds.
+    pub(super) fn until_ok(&self, method: &str, path: &str) {
+        let start = Instant::now();
+        loop {
+            let answer = self.ask(method, path, "");
+            if answer.status == 200 {
+                return;
+            }
+            assert!(start.elapsed() < DEADLINE, "{method} {path}: {answer:?}");
+            sleep(Duration::from_millis(50));
+        }
+    }
+
+    fn open_session(&self, parameters: &str) -> String {
+        self.ask("POST", &format!("sessions?{parameters}"), "").json()["id"].as_str().unwrap().to_owned()
+    }
+}
+
+#[test]
+fn consistent_keys_are_written_conditionally_and_in_transactions() {
+    let folders = Folders::new("http-consistent");
+    let a = Served::voter(40, &folders);
+    assert_eq!(a.get("consistent"), json!([]));
+    let written = a.ask("PUT", "consistent/db/limit?cas=0", "100").json();
+    let version = written["version"].as_str().unwrap();
+    assert_eq!(a.get("consistent/db/limit"), json!({"key": "db/limit", "value": "100", "version": version}));
+    assert_eq!(a.ask("GET", "consistent/db/limit?raw", "").body, "100");
+    assert_eq!(output_of(&a.agent, &["kv", "-consistent", "get", "db/limit"]).stdout, b"100\n");
+    assert_eq!(a.ask("PUT", "consistent/db/limit?cas=0", "200").error(), (409, "conflict", ""));
+    assert_eq!(a.ask("PUT", "consistent/db/limit?cas=", "200").error(), (400, "invalid", ""));
+
+    let transaction = |cas: &str| {
+        let edits = json!([
+            {"key": "db/bytes", "action": "put", "base64": "/w=="},
+            {"key": "db/limit", "action": "delete", "cas": cas},
+        ]);
+        a.ask("POST", "consistent", &edits.to_string())
+    };
+    assert_eq!(transaction("1").error(), (409, "conflict", ""));
+    assert_eq!(a.ask("GET", "consistent/db/bytes", "").error(), (404, "not-found", ""));
+    let version = transaction(version).json()[0]["version"].clone();
+    let json = "Content-Type: application/json\r\n";
+    assert_eq!(a.ask_with("PUT", "/v1/thane/consistent/other", json, r#"{"value": "x"}"#).status, 200);
+    assert_eq!(
+        a.get("consistent?prefix=db/"),
+        json!([{"key": "db/bytes", "base64": "/w==", "version": version}])
+    );
+    assert_eq!(a.get("consistent")[1]["value"], "x");
+    a.change("DELETE", "consistent/other", "");
+    assert_eq!(a.get("consistent").as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn a_lock_has_one_holder_and_excludes_the_command() {
+    let folders = Folders::new("http-lock");
+    let a = Served::voter(41, &folders);
+    let (first, second) = (a.open_session("name=first&lease=10m"), a.open_session("lease=10m"));
+    let lock = |session: &str| format!("locks/db/backup?session={session}");
+    let fence = a.ask("PUT", &lock(&first), "host-1").json()["fence"].as_u64().unwrap();
+    assert_eq!(a.ask("PUT", &lock(&first), "host-1").json()["fence"], fence, "acquiring is idempotent");
+    assert_eq!(a.ask("PUT", &lock(&second), "").error(), (409, "conflict", "lock-held"));
+    assert_eq!(a.ask("DELETE", &lock(&second), "").error(), (409, "conflict", ""));
+    assert_eq!(output_of(&a.agent, &["lock", "-wait=100ms", "db/backup", "true"]).status.code(), Some(75));
+    let held = a.get("locks/db/backup");
+    assert_eq!(
+        (&held["name"], &held["session"], &held["fence"]),
+        (&json!("db/backup"), &json!(first), &json!(fence))
+    );
+    assert_eq!((&held["value"]["text"], a.get("locks")), (&json!("host-1"), json!([held])));
+    assert_eq!(a.get(&format!("sessions/{first}"))["locks"][0]["key"], "locks/db/backup");
+    assert_eq!(a.get("consistent/locks/db/backup")["session"], first);
+
+    std::thread::scope(|threads| {
+        let waiter = threads.spawn(|| a.ask("PUT", &format!("{}&wait=20s", lock(&second)), "").json());
+        a.change("DELETE", &lock(&first), "");
+        assert!(waiter.join().unwrap()["fence"].as_u64().unwrap() > fence);
+    });
+    a.change("PUT", &format!("sessions/{first}"), "");
+    a.change("DELETE", &format!("sessions/{second}"), "");
+    assert_eq!((a.get("locks"), a.get("sessions").as_array().unwrap().len()), (json!([]), 1));
+    assert_eq!(a.ask("DELETE", &lock(&first), "").error(), (409, "conflict", ""));
+    for (method, path) in
+        [("PUT", format!("sessions/{second}")), ("GET", format!("sessions/{second}")), ("PUT", lock(&second))]
+    {
+        assert_eq!(
+            a.ask(method, &path, "").error(),
+            (404, "not-found", "unknown-session"),
+            "{method} {path}"
+        );
+    }
+}
+
+#[test]
+fn a_session_that_is_not_renewed_loses_its_lock() {
+    let folders = Folders::new("http-lease");
+    let a = Served::voter(42, &folders);
+    let (waiting, lapsing) = (a.open_session("lease=10m"), a.open_session("lease=3s"));
+    assert_eq!(a.ask("PUT", &format!("locks/job?session={lapsing}"), "").status, 200);
+    a.until_ok("PUT", &format!("locks/job?session={waiting}&wait=5s"));
+    assert_eq!(
+        a.ask("PUT", &format!("sessions/{lapsing}"), "").error(),
+        (404, "not-found", "unknown-session")
+    );
+}
+
+#[test]
+fn invalid_requests_for_locks_are_rejected_before_the_voters_are_asked() {
+    let alone = Served::start(43, &["-node=alone"]);
+    let session = "00000000-0000-0000-0000-000000000000";
+    for (method, path, body, message) in [
+        ("POST", "sessions?lease=1s", "", "between 2s and 48h"),
+        ("POST", "sessions?lease=49h", "", "between 2s and 48h"),
+        ("POST", "sessions", r#"{"TTL": "1h"}"#, "takes no body"),
+        ("PUT", "sessions/7", "", "\"7\""),
+        ("PUT", "locks/job", "", "'session' is required"),
+        ("PUT", &format!("locks/job?session={session}&wait=1m"), "", "the maximum is 30s"),
+        ("POST", "consistent", r#"[{"key": "a", "action": "count"}]"#, "no edit \"count\""),
+    ] {
+        let answer = alone.ask(method, path, body);
+        assert!(answer.status == 400 && answer.body.contains(message), "{method} {path}: {answer:?}");
+    }
+}
