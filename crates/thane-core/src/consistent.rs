@@ -5,6 +5,27 @@
 //!
 //! Each command has a revision, which only rises. The revision at which a session has taken a lock is its fencing token.
 //!
+//! This module belongs with the layers, but does not implement [`Layer`](crate::layer::Layer): its input is the Raft log rather than gossip,
+//! so nothing else in the core uses it. It lives here because both voters and ordinary members run it, and it must be deterministic.
+//!
+//! # How locks span four crates
+//!
+//! | crate | module | role |
+//! | --- | --- | --- |
+//! | `thane-core` | `consistent` | Defines the rules: which session holds a key, its fencing token, and what happens when a session ends. |
+//! | `thane-order` | `raft_group::consistent_keys`, `leases` | Runs on voters. Commits commands with Raft and applies them. The leader times leases and lock delays. |
+//! | `thane` | `consistent` | Runs on any member. Submits commands, renews leases, and keeps a replica that follows a voter. Provides `Lock`, `Election` and `ConsistentKv`. |
+//! | `thane-http` | `consul::consistent` | Translates Consul's `/v1/kv`, `/v1/session` and `/v1/txn` into calls to `ConsistentKv`. |
+//!
+//! The agent's RPC and `thane lock` are clients of `ConsistentKv` too, and add no rules of their own.
+//!
+//! To acquire a lock, a member opens a session and then submits a [`Step::Acquire`]. Each command travels to the leader as a message on a
+//! reserved topic, so it is numbered and retried like any totally ordered message. Once a majority has persisted the command, every voter
+//! applies it with [`ConsistentStore::apply`], and the member receives the [`Outcome`]. If the member stops renewing its lease, the leader
+//! commits a command that ends the session, which releases the lock on every replica at the same revision.
+//!
+//! # Example
+//!
 //! ```
 //! use thane_core::consistent::{Command, ConsistentStore, OnEnd, Outcome, Session, SessionId, Step};
 //!

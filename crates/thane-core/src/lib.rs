@@ -54,19 +54,26 @@
 //! | `snapshot` | the state that survives a restart, in Serf's format |
 //! | `networks` | members with an address on each of several networks |
 //! | `interner`, `shared_state` | data that large simulations keep once for all nodes |
-//! | `layer`, `capabilities` | replicated state machines on top of membership, and how members announce them |
-//! | `topics` | a layer of Thane's own: pub/sub |
-//! | `kv` | another one: a key-value store of CRDTs |
-//! | `services` | another one: a directory in which each member lists its services |
-//! | `consistent` | consistent keys, sessions and locks: a state machine that the voters of a total order replicate |
-//! | `replication`, `stop`, `interval_set` | the parts that these two share: rumor mongering, anti-entropy, a journal |
-//! | `cell`, `cells` | the cell of a member, and the layer that links cells to a fleet |
-//! | `calls` | a layer for remote procedure calls between applications |
 //! | `timers` | all future events in one ordered table, with one earliest deadline |
 //! | `event`, `output`, `notice`, `stats`, `measure` | the outputs: events, tasks for the driver, log lines, counters, measurements |
 //! | `input`, `dispatch`, `recording` | inputs as values, and recordings of them for a replay |
 //! | `start` | a new node, with the layers that its settings request |
 //! | `delegate` | the application's decisions about members |
+//!
+//! # The layers
+//!
+//! These are optional, replicated state machines on top of membership. `node` and `context` depend on none of them.
+//!
+//! | part | what |
+//! | --- | --- |
+//! | `layer`, `capabilities` | the interface between a layer and the node, and how members announce their layers |
+//! | `topics` | pub/sub |
+//! | `kv` | an eventually consistent key-value store of CRDTs |
+//! | `services` | a directory in which each member lists its services |
+//! | `cell`, `cells` | the cell of a member, and the layer that links cells to a fleet |
+//! | `calls` | remote procedure calls between applications |
+//! | [`consistent`] | consistent keys, sessions and locks; driven by the Raft log of the voters, not by the node |
+//! | `replication`, `stop`, `interval_set` | shared by `topics`, `kv` and `services`: rumor mongering, anti-entropy, a journal |
 
 mod awareness;
 mod broadcast_queue;
