@@ -28,7 +28,7 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 
 pub(crate) use duration::{GoDuration, parse_duration};
-pub(crate) use thane_services::document::nearest;
+pub(crate) use thane_config::suggest::nearest;
 use thiserror::Error;
 use value::Value;
 

@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
+use thane_config::duration;
 use tokio::time::Instant;
 
 use super::compression::Compressed;
@@ -165,28 +166,9 @@ pub(crate) fn wait(params: &Params) -> Result<Duration, ApiError> {
     Ok(if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) })
 }
 
-/// A duration in Go's syntax: `300000ms`, `1m30s`, `15.0s`.
+/// Parses a duration in a request: `300000ms`, `1m30s`, `15.0s`. Microseconds are `us` or `µs` with the micro sign, not the Greek letter.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut seconds = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|it: char| !it.is_ascii_digit() && it != '.')?;
-        let (number, after) = rest.split_at(digits);
-        let unit = after.find(|it: char| it.is_ascii_digit() || it == '.').unwrap_or(after.len());
-        let (unit, next) = after.split_at(unit);
-        let unit = match unit {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return None,
-        };
-        seconds += number.parse::<f64>().ok()? * unit;
-        rest = next;
-    }
-    if text.is_empty() { None } else { Duration::try_from_secs_f64(seconds).ok() }
+    duration::parse_unsigned(text).ok().filter(|_| !text.contains('\u{3bc}'))
 }
 
 /// Answers at once, or waits for a change if the client knows the present answer.
@@ -358,6 +340,9 @@ mod tests {
             ("15.0s", Some(15_000)),
             ("1h", Some(3_600_000)),
             ("0s", Some(0)),
+            ("3000000h", Some(10_800_000_000_000)),
+            ("0", None),
+            ("+5s", None),
             ("5", None),
             ("s", None),
             ("5 s", None),

@@ -5,7 +5,6 @@
 mod check;
 mod consul;
 mod decoder;
-pub mod duration;
 pub mod files;
 pub mod request;
 mod service;
@@ -15,6 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use thane::services::{Health, Service};
+pub use thane_config::duration;
 
 pub use self::files::{Definitions, Located, Problem, validate};
 

@@ -1,13 +1,14 @@
 //! Services of one member: what is registered with it, and whether that is healthy.
 //!
-//! * [`document`] reads JSON, TOML and HCL, with the place of each value.
 //! * [`definition`] has services and checks as people define them: in files, and in requests.
 //! * [`Registry`] has those of this member. It announces them through [`thane::services`], and finds them again after a restart.
+//! * [`document`] is re-exported from `thane-config`, which parses the JSON, TOML and HCL that definitions are written in.
 
 mod checks;
 pub mod definition;
-pub mod document;
 mod registry;
+
+pub use thane_config::document;
 
 pub use self::checks::children;
 pub use self::registry::{

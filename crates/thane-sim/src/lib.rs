@@ -58,7 +58,6 @@ pub mod healing;
 mod kv;
 pub mod lab;
 mod layers;
-mod nearest;
 mod network;
 pub mod papers;
 mod portable;

@@ -7,21 +7,23 @@ use std::{collections::BTreeSet, fs};
 
 /// Each of our crates, and those of ours that its own code may know. A crate that is not here is complained of, so
 /// that a new one is placed on purpose.
-const MAY_KNOW: [(&str, &[&str]); 12] = [
+const MAY_KNOW: [(&str, &[&str]); 13] = [
     ("thane-wire", &[]),
+    ("thane-config", &[]),
     ("thane-core", &["thane-wire"]),
     ("thane", &["thane-core", "thane-wire"]),
     ("thane-storage", &["thane", "thane-wire"]),
     // It writes with the same msgpack as all else. Its tests have members that keep their topics.
     ("thane-order", &["thane", "thane-storage", "thane-wire"]),
-    ("thane-services", &["thane", "thane-wire"]),
+    ("thane-services", &["thane", "thane-config", "thane-wire"]),
     ("thane-dns", &["thane"]),
-    ("thane-http", &["thane", "thane-services"]),
+    ("thane-http", &["thane", "thane-config", "thane-services"]),
     // The agent knows the core only through the library; `thane-wire` is for its RPC, `thane-sim` for `thane sim`.
     (
         "thane-agent",
         &[
             "thane",
+            "thane-config",
             "thane-dns",
             "thane-http",
             "thane-order",
@@ -31,7 +33,7 @@ const MAY_KNOW: [(&str, &[&str]); 12] = [
             "thane-wire",
         ],
     ),
-    ("thane-sim", &["thane-core", "thane-wire"]),
+    ("thane-sim", &["thane-config", "thane-core", "thane-wire"]),
     (
         "thane-fuzz",
         &[

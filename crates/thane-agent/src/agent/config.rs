@@ -18,9 +18,9 @@ pub(super) use meant::flag_remedy;
 
 use std::collections::BTreeMap;
 
+pub(super) use thane_config::document::folder::contents;
+use thane_config::document::{Value, hint, json, position};
 use thane_services::definition::Definitions;
-pub(super) use thane_services::document::folder::contents;
-use thane_services::document::{Value, hint, json, position};
 use thane_wire::text;
 
 use crate::goflags::{FlagSet, Parsed, parse_duration};

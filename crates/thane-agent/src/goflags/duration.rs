@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use thane_services::definition::duration::{self, DurationError};
+use thane_config::duration::{self, DurationError};
 
 use crate::format::go_quote;
 
@@ -34,38 +34,8 @@ impl GoDuration {
 /// As Go prints it: `1h30m0s`, `1.5s`, `20ms`, `0s`.
 impl fmt::Display for GoDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nanos = self.0.unsigned_abs();
-        if self.0 < 0 {
-            f.write_str("-")?;
-        }
-        match nanos {
-            0 => f.write_str("0s"),
-            1..1_000 => write!(f, "{nanos}ns"),
-            1_000..1_000_000 => write!(f, "{}µs", decimal(nanos, 3)),
-            1_000_000..1_000_000_000 => write!(f, "{}ms", decimal(nanos, 6)),
-            _ => {
-                let (minutes, rest) = (nanos / 60_000_000_000, nanos % 60_000_000_000);
-                if minutes >= 60 {
-                    write!(f, "{}h", minutes / 60)?;
-                }
-                if minutes > 0 {
-                    write!(f, "{}m", minutes % 60)?;
-                }
-                write!(f, "{}s", decimal(rest, 9))
-            }
-        }
+        f.write_str(&duration::format(self.0))
     }
-}
-
-/// `value` / 10^`places` without trailing zeros.
-fn decimal(value: u64, places: u32) -> String {
-    let unit = 10_u64.pow(places);
-    let (whole, fraction) = (value / unit, value % unit);
-    if fraction == 0 {
-        return whole.to_string();
-    }
-    let fraction = format!("{fraction:0width$}", width = places as usize);
-    format!("{whole}.{}", fraction.trim_end_matches('0'))
 }
 
 /// Parses a duration in Go's syntax.

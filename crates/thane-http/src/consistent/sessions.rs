@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use thane::consistent::{ConsistentStore, OnEnd, Scope, Session, SessionId, Why};
 use thane::services::Health;
+use thane_config::duration;
 
 use super::{Answer, keys_of, respond, undecided};
 use crate::blocking::{self, parse_duration};
@@ -79,15 +80,12 @@ impl<'a> SessionDocument<'a> {
     }
 }
 
-/// A duration as Go writes it: `1h0m0s`, `1m30s`, `10s`. Empty for none.
+/// Formats a TTL, always down to seconds: `1h0m0s`, `1m30s`, `0.5s`. A session without a TTL has an empty string.
 fn go_duration(millis: u64) -> String {
-    let (minutes, seconds) = (millis / 60_000, millis % 60_000);
-    let seconds = format!("{}s", seconds as f64 / 1000.0);
-    match (minutes / 60, minutes % 60) {
-        _ if millis == 0 => String::new(),
-        (0, 0) => seconds,
-        (0, minutes) => format!("{minutes}m{seconds}"),
-        (hours, minutes) => format!("{hours}h{minutes}m{seconds}"),
+    match millis {
+        0 => String::new(),
+        1..1000 => format!("{}s", millis as f64 / 1000.0),
+        _ => duration::format(i64::try_from(millis.saturating_mul(1_000_000)).unwrap_or(i64::MAX)),
     }
 }
 
@@ -283,6 +281,7 @@ mod tests {
         for (millis, text) in [
             (0, ""),
             (10_000, "10s"),
+            (500, "0.5s"),
             (1_500, "1.5s"),
             (90_000, "1m30s"),
             (60_000, "1m0s"),

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use thane_config::suggest::nearest_lenient;
 use thane_core::topics::settings::AUTO;
 use thane_core::topics::stop;
 use thane_core::{Config, Keyring, UnknownDetector};
 
 use super::setup::{End, NODES_MAX, Setup, SetupError, Start};
 use super::values::{bytes_per_second, rate, share, switch, time, time_over_zero, whole};
-use crate::nearest::nearest;
 use crate::network::{Bandwidth, Bursts, Latency, Loss, Matrix, Topology, Zone, Zones};
 use crate::span;
 
@@ -431,7 +431,7 @@ pub(super) fn find(name: &str) -> Result<&'static Key, SetupError> {
         None => (name, false),
     };
     KEYS.iter().find(|key| key.name == wanted && (key.is_setting() || !only_settings)).ok_or_else(|| {
-        let near = nearest(wanted, KEYS.iter().map(|key| key.name).chain(["fault", "scenario"]));
+        let near = nearest_lenient(wanted, KEYS.iter().map(|key| key.name).chain(["fault", "scenario"]));
         let meant = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
         let what = if only_settings { "setting of a member" } else { "key" };
         SetupError(format!("there is no {what} '{wanted}'{meant}"))
@@ -444,7 +444,7 @@ pub(super) fn in_group(group: &str, name: &str) -> Result<(), SetupError> {
         KEYS.iter().map(|key| key.group).chain([OTHER.trim_end_matches('.')]).collect();
     groups.dedup();
     if !groups.contains(&group) {
-        let near = nearest(group, groups.iter().copied());
+        let near = nearest_lenient(group, groups.iter().copied());
         let meant = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
         let groups = groups.join(", ");
         return Err(SetupError(format!("there is no table '{group}'; there are {groups}{meant}")));

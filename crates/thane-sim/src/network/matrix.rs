@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use thane_config::suggest::nearest_lenient;
 
 use self::number::{Decimal, decimal_of, milliseconds};
 use self::shape::Shape;
 use self::table::Table;
-use crate::nearest::nearest;
 
 /// More places than this are refused: the matrix is kept as a whole.
 const PLACES_MAX: usize = 20_000;
@@ -175,7 +175,7 @@ impl Matrix {
         }
         let same = |known: &&String| known.to_lowercase() == name.to_lowercase();
         self.names.iter().position(|known| same(&known)).ok_or_else(|| {
-            let near = nearest(name, self.names.iter().map(String::as_str));
+            let near = nearest_lenient(name, self.names.iter().map(String::as_str));
             let hint = near.map_or_else(
                 || format!("its first is {:?}", self.names[0]),
                 |near| format!("did you mean {near:?}?"),

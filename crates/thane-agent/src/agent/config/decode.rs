@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use thane_services::document::{Entry, Tree, Value};
+use thane_config::document::{Entry, Tree, Value};
 
 use super::keys::{ENCRYPTION, KEYS, Key, Kind};
 use super::layer::{Layer, Setting};
@@ -319,7 +319,7 @@ fn choose<'a>(entries: &'a [Entry], name: &str) -> Option<&'a Entry> {
 
 #[cfg(test)]
 mod tests {
-    use thane_services::document::json;
+    use thane_config::document::json;
 
     use super::*;
 

@@ -4,10 +4,10 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use thane_config::document::folder::{self, FILE_BYTES_MAX, contents};
+use thane_config::document::{self, Format, place};
 use thane_services::definition::files as definitions;
 use thane_services::definition::files::{Definitions, Problem, has_definitions};
-use thane_services::document::folder::{self, FILE_BYTES_MAX, contents};
-use thane_services::document::{self, Format, place};
 use thane_wire::text;
 
 use super::decode::{Fault, Refusal, decode};

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use thane_config::suggest::edit_distance;
+
 use super::number::{is_name, is_time};
 use super::table::Table;
-use crate::nearest::letters_apart;
 
 /// As many names that are numbers in order are no times by chance.
 const NUMBERS_SURE: usize = 8;
@@ -252,7 +253,7 @@ fn is_slip(one: &str, other: &str) -> bool {
     };
     let (one, other) = (plain(one), plain(other));
     let has_digits = one.contains(|it: char| it.is_ascii_digit());
-    one == other || (!has_digits && one.chars().count() > 4 && letters_apart(&one, &other) < 2)
+    one == other || (!has_digits && one.chars().count() > 4 && edit_distance(&one, &other) < 2)
 }
 
 fn too_few(places: usize) -> String {

@@ -1,7 +1,7 @@
 //! Documents that people write, as trees of values with their positions: JSON, TOML and HCL.
 //!
 //! ```
-//! use thane_services::document::{self, Format, Value};
+//! use thane_config::document::{self, Format, Value};
 //!
 //! let tree = document::parse("port = 80 # as ever", Format::Hcl)?;
 //! let Value::Map(entries) = tree.value else { panic!() };
@@ -13,7 +13,6 @@ pub mod folder;
 mod hcl;
 pub mod hint;
 pub mod json;
-mod nearest;
 mod toml;
 mod tree;
 
@@ -21,8 +20,8 @@ use std::path::Path;
 
 use thiserror::Error;
 
-pub use self::nearest::nearest;
 pub use self::tree::{Entry, Tree, Value, position};
+pub use crate::suggest::nearest;
 
 /// Deepest nesting. Nothing that is read has more than eight levels.
 const DEPTH_MAX: usize = 32;
