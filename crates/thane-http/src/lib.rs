@@ -1,36 +1,20 @@
-//! Consul's HTTP API for a member of a cluster.
+//! An HTTP server for a cluster member, and Consul's HTTP API to run on it.
 //!
-//! [`Api::router`] has all routes. A program can add its own, and gives them to a server with the rest.
+//! [`Api::router`] returns Consul's routes. An application merges its own routes into them, puts them all behind the guard with
+//! [`Api::guard`], and passes the resulting [`Site`] to [`serve`].
 //!
-//! A handler takes [`Api`] as axum's state, [`Params`], the `params::Name` at the end of the path and the `params::Content`. It returns
-//! `Result<Response, ApiError>`: from `blocking::respond` if clients can wait for a change, else from `blocking::json`. The datacenter,
-//! `stale` and `consistent`, wrong methods, compression and `pretty` are dealt with for all routes.
+//! | module | role |
+//! | --- | --- |
+//! | `server` | connections, TLS, the guard (host, origin and token), compression |
+//! | `consul` | Consul's API, with one module for each group of routes |
+//! | `openapi` | `/openapi.json` |
+//! | `params`, `error` | the request parts and the error type that handlers use |
 
-mod absent;
-mod agent;
-mod blocking;
-mod catalog;
-mod compression;
-mod consistent;
-mod coordinates;
-mod datacenters;
-mod discovery;
+mod consul;
 mod error;
-mod events;
-mod external;
-mod filter;
-mod fingerprint;
-mod guard;
-mod health;
-mod kv;
 mod openapi;
 mod params;
-mod reads;
-mod records;
-mod rest;
-mod selection;
 mod server;
-mod site;
 #[cfg(test)]
 mod testing;
 
@@ -41,18 +25,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::State;
-use axum::http::{HeaderMap, header};
-use axum::response::{IntoResponse as _, Redirect, Response};
-use axum::routing::get;
 use thane_services::Registry;
 
+pub use self::consul::{answer_members, event_for};
 pub use self::error::ApiError;
-pub use self::events::event_for;
-pub use self::external::answer_members;
 pub use self::params::Params;
-pub use self::server::{Limits, Tls, serve};
-pub use self::site::Site;
+pub use self::server::{Limits, Site, Tls, serve};
+
+/// The media type of most responses.
+const JSON: &str = "application/json";
 
 /// The future of a method that a program implements.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -150,20 +131,15 @@ struct Parts {
     registry: Registry,
     control: Arc<dyn Control>,
     settings: Settings,
-    answers: reads::Answers,
-    keys: kv::Keys,
-    events: events::Recent,
+    consul: consul::Shared,
 }
 
 impl Api {
     /// The API of a node. It needs a runtime of tokio, in which it follows the node's events.
     pub fn new(node: thane::Node, registry: Registry, control: Arc<dyn Control>, settings: Settings) -> Self {
-        let (answers, keys) = (reads::Answers::default(), kv::Keys::default());
-        let events = events::Recent::follow(&node);
-        let api = Self(Arc::new(Parts { node, registry, control, settings, answers, keys, events }));
-        if api.settings().keys == KeysFrom::Order {
-            tokio::spawn(consistent::watch_checks(Arc::downgrade(&api.0)));
-        }
+        let consul = consul::Shared::new(&node);
+        let api = Self(Arc::new(Parts { node, registry, control, settings, consul }));
+        consul::start(&api);
         api
     }
 
@@ -187,45 +163,8 @@ impl Api {
         &self.0.settings
     }
 
-    fn answers(&self) -> &reads::Answers {
-        &self.0.answers
-    }
-
-    fn keys(&self) -> &kv::Keys {
-        &self.0.keys
-    }
-
-    fn events(&self) -> &events::Recent {
-        &self.0.events
-    }
-
     /// All routes.
     pub fn router(&self) -> Router {
-        Router::new()
-            .route("/", get(root))
-            .merge(absent::routes())
-            .merge(agent::routes())
-            .merge(catalog::routes())
-            .merge(coordinates::routes())
-            .merge(discovery::routes())
-            .merge(events::routes())
-            .merge(external::routes())
-            .merge(health::routes())
-            .merge(match self.settings().keys {
-                KeysFrom::Store => kv::routes(),
-                KeysFrom::Order => consistent::routes(),
-            })
-            .merge(openapi::routes())
-            .with_state(self.clone())
-    }
-}
-
-async fn root(State(api): State<Api>, headers: HeaderMap) -> Response {
-    let accepted = headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
-    match api.settings().page {
-        Some(page) if accepted.is_some_and(|it| it.contains("text/html")) => {
-            Redirect::temporary(page).into_response()
-        }
-        _ => "Consul Agent".into_response(),
+        consul::routes(self.settings().keys).merge(openapi::routes()).with_state(self.clone())
     }
 }

@@ -13,7 +13,8 @@ use axum::routing::get;
 use serde_json::{Map, Value, json};
 
 use self::endpoints::{ENDPOINTS, Endpoint, PARAMETERS, Said};
-use super::{Api, ApiError, blocking};
+use crate::consul::blocking;
+use crate::{Api, ApiError};
 
 pub(crate) fn routes() -> Router<Api> {
     Router::new().route("/openapi.json", get(document))

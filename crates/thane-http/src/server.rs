@@ -1,4 +1,11 @@
-//! Connections: how many there may be, and how long each may take.
+//! The HTTP server, for any routes: connection limits, timeouts and TLS.
+//!
+//! [`serve`] accepts connections and passes each request to a [`Site`], which runs the `guard`, calls the router and formats the response.
+
+pub(crate) mod compression;
+mod guard;
+mod rest;
+mod site;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use super::{Site, rest};
+pub use self::site::Site;
 
 /// The pause after an error of the operating system, such as too many open files.
 const RETRY: Duration = Duration::from_millis(100);

@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::filter::fields::Kind::{self, Entries, Flag, List, Number, Object, Text, Texts};
-use crate::filter::fields::{CATALOG_SERVICE, CHECK, INSTANCE, NODE, SERVICE};
+use crate::consul::filter::fields::Kind::{self, Entries, Flag, List, Number, Object, Text, Texts};
+use crate::consul::filter::fields::{CATALOG_SERVICE, CHECK, INSTANCE, NODE, SERVICE};
 
 const PAIR: Kind = Object(&[
     ("Key", Text),

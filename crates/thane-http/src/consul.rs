@@ -1,0 +1,102 @@
+//! Consul's HTTP API.
+//!
+//! A handler takes [`Api`] as axum's state, and any of [`Params`](crate::Params), the `params::Name` at the end of the path and the
+//! `params::Content`. It returns `Result<Response, ApiError>`: from `blocking::respond` if it supports blocking queries, and otherwise from
+//! `blocking::json`. The server handles the [`CommonParams`], unsupported methods, compression and `pretty` for all routes.
+
+mod absent;
+mod agent;
+pub(crate) mod blocking;
+mod catalog;
+mod common_params;
+mod consistent;
+mod coordinates;
+mod datacenters;
+mod discovery;
+mod events;
+mod external;
+pub(crate) mod filter;
+mod fingerprint;
+mod health;
+mod kv;
+mod reads;
+mod records;
+mod selection;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::get;
+
+pub(crate) use self::common_params::CommonParams;
+pub use self::events::event_for;
+pub use self::external::answer_members;
+use crate::{Api, KeysFrom};
+
+/// The state that requests share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    answers: reads::Answers,
+    keys: kv::Keys,
+    events: events::Recent,
+}
+
+impl Shared {
+    /// Creates the state, and starts to record the node's events.
+    pub(crate) fn new(node: &thane::Node) -> Self {
+        let events = events::Recent::follow(node);
+        Self { answers: reads::Answers::default(), keys: kv::Keys::default(), events }
+    }
+}
+
+impl Api {
+    fn answers(&self) -> &reads::Answers {
+        &self.0.consul.answers
+    }
+
+    fn keys(&self) -> &kv::Keys {
+        &self.0.consul.keys
+    }
+
+    fn events(&self) -> &events::Recent {
+        &self.0.consul.events
+    }
+}
+
+/// Starts the background task that invalidates sessions, if the API has sessions.
+pub(crate) fn start(api: &Api) {
+    if api.settings().keys == KeysFrom::Order {
+        tokio::spawn(consistent::watch_checks(Arc::downgrade(&api.0)));
+    }
+}
+
+/// Returns all routes, with `/v1/kv` backed by `keys`.
+pub(crate) fn routes(keys: KeysFrom) -> Router<Api> {
+    Router::new()
+        .route("/", get(root))
+        .merge(absent::routes())
+        .merge(agent::routes())
+        .merge(catalog::routes())
+        .merge(coordinates::routes())
+        .merge(discovery::routes())
+        .merge(events::routes())
+        .merge(external::routes())
+        .merge(health::routes())
+        .merge(match keys {
+            KeysFrom::Store => kv::routes(),
+            KeysFrom::Order => consistent::routes(),
+        })
+}
+
+async fn root(State(api): State<Api>, headers: HeaderMap) -> Response {
+    let accepted = headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
+    match api.settings().page {
+        Some(page) if accepted.is_some_and(|it| it.contains("text/html")) => {
+            Redirect::temporary(page).into_response()
+        }
+        _ => "Consul Agent".into_response(),
+    }
+}

@@ -1,0 +1,91 @@
+//! What Consul has, and Thane never will. Lists are empty where that is true, and all else says what to use
+//! instead.
+
+use axum::Router;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get};
+
+use super::blocking;
+use crate::params::Name;
+use crate::{Api, ApiError};
+
+const NO_MESH: &str = "there is no service mesh: use TLS between your services";
+const NO_QUERIES: &str = "there are no prepared queries: ask health/service with near, tag or filter";
+const NO_ENTRIES: &str = "there are no configuration entries, which only a service mesh needs";
+const NO_LOG: &str = "the log is not served over HTTP: see thane monitor";
+const NO_SNAPSHOTS: &str = "there are no servers to copy: see thane kv export";
+
+/// Parts of Consul's API, each with the reason why it is not there.
+const ABSENT: [(&str, &str); 6] = [
+    ("connect", NO_MESH),
+    ("agent/connect", NO_MESH),
+    ("discovery-chain", "there is no service mesh: ask health/service"),
+    ("query", NO_QUERIES),
+    ("operator", "there are no servers to operate: see thane order and thane keys"),
+    ("snapshot", NO_SNAPSHOTS),
+];
+
+pub(crate) fn routes() -> Router<Api> {
+    let no_acl = async || ApiError::new(StatusCode::UNAUTHORIZED, "ACL support disabled");
+    let routes = Router::new()
+        .route("/v1/acl/{*rest}", any(no_acl))
+        .route("/v1/agent/token/{*rest}", any(no_acl))
+        .route("/v1/agent/monitor", any(async || absent(NO_LOG)))
+        .route("/v1/connect/intentions", get(empty).fallback(async || absent(NO_MESH)))
+        .route("/v1/query", get(empty).fallback(async || absent(NO_QUERIES)))
+        .route("/v1/snapshot", any(async || absent(NO_SNAPSHOTS)))
+        .route("/v1/config", any(async || absent(NO_ENTRIES)))
+        .route("/v1/config/{*name}", any(entries));
+    ABSENT.into_iter().fold(routes, |routes, (path, reason)| {
+        routes.route(&format!("/v1/{path}/{{*rest}}"), any(async move || absent(reason)))
+    })
+}
+
+fn absent(reason: &str) -> ApiError {
+    ApiError::new(StatusCode::NOT_IMPLEMENTED, reason)
+}
+
+async fn empty() -> Result<Response, ApiError> {
+    blocking::json(&[(); 0])
+}
+
+/// There are none of any kind.
+async fn entries(method: Method, Name(name): Name) -> Response {
+    let is_list = method == Method::GET && !name.contains('/');
+    if is_list { empty().await.into_response() } else { absent(NO_ENTRIES).into_response() }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Agent;
+
+    #[tokio::test]
+    async fn what_is_not_there_says_so() {
+        let agent = Agent::start().await;
+        let cases = [
+            ("GET", "/v1/acl/tokens", 401, "ACL support disabled"),
+            ("PUT", "/v1/acl/bootstrap", 401, "ACL support disabled"),
+            ("PUT", "/v1/agent/token/default", 401, "ACL support disabled"),
+            ("GET", "/v1/agent/monitor?loglevel=INFO", 501, "thane monitor"),
+            ("GET", "/v1/connect/intentions", 200, "[]"),
+            ("POST", "/v1/connect/intentions", 501, "TLS"),
+            ("GET", "/v1/connect/ca/roots", 501, "TLS"),
+            ("GET", "/v1/agent/connect/ca/leaf/web", 501, "TLS"),
+            ("GET", "/v1/config/service-defaults", 200, "[]"),
+            ("GET", "/v1/config/service-defaults/web", 501, "configuration entries"),
+            ("PUT", "/v1/config", 501, "configuration entries"),
+            ("GET", "/v1/query", 200, "[]"),
+            ("POST", "/v1/query", 501, "health/service"),
+            ("GET", "/v1/query/web/execute", 501, "health/service"),
+            ("GET", "/v1/operator/raft/configuration", 501, "thane order"),
+            ("GET", "/v1/snapshot", 501, "thane kv export"),
+            ("PUT", "/v1/snapshot", 501, "thane kv export"),
+        ];
+        for (method, target, status, says) in cases {
+            let answer = agent.ask(method, target, "").await;
+            assert_eq!(answer.status, status, "{method} {target}");
+            assert!(answer.text.contains(says), "{method} {target}: {}", answer.text);
+        }
+    }
+}

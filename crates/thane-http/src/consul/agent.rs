@@ -1,0 +1,183 @@
+//! `/v1/agent/…` and `/v1/status/…`: this agent, and the members that it knows.
+
+mod checks;
+mod services;
+
+use std::collections::BTreeMap;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::{get, put};
+use serde_json::json;
+use thane::{Member, Status};
+
+use super::blocking;
+use super::records::node_id;
+use crate::params::Name;
+use crate::{Api, ApiError, Params};
+
+pub(crate) fn routes() -> Router<Api> {
+    Router::new()
+        .route("/v1/agent/self", get(itself))
+        .route("/v1/agent/members", get(members))
+        .route("/v1/agent/metrics", get(metrics))
+        .route("/v1/agent/join/{*address}", put(join))
+        .route("/v1/agent/leave", put(leave))
+        .route("/v1/agent/force-leave/{*name}", put(force_leave))
+        .route("/v1/agent/reload", put(reload))
+        .route("/v1/status/leader", get(leader))
+        .route("/v1/status/peers", get(peers))
+        .merge(services::routes())
+        .merge(checks::routes())
+}
+
+/// Whether a client prefers one word to JSON.
+fn wants_text(params: &Params, headers: &HeaderMap) -> bool {
+    let accepts_text = || headers.get(header::ACCEPT).is_some_and(|it| it.as_bytes() == b"text/plain");
+    params.get("format").map_or_else(accepts_text, |it| it == "text")
+}
+
+/// A member as Consul shows it: some tags say what is a property of the cluster here.
+fn member_entry(api: &Api, member: &Member) -> serde_json::Value {
+    let settings = api.settings();
+    let mut tags = member.tags();
+    let given = [
+        ("build", format!("{}:", settings.consul_version)),
+        ("dc", settings.datacenter.clone()),
+        ("role", "node".to_owned()),
+        ("segment", String::new()),
+        ("vsn", "2".to_owned()),
+    ];
+    for (name, value) in given {
+        tags.entry(name.to_owned()).or_insert(value);
+    }
+    json!({
+        "Name": &*member.name,
+        "Addr": member.addr.ip().to_string(),
+        "Port": member.addr.port(),
+        "Tags": tags,
+        // As in Serf.
+        "Status": match member.status {
+            Status::Alive => 1,
+            Status::Leaving => 2,
+            Status::Left => 3,
+            Status::Failed => 4,
+        },
+        "ProtocolMin": member.versions.protocol_min,
+        "ProtocolMax": member.versions.protocol_max,
+        "ProtocolCur": member.versions.protocol_current,
+        "DelegateMin": member.versions.delegate_min,
+        "DelegateMax": member.versions.delegate_max,
+        "DelegateCur": member.versions.delegate_current,
+    })
+}
+
+async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
+    let (node, settings) = (api.node(), api.settings());
+    let (member, stats) = (node.local_member().await, node.stats().await);
+    let checks = api.registry().checks();
+    let count = |kind: &str| checks.iter().filter(|it| it.check.kind == kind).count().to_string();
+    let coordinate = node.coordinate().await;
+    let coordinate = coordinate.map(
+        |it| json!({ "Vec": it.vec, "Error": it.error, "Adjustment": it.adjustment, "Height": it.height }),
+    );
+    let dns = settings.dns_addr.map(|it| [format!("tcp://{it}"), format!("udp://{it}")]);
+    blocking::json(&json!({
+        "Config": {
+            "Datacenter": settings.datacenter,
+            "PrimaryDatacenter": settings.datacenter,
+            "NodeName": node.name(),
+            "NodeID": node_id(node.name()),
+            "Revision": "",
+            "Server": false,
+            "Version": settings.consul_version,
+        },
+        "DebugConfig": {
+            "ConnectEnabled": false,
+            "DNSAddrs": dns.as_ref().map_or(&[][..], |it| it),
+            "DNSDomain": settings.domain,
+            "DNSPort": settings.dns_addr.map_or(-1, |it| i32::from(it.port())),
+            "GRPCPort": -1,
+            "GRPCTLSPort": -1,
+        },
+        "Coord": coordinate,
+        "Member": member_entry(&api, &member),
+        "Meta": member.tags(),
+        "Stats": {
+            "agent": {
+                "check_monitors": count("script"),
+                "check_ttls": count("ttl"),
+                "checks": checks.len().to_string(),
+                "services": api.registry().services().len().to_string(),
+            },
+            "build": { "prerelease": "", "revision": "", "version": settings.consul_version },
+            "consul": { "known_servers": "0", "server": "false" },
+            "serf_lan": {
+                "encrypted": stats.encrypted.to_string(),
+                "event_queue": stats.event_queue.to_string(),
+                "event_time": stats.event_time.to_string(),
+                "failed": stats.failed.to_string(),
+                "health_score": stats.health_score.to_string(),
+                "intent_queue": stats.intent_queue.to_string(),
+                "left": stats.left.to_string(),
+                "member_time": stats.member_time.to_string(),
+                "members": stats.members.to_string(),
+                "query_queue": stats.query_queue.to_string(),
+                "query_time": stats.query_time.to_string(),
+            },
+        },
+    }))
+}
+
+async fn members(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+    // Between datacenters there are only servers, and here are none.
+    let members = if params.has("wan") { Vec::new() } else { api.node().members().await };
+    blocking::json(&members.iter().map(|it| member_entry(&api, it)).collect::<Vec<_>>())
+}
+
+async fn metrics(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+    if params.get("format") == Some("prometheus") {
+        return Ok(Redirect::temporary("/metrics").into_response());
+    }
+    blocking::json(&api.control().metrics().await)
+}
+
+async fn join(State(api): State<Api>, Name(address): Name) -> Result<(), ApiError> {
+    api.control().join(address).await.map_err(ApiError::internal)
+}
+
+async fn leave(State(api): State<Api>) -> Result<(), ApiError> {
+    api.control().leave().await.map_err(ApiError::internal)
+}
+
+async fn force_leave(State(api): State<Api>, Name(name): Name, params: Params) -> Result<(), ApiError> {
+    if api.node().member(&name).await.is_none() {
+        return Err(ApiError::internal(format!("agent: No node found with name '{name}'")));
+    }
+    api.control().force_leave(name, params.has("prune")).await.map_err(ApiError::internal)
+}
+
+async fn reload(State(api): State<Api>) -> Result<(), ApiError> {
+    api.control().reload().await.map_err(ApiError::internal)
+}
+
+async fn leader(State(api): State<Api>) -> Result<Response, ApiError> {
+    blocking::json(&api.node().advertise_addr().to_string())
+}
+
+async fn peers(State(api): State<Api>) -> Result<Response, ApiError> {
+    blocking::json(&[api.node().advertise_addr().to_string()])
+}
+
+/// Keeps the elements of an object by ID that fit the filter of a request.
+fn by_id(
+    entries: &BTreeMap<&str, impl serde::Serialize>,
+    filter: Option<&super::filter::Filter>,
+) -> Result<Response, ApiError> {
+    let Some(filter) = filter else { return blocking::json(entries) };
+    let mut answer = serde_json::to_value(entries).map_err(ApiError::internal)?;
+    filter.keep(&mut answer);
+    blocking::json(&answer)
+}

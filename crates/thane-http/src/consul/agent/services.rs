@@ -1,0 +1,179 @@
+//! The services of this agent.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, put};
+use serde::Serialize;
+use thane::services::{Health, Service, Subject};
+use thane_services::definition::request;
+use thane_services::{ExistingChecks, OwnCheck, Source};
+use tokio::time::Instant;
+
+use super::{by_id, wants_text};
+use crate::consul::filter::fields;
+use crate::consul::fingerprint::Fingerprint;
+use crate::consul::records::{CheckEntry, ServiceEntry};
+use crate::consul::{blocking, reads};
+use crate::params::{Content, Name};
+use crate::{Api, ApiError, Params};
+
+pub(super) fn routes() -> Router<Api> {
+    Router::new()
+        .route("/v1/agent/services", get(services))
+        .route("/v1/agent/service/{*id}", get(service))
+        .route("/v1/agent/service/register", put(register))
+        .route("/v1/agent/service/deregister/", put(deregister))
+        .route("/v1/agent/service/deregister/{*id}", put(deregister))
+        .route("/v1/agent/service/maintenance/", put(maintain_service))
+        .route("/v1/agent/service/maintenance/{*id}", put(maintain_service))
+        .route("/v1/agent/maintenance", put(maintain_node))
+        .route("/v1/agent/health/service/id/{*id}", get(health_by_id))
+        .route("/v1/agent/health/service/name/{*name}", get(health_by_name))
+}
+
+async fn services(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+    let filter = reads::filter(&params, &fields::SERVICE)?;
+    let services = api.registry().services();
+    by_id(&services.iter().map(|it| (&*it.id, ServiceEntry::own(it))).collect(), filter.as_ref())
+}
+
+async fn register(State(api): State<Api>, params: Params, Content(body): Content) -> Result<(), ApiError> {
+    let definition = request::service(&body)?;
+    let replaces = params.flag("replace-existing-checks")?.unwrap_or(false);
+    let existing = if replaces { ExistingChecks::Replace } else { ExistingChecks::Keep };
+    Ok(api.registry().register_service(definition, existing, Source::Program).await?)
+}
+
+async fn deregister(State(api): State<Api>, Name(id): Name) -> Result<(), ApiError> {
+    if id.is_empty() {
+        return Err(ApiError::internal("ServiceID missing"));
+    }
+    Ok(api.registry().deregister_service(&id).await?)
+}
+
+/// The reason for maintenance, which `enable` switches on or off.
+fn maintenance(params: &Params) -> Result<Option<String>, ApiError> {
+    if params.get("enable").unwrap_or_default().is_empty() {
+        return Err(ApiError::bad_request("Missing value for enable"));
+    }
+    let is_on = params.flag("enable")?.unwrap_or(false);
+    Ok(is_on.then(|| params.get("reason").unwrap_or_default().to_owned()))
+}
+
+async fn maintain_service(State(api): State<Api>, Name(id): Name, params: Params) -> Result<(), ApiError> {
+    if id.is_empty() {
+        return Err(ApiError::bad_request("Missing service ID"));
+    }
+    Ok(api.registry().maintain_service(&id, maintenance(&params)?).await?)
+}
+
+async fn maintain_node(State(api): State<Api>, params: Params) -> Result<(), ApiError> {
+    Ok(api.registry().maintain_node(maintenance(&params)?).await?)
+}
+
+/// A service with a hash of it, for which clients can wait.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Hashed<'a> {
+    #[serde(flatten)]
+    service: ServiceEntry<'a>,
+    content_hash: &'a str,
+}
+
+async fn service(State(api): State<Api>, Name(id): Name, params: Params) -> Result<Response, ApiError> {
+    let known = params.get("hash").filter(|it| !it.is_empty());
+    let until = Instant::now() + blocking::wait(&params)?;
+    let services = api.node().services();
+    let mut changes = services.catalog().watch(Subject::Node(api.node().name().into()));
+    let mut has_time = true;
+    loop {
+        let found = api.registry().services().into_iter().find(|it| it.id == id);
+        let service = found.ok_or_else(|| ApiError::not_found(format!("unknown service ID: {id}")))?;
+        let entry = ServiceEntry::own(&service);
+        let text = serde_json::to_string(&entry).map_err(ApiError::internal)?;
+        let hash = format!("{:016x}", Fingerprint::new().text(&text).finish());
+        if known != Some(&*hash) || !has_time {
+            let mut response = blocking::json(&Hashed { service: entry, content_hash: &hash })?;
+            let hash = HeaderValue::from_str(&hash).map_err(ApiError::internal)?;
+            response.headers_mut().insert("x-consul-contenthash", hash);
+            return Ok(response);
+        }
+        has_time = tokio::time::timeout_at(until, blocking::Changes::changed(&mut changes)).await.is_ok();
+    }
+}
+
+/// A service of this agent, and how healthy it is.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct HealthOfService<'a> {
+    aggregated_status: &'static str,
+    service: Option<ServiceEntry<'a>>,
+    checks: Option<Vec<CheckEntry<'a>>>,
+}
+
+impl<'a> HealthOfService<'a> {
+    fn new(service: &'a Service, checks: &'a [OwnCheck], node: &'a str) -> (Health, Self) {
+        let concerns = |it: &&OwnCheck| it.service.as_ref().is_none_or(|of| of.id == service.id);
+        let checks: Vec<_> = checks.iter().filter(concerns).collect();
+        let health = Health::worst(checks.iter().map(|it| &it.check));
+        let entry = |it: &&'a OwnCheck| CheckEntry::new(&it.check, node, it.service.as_deref(), 0, 0);
+        let checks = checks.iter().map(entry).collect();
+        let service = ServiceEntry::own(service);
+        (health, Self { aggregated_status: health.as_str(), service: Some(service), checks: Some(checks) })
+    }
+}
+
+/// Load balancers look at the status alone.
+fn health_response(
+    health: Option<Health>,
+    is_text: bool,
+    not_found: String,
+    json: &impl Serialize,
+) -> Result<Response, ApiError> {
+    let status = match health {
+        Some(Health::Passing) => StatusCode::OK,
+        Some(Health::Warning) => StatusCode::TOO_MANY_REQUESTS,
+        Some(Health::Critical) => StatusCode::SERVICE_UNAVAILABLE,
+        None => StatusCode::NOT_FOUND,
+    };
+    if is_text {
+        let text = health.map_or(not_found, |it| it.as_str().to_owned());
+        return Ok((status, [(header::CONTENT_TYPE, "text/plain")], text).into_response());
+    }
+    let mut response = blocking::json(json)?;
+    *response.status_mut() = status;
+    Ok(response)
+}
+
+async fn health_by_id(
+    State(api): State<Api>,
+    Name(id): Name,
+    params: Params,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let (services, checks) = (api.registry().services(), api.registry().checks());
+    let service: Option<&Arc<Service>> = services.iter().find(|it| it.id == id);
+    let (health, json) = match service.map(|it| HealthOfService::new(it, &checks, api.node().name())) {
+        Some((health, json)) => (Some(health), json),
+        None => (None, HealthOfService { aggregated_status: "critical", service: None, checks: None }),
+    };
+    health_response(health, wants_text(&params, &headers), format!("ServiceId {id} not found"), &json)
+}
+
+async fn health_by_name(
+    State(api): State<Api>,
+    Name(name): Name,
+    params: Params,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let (services, checks) = (api.registry().services(), api.registry().checks());
+    let services = services.iter().filter(|it| it.name == name);
+    let (health, json): (Vec<_>, Vec<_>) =
+        services.map(|it| HealthOfService::new(it, &checks, api.node().name())).unzip();
+    let not_found = format!("ServiceName {name} Not Found");
+    health_response(health.into_iter().max(), wants_text(&params, &headers), not_found, &json)
+}

@@ -1,0 +1,354 @@
+//! Blocking queries: `index=N&wait=T` is answered once the answer is another one than that with the index N.
+//!
+//! An index has the time at which this member learned of the last change, and some bits of a hash of the answer. Members that know the same
+//! have the same hash, whenever they learned it. So a client behind a load balancer neither misses a change nor asks without end.
+
+use std::future::Future;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use serde::Serialize;
+use thane_config::duration;
+use tokio::time::Instant;
+
+use crate::server::compression::Compressed;
+use crate::{ApiError, JSON, Params};
+
+/// The wait of a query that has an index and no `wait`.
+const WAIT_DEFAULT: Duration = Duration::from_secs(300);
+/// The longest wait.
+const WAIT_MAX: Duration = Duration::from_secs(600);
+/// A wait is longer by a part that differs, up to this fraction, so that clients do not all return at once.
+const SPREAD: u32 = 16;
+/// Bits of an index that are a hash of the answer.
+const HASH_BITS: u32 = 12;
+const HASH: u64 = (1 << HASH_BITS) - 1;
+/// Changes that come within this time after the first one are one answer.
+const SETTLE: Duration = Duration::from_millis(5);
+/// The same after a change that the client has only just learned of, in a rollout for example. Clients read much more after each answer.
+const SETTLE_IN_BURST: Duration = Duration::from_millis(50);
+/// How long such a change is new, in milliseconds.
+const BURST: u64 = 1_000;
+/// Indexes count milliseconds from here on, in milliseconds since 1970 (2020-01-01). They stay below 2^53 until 2089.
+const BEGIN: u64 = 1_577_836_800_000;
+/// Members learn of a change at slightly different times, and their clocks differ. In milliseconds.
+const CLOCKS_DIFFER_MAX: u64 = 10_000;
+/// Delay of an answer that probably says nothing new: the client has a later one of another member, or the same with another time. Without it,
+/// a client that goes from one member to the other would ask without end as long as they differ.
+const CATCH_UP: Duration = Duration::from_millis(500);
+/// Wait of a client that knows the answer unless two answers have the same bits in the index.
+const DOUBTFUL_WAIT: Duration = Duration::from_secs(1);
+
+/// An answer that a client can wait for.
+#[derive(Debug, Clone)]
+pub(crate) struct Answer {
+    pub(crate) status: StatusCode,
+    pub(crate) content_type: &'static str,
+    pub(crate) body: Bytes,
+    /// A hash of what the answer says, the same on all members. What is no change, such as the output of a check, is left out.
+    pub(crate) hash: u64,
+    /// When this member learned of the last change, in milliseconds since 1970.
+    pub(crate) changed: u64,
+    /// The compressed form, which clones share.
+    compressed: Compressed,
+}
+
+impl Answer {
+    pub(crate) fn new(
+        status: StatusCode,
+        content_type: &'static str,
+        body: Bytes,
+        hash: u64,
+        changed: u64,
+    ) -> Self {
+        Self { status, content_type, body, hash, changed, compressed: Compressed::default() }
+    }
+
+    /// An answer as JSON.
+    ///
+    /// # Errors
+    /// When the value has no form in JSON.
+    pub(crate) fn json(value: &impl Serialize, hash: u64, changed: u64) -> Result<Self, ApiError> {
+        let body = serde_json::to_vec(value).map_err(ApiError::internal)?.into();
+        Ok(Self::new(StatusCode::OK, JSON, body, hash, changed))
+    }
+
+    /// There is nothing, and a client can wait for something: a 404 without a body.
+    pub(crate) fn nothing(changed: u64) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "", Bytes::new(), 0, changed)
+    }
+
+    /// The number in `X-Consul-Index`: at least 1, and below 2^53.
+    pub(crate) fn index(&self) -> u64 {
+        index(self.changed, self.hash)
+    }
+
+    /// The index for a client that has a former one, maybe from a member whose clock is ahead: an index never falls.
+    fn index_after(&self, known: u64) -> u64 {
+        let next = known & !HASH | self.hash & HASH;
+        self.index().max(if next > known { next } else { next.saturating_add(1 << HASH_BITS) })
+    }
+
+    /// Whether the client has probably learned this answer, or a later one, from another member.
+    fn is_old_for(&self, index: u64) -> bool {
+        index & HASH == self.index() & HASH || time_of(index) >= self.changed
+    }
+
+    /// Whether a client that has this index knows the answer already.
+    fn is_known_by(&self, index: u64, now: u64) -> bool {
+        index & HASH == self.index() & HASH
+            && time_of(index).saturating_add(CLOCKS_DIFFER_MAX) >= self.changed
+            && is_possible(index, now.max(self.changed))
+    }
+}
+
+/// The index of something that has changed at this time, in milliseconds since 1970.
+pub(crate) fn index(changed: u64, hash: u64) -> u64 {
+    (changed.saturating_sub(BEGIN) << HASH_BITS | hash & HASH).max(1)
+}
+
+/// When a member learned of the change that has this index.
+fn time_of(index: u64) -> u64 {
+    (index >> HASH_BITS) + BEGIN
+}
+
+/// Whether any member can have given this index yet.
+fn is_possible(index: u64, now: u64) -> bool {
+    time_of(index) <= now.saturating_add(CLOCKS_DIFFER_MAX)
+}
+
+/// A source of notifications that an answer may have changed.
+pub(crate) trait Changes: Send {
+    /// Waits for the next change. It may also return without one.
+    fn changed(&mut self) -> impl Future<Output = ()> + Send;
+}
+
+impl Changes for tokio::sync::watch::Receiver<u64> {
+    async fn changed(&mut self) {
+        if self.changed().await.is_err() {
+            // The node has stopped, and nothing changes any more.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// What a client waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Wanted {
+    index: u64,
+    wait: Duration,
+}
+
+impl Wanted {
+    /// `None`: the client does not wait.
+    fn read(params: &Params) -> Result<Option<Self>, ApiError> {
+        let index = params.get("index").filter(|it| !it.is_empty()).map(str::parse);
+        let index = index.transpose().map_err(|_malformed| ApiError::bad_request("Invalid index"))?;
+        let wait = wait(params)?;
+        Ok(index.filter(|index| *index > 0).map(|index| Self { index, wait }))
+    }
+}
+
+/// How long a client wants to wait at most.
+///
+/// # Errors
+/// When it is malformed.
+pub(crate) fn wait(params: &Params) -> Result<Duration, ApiError> {
+    let Some(wait) = params.get("wait").filter(|it| !it.is_empty()) else { return Ok(WAIT_DEFAULT) };
+    let malformed = || ApiError::bad_request("Invalid wait time: give it a unit, such as 30s");
+    let wait = parse_duration(wait).ok_or_else(malformed)?;
+    Ok(if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) })
+}
+
+/// Parses a duration in a request: `300000ms`, `1m30s`, `15.0s`. Microseconds are `us` or `µs` with the micro sign, not the Greek letter.
+pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
+    duration::parse_unsigned(text).ok().filter(|_| !text.contains('\u{3bc}'))
+}
+
+/// Answers at once, or waits for a change if the client knows the present answer.
+///
+/// # Errors
+/// When the parameters are malformed, or `evaluate` fails.
+pub(crate) async fn respond(
+    params: &Params,
+    mut changes: impl Changes,
+    mut evaluate: impl FnMut() -> Result<Answer, ApiError>,
+) -> Result<Response, ApiError> {
+    let wanted = Wanted::read(params)?;
+    let mut answer = evaluate()?;
+    let Some(Wanted { index: known, wait }) = wanted else {
+        let index = answer.index();
+        return Ok(with_index(answer, index));
+    };
+    if !answer.is_known_by(known, now()) && answer.is_old_for(known) {
+        // It returns earlier if this member learns something.
+        _ = tokio::time::timeout(CATCH_UP, changes.changed()).await;
+        answer = evaluate()?;
+    }
+    let begun = now();
+    if !answer.is_known_by(known, begun) {
+        let index = if is_possible(known, begun) { answer.index_after(known) } else { answer.index() };
+        return Ok(with_index(answer, index));
+    }
+    // The index may be of another member, which has learned of the same change earlier, or of the change before.
+    let is_doubtful = time_of(known) < answer.changed;
+    let wait = if is_doubtful { wait.min(DOUBTFUL_WAIT) } else { wait + wait / SPREAD * spread() / 64 };
+    let until = Instant::now() + wait;
+    let hash = answer.hash;
+    let mut has_time = true;
+    while has_time && answer.hash == hash {
+        has_time = tokio::time::timeout_at(until, changes.changed()).await.is_ok();
+        if has_time {
+            let is_burst = now() < time_of(known).saturating_add(BURST);
+            tokio::time::sleep(if is_burst { SETTLE_IN_BURST } else { SETTLE }).await;
+        }
+        answer = evaluate()?;
+    }
+    let index = if answer.hash == hash && !is_doubtful { known } else { answer.index_after(known) };
+    Ok(with_index(answer, index))
+}
+
+/// Whether a client waits at all. If not, nobody has to watch for changes.
+///
+/// # Errors
+/// When the parameters are malformed.
+pub(crate) fn waits(params: &Params) -> Result<bool, ApiError> {
+    Ok(Wanted::read(params)?.is_some())
+}
+
+/// Answers with a value that is never the same for long. Who waits for a change gets it after `period`.
+///
+/// # Errors
+/// When the parameters are malformed, or the value has no form in JSON.
+pub(crate) async fn respond_after<T: Serialize>(
+    params: &Params,
+    period: Duration,
+    evaluate: impl Future<Output = T> + Send,
+) -> Result<Response, ApiError> {
+    let wanted = Wanted::read(params)?.filter(|it| is_possible(it.index, now()));
+    if let Some(Wanted { wait, .. }) = wanted {
+        tokio::time::sleep(wait.min(period)).await;
+    }
+    let answer = Answer::json(&evaluate.await, 0, now())?;
+    let index = wanted.map_or_else(|| answer.index(), |it| answer.index_after(it.index));
+    Ok(with_index(answer, index))
+}
+
+/// An answer that nobody can wait for, as JSON.
+///
+/// # Errors
+/// When the value has no form in JSON.
+pub(crate) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
+    let body = serde_json::to_vec(value).map_err(ApiError::internal)?;
+    Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))], body).into_response())
+}
+
+fn with_index(answer: Answer, index: u64) -> Response {
+    let Answer { status, content_type, body, compressed, .. } = answer;
+    let mut response = (status, body).into_response();
+    response.extensions_mut().insert(compressed);
+    let headers = response.headers_mut();
+    headers.remove(header::CONTENT_TYPE);
+    if !content_type.is_empty() {
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    }
+    add_index(headers, index);
+    response
+}
+
+/// Adds the headers of answers that clients can wait for.
+pub(crate) fn add_index(headers: &mut HeaderMap, index: u64) {
+    headers.insert("x-consul-index", index.into());
+    headers.insert("x-consul-knownleader", HeaderValue::from_static("true"));
+    headers.insert("x-consul-lastcontact", HeaderValue::from_static("0"));
+}
+
+/// Another number from 0 to 63 for each client that waits, spread evenly.
+pub(crate) fn spread() -> u32 {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    // 39 is close to the golden ratio of 64.
+    NEXT.fetch_add(39, Ordering::Relaxed) % 64
+}
+
+/// Milliseconds since 1970.
+pub(crate) fn now() -> u64 {
+    let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const TODAY: u64 = 1_800_000_000_000;
+
+    fn answer(hash: u64, changed: u64) -> Answer {
+        Answer::new(StatusCode::OK, JSON, Bytes::new(), hash, changed)
+    }
+
+    proptest! {
+        /// A client goes from one member to another. Their clocks differ, and each has learned of the change at another time.
+        #[test]
+        fn a_client_waits_at_any_member_once_it_knows_the_answer(
+            hash: u64,
+            known: u64,
+            learned in proptest::collection::vec(TODAY..TODAY + CLOCKS_DIFFER_MAX / 2, 2..9),
+        ) {
+            let mut index = index(TODAY, known);
+            for changed in learned {
+                let answer = answer(hash, changed);
+                if !answer.is_known_by(index, changed) {
+                    let next = answer.index_after(index);
+                    prop_assert!(next > index && next < 1 << 53, "{index}, then {next}");
+                    index = next;
+                }
+                prop_assert!(answer.is_known_by(index, changed), "it is asked again at once");
+            }
+        }
+    }
+
+    #[test]
+    fn a_client_is_answered_at_once_unless_it_knows_the_answer() {
+        let present = answer(7, TODAY);
+        for (index, is_known) in [
+            (present.index(), true),
+            (index(TODAY + 5_000, 7), true),
+            (index(TODAY, 8), false),
+            // The same answer may have come back in the meantime.
+            (index(TODAY - 60_000, 7), false),
+            (index(TODAY + 60_000, 7), false),
+            (1, false),
+            (u64::MAX, false),
+        ] {
+            assert_eq!(present.is_known_by(index, TODAY), is_known, "{index}");
+        }
+    }
+
+    #[test]
+    fn durations_are_those_of_go() {
+        for (text, millis) in [
+            ("300000ms", Some(300_000)),
+            ("1m30s", Some(90_000)),
+            ("15.0s", Some(15_000)),
+            ("1h", Some(3_600_000)),
+            ("0s", Some(0)),
+            ("3000000h", Some(10_800_000_000_000)),
+            ("0", None),
+            ("+5s", None),
+            ("5", None),
+            ("s", None),
+            ("5 s", None),
+            ("-5s", None),
+            ("1.2.3s", None),
+            ("9e99h", None),
+            ("", None),
+        ] {
+            assert_eq!(parse_duration(text), millis.map(Duration::from_millis), "{text:?}");
+        }
+    }
+}

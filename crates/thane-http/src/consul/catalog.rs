@@ -1,0 +1,140 @@
+//! Reads of `/v1/catalog/…`: services and nodes, whether they are healthy or not.
+
+use std::collections::BTreeMap;
+
+use axum::Router;
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use serde::Serialize;
+use thane::services::{Index, Instance, Subject, catalog};
+
+use super::blocking;
+use super::filter::fields;
+use super::fingerprint::Fingerprint;
+use super::reads::{self, Found, Read};
+use super::records::{CatalogEntry, NodeEntry, ServiceEntry};
+use super::selection::{Near, Selection};
+use crate::params::Name;
+use crate::{Api, ApiError};
+
+pub(crate) fn routes() -> Router<Api> {
+    Router::new()
+        .route("/v1/catalog/datacenters", get(datacenters))
+        .route("/v1/catalog/services", get(services))
+        .route("/v1/catalog/service/", get(service))
+        .route("/v1/catalog/service/{*name}", get(service))
+        .route("/v1/catalog/nodes", get(nodes))
+        .route("/v1/catalog/node/", get(node))
+        .route("/v1/catalog/node/{*name}", get(node))
+        // There are no proxies and gateways.
+        .route("/v1/catalog/connect/{*name}", get(reads::nothing))
+        .route("/v1/catalog/gateway-services/{*name}", get(reads::nothing))
+}
+
+async fn datacenters(State(api): State<Api>) -> Result<Response, ApiError> {
+    blocking::json(&api.datacenters())
+}
+
+/// A hash of what `catalog/nodes` says of a node.
+fn digest_of_node(node: &catalog::Node) -> Fingerprint {
+    Fingerprint::new().text(&node.name).number(node.digest)
+}
+
+/// A hash of what `catalog/service` says of an instance.
+fn digest(instance: &Instance) -> u64 {
+    digest_of_node(&instance.node).number(instance.digest).finish()
+}
+
+async fn services(State(api): State<Api>, read: Read) -> Result<Response, ApiError> {
+    let selection = Selection::read(&read.params);
+    let filter = reads::filter(&read.params, &fields::CATALOG_SERVICE)?;
+    let find = |index: &Index| {
+        let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for instance in index.services().flat_map(|(_, instances)| instances) {
+            let is_wanted = selection.has_node(&instance.node)
+                && (filter.is_none()
+                    || reads::fits(
+                        filter.as_ref(),
+                        &CatalogEntry::new(instance, &api.settings().datacenter),
+                    )?);
+            if is_wanted {
+                let tags = names.entry(&instance.service.name).or_default();
+                tags.extend(instance.service.tags.iter().map(String::as_str));
+            }
+        }
+        let mut hash = Fingerprint::new();
+        for (name, tags) in &mut names {
+            tags.sort_unstable();
+            tags.dedup();
+            hash = tags.iter().fold(hash.text(name).number(tags.len() as u64), |hash, tag| hash.text(tag));
+        }
+        Found::one(&names, hash.finish())
+    };
+    let subjects = [Subject::Names, Subject::Nodes];
+    let is_about_nodes = selection.is_about_nodes() || filter.is_some();
+    read.respond(&api, if is_about_nodes { &subjects } else { &subjects[..1] }, find).await
+}
+
+async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
+    if name.is_empty() {
+        return Err(ApiError::bad_request("Missing service name"));
+    }
+    let selection = Selection::read(&read.params);
+    let filter = reads::filter(&read.params, &fields::CATALOG_SERVICE)?;
+    let near = Near::read(&api, &mut read).await;
+    let find = |index: &Index| {
+        let mut found: Vec<_> = index.service(&name).filter(|it| selection.has(it)).collect();
+        near.sort(&mut found, |it| &it.node);
+        let datacenter = &api.settings().datacenter;
+        Found::list(
+            found.into_iter().map(|it| (digest(it), CatalogEntry::new(it, datacenter))),
+            filter.as_ref(),
+        )
+    };
+    read.respond(&api, &[Subject::service(&name)], find).await
+}
+
+async fn nodes(State(api): State<Api>, mut read: Read) -> Result<Response, ApiError> {
+    let selection = Selection::read(&read.params);
+    let filter = reads::filter(&read.params, &fields::NODE)?;
+    let near = Near::read(&api, &mut read).await;
+    let find = |index: &Index| {
+        let mut found: Vec<_> = index.nodes().filter(|it| selection.has_node(it)).collect();
+        near.sort(&mut found, |it| it);
+        let datacenter = &api.settings().datacenter;
+        let entry = |it| (digest_of_node(it).finish(), NodeEntry::new(it, datacenter));
+        Found::list(found.into_iter().map(|it| entry(it)), filter.as_ref())
+    };
+    read.respond(&api, &[Subject::Nodes], find).await
+}
+
+/// A node with its services by ID.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeWithServices<'a> {
+    node: NodeEntry<'a>,
+    services: BTreeMap<&'a str, ServiceEntry<'a>>,
+}
+
+async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Result<Response, ApiError> {
+    if name.is_empty() {
+        return Err(ApiError::bad_request("Missing node name"));
+    }
+    let filter = reads::filter(&read.params, &fields::SERVICE)?;
+    let find = |index: &Index| {
+        let Some(node) = index.node(&name) else { return Found::one(&None::<()>, 0) };
+        let mut hash = digest_of_node(node);
+        let mut services = BTreeMap::new();
+        for instance in index.on_node(node) {
+            let entry = ServiceEntry::listed(instance);
+            if reads::fits(filter.as_ref(), &entry)? {
+                hash = hash.number(instance.digest);
+                services.insert(&*instance.service.id, entry);
+            }
+        }
+        let node = NodeEntry::new(node, &api.settings().datacenter);
+        Found::one(&NodeWithServices { node, services }, hash.finish())
+    };
+    read.respond(&api, &[Subject::Node(name.as_str().into())], find).await
+}

@@ -1,0 +1,180 @@
+//! `/v1/kv`: keys that can be locks.
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use axum::routing::get;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::Serialize;
+use thane::consistent::{ConsistentStore, Pair, Scope, SessionId, Step, Why, limits};
+
+use super::{Answer, keys_of, respond, undecided};
+use crate::consul::blocking;
+use crate::consul::kv::{self, ANSWER_BYTES_MAX, TEXT, Wanted};
+use crate::params::{Content, Name};
+use crate::{Api, ApiError, Params};
+
+pub(super) fn routes() -> Router<Api> {
+    let keys = || get(read).put(write).delete(delete);
+    Router::new().route("/v1/kv/", keys()).route("/v1/kv/{*key}", keys())
+}
+
+/// A pair, as Consul has it.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct PairDocument<'a> {
+    lock_index: u64,
+    key: &'a str,
+    flags: u64,
+    value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session: Option<String>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl<'a> PairDocument<'a> {
+    pub(super) fn of(pair: &'a Pair) -> Self {
+        let Pair { key, value, flags, created, modified, lock_index, holder } = pair;
+        Self {
+            lock_index: *lock_index,
+            key,
+            flags: *flags,
+            value: (!value.is_empty()).then(|| STANDARD.encode(value)),
+            session: holder.map(|it| it.session.to_string()),
+            create_index: *created,
+            modify_index: *modified,
+        }
+    }
+}
+
+async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result<Response, ApiError> {
+    let wanted = Wanted::read(&params);
+    if key.is_empty() && wanted.is_one_key() {
+        return Err(ApiError::bad_request("Missing key name"));
+    }
+    let scope = if wanted.is_one_key() { Scope::Key(key.clone()) } else { Scope::Prefix(key.clone()) };
+    respond(&api, &params, scope, |store| match wanted {
+        Wanted::Pair => match store.get(&key) {
+            Some(pair) => Answer::json(&[PairDocument::of(pair)]),
+            None => Ok(Answer::nothing()),
+        },
+        Wanted::Raw => Ok(store.get(&key).map_or_else(Answer::nothing, |pair| Answer {
+            status: StatusCode::OK,
+            content_type: TEXT,
+            body: pair.value.clone(),
+        })),
+        Wanted::Tree => tree(store, &key),
+        Wanted::Names { separator } => {
+            let names = kv::names(store.list(&key, None).map(|it| &*it.key), &key, separator);
+            if names.is_empty() { Ok(Answer::nothing()) } else { Answer::json(&names) }
+        }
+    })
+    .await
+}
+
+fn tree(store: &ConsistentStore, prefix: &str) -> Result<Answer, ApiError> {
+    let pairs = || store.list(prefix, None);
+    if pairs().map(|it| it.key.len() + it.value.len()).sum::<usize>() > ANSWER_BYTES_MAX {
+        return Err(kv::too_many());
+    }
+    let pairs: Vec<_> = pairs().map(PairDocument::of).collect();
+    if pairs.is_empty() { Ok(Answer::nothing()) } else { Answer::json(&pairs) }
+}
+
+/// A condition of a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    None,
+    Cas(u64),
+    Acquire(SessionId),
+    Release(SessionId),
+}
+
+impl Condition {
+    fn read(params: &Params) -> Result<Self, ApiError> {
+        let given: Vec<_> = ["cas", "acquire", "release"]
+            .into_iter()
+            .filter_map(|name| Some((name, params.get(name)?)))
+            .collect();
+        let session =
+            |id: &str| id.parse().map_err(|_malformed| ApiError::internal(format!("invalid session {id:?}")));
+        match given.as_slice() {
+            [] => Ok(Self::None),
+            [("cas", index)] => index.parse().map(Self::Cas).map_err(|_malformed| {
+                ApiError::internal(format!("cas is {index:?}, and must be a ModifyIndex"))
+            }),
+            [("acquire", id)] => session(id).map(Self::Acquire),
+            [(_, id)] => session(id).map(Self::Release),
+            several => {
+                let names: Vec<_> = several.iter().map(|(name, _)| *name).collect();
+                Err(ApiError::bad_request(format!("Conflicting flags: {}", names.join(", "))))
+            }
+        }
+    }
+}
+
+async fn write(
+    State(api): State<Api>,
+    Name(key): Name,
+    params: Params,
+    Content(value): Content,
+) -> Result<Response, ApiError> {
+    if key.is_empty() {
+        return Err(ApiError::bad_request("Missing key name"));
+    }
+    let condition = Condition::read(&params)?;
+    if key.len() > limits::KEY_BYTES_MAX {
+        return Err(ApiError::bad_request(format!("A key has {} bytes at most", limits::KEY_BYTES_MAX)));
+    }
+    if value.len() > limits::VALUE_BYTES_MAX {
+        return Err(kv::too_long(value.len()));
+    }
+    let flags = kv::flags_of(&params)?;
+    // Memory of its own, since the body may be a part of a larger buffer.
+    let (key, value) = (key.into(), Bytes::copy_from_slice(&value));
+    decide(
+        &api,
+        match condition {
+            Condition::None => Step::Put { key, value, flags, expects: None },
+            Condition::Cas(expected) => Step::Put { key, value, flags, expects: Some(expected) },
+            Condition::Acquire(session) => Step::Acquire { key, value, flags, session },
+            Condition::Release(session) => Step::Release { key, value, flags, session },
+        },
+    )
+    .await
+}
+
+async fn delete(State(api): State<Api>, Name(key): Name, params: Params) -> Result<Response, ApiError> {
+    let is_tree = params.has("recurse");
+    if key.is_empty() && !is_tree {
+        return Err(ApiError::bad_request("Missing key name"));
+    }
+    let expects = match Condition::read(&params)? {
+        Condition::None => None,
+        Condition::Cas(_) if is_tree => {
+            return Err(ApiError::bad_request("Conflicting flags: recurse, cas"));
+        }
+        Condition::Cas(expected) => Some(expected),
+        _ => return Err(ApiError::bad_request("DELETE takes neither acquire nor release")),
+    };
+    let key = key.into();
+    decide(&api, if is_tree { Step::DeleteTree(key) } else { Step::Delete { key, expects } }).await
+}
+
+/// Answers `true` if the voters have done it, and `false` if its condition was not met.
+async fn decide(api: &Api, step: Step) -> Result<Response, ApiError> {
+    let decided = keys_of(api).await?.transact(vec![step]).await;
+    match decided {
+        Ok(_) => blocking::json(&true),
+        Err(error)
+            if matches!(error.refusal(), Some(Why::Changed | Why::Held | Why::Delayed | Why::NotHeld)) =>
+        {
+            blocking::json(&false)
+        }
+        Err(error) => Err(undecided(error)),
+    }
+}

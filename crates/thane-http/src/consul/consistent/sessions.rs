@@ -1,0 +1,310 @@
+//! `/v1/session`: leases that hold locks, and end with the health of their member.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::{get, put};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+use thane::consistent::{ConsistentStore, OnEnd, Scope, Session, SessionId, Why};
+use thane::services::Health;
+use thane_config::duration;
+
+use super::{Answer, keys_of, respond, undecided};
+use crate::consul::blocking::{self, parse_duration};
+use crate::params::{Content, Name};
+use crate::{Api, ApiError, Params, Parts};
+
+/// The check that stands for the health of the member.
+const MEMBER_CHECK: &str = "serfHealth";
+/// Consul gives a session twice its TTL, and clients count on that.
+const LEASE: u64 = 2;
+/// The shortest and the longest TTL.
+const TTLS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(24 * 3600)];
+const LOCK_DELAY: Duration = Duration::from_secs(15);
+/// How often this agent looks for sessions whose checks are critical.
+const LOOK: Duration = Duration::from_millis(500);
+
+pub(super) fn routes() -> Router<Api> {
+    Router::new()
+        .route("/v1/session/create", put(create))
+        .route("/v1/session/destroy/{*id}", put(destroy))
+        .route("/v1/session/renew/{*id}", put(renew))
+        .route("/v1/session/info/{*id}", get(info))
+        .route("/v1/session/list", get(list))
+        .route("/v1/session/node/{*name}", get(of_node))
+}
+
+/// A session, as Consul has it.
+#[derive(Debug, Serialize)]
+struct SessionDocument<'a> {
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(rename = "Name")]
+    name: &'a str,
+    #[serde(rename = "Node")]
+    node: &'a str,
+    #[serde(rename = "LockDelay")]
+    lock_delay: u64,
+    #[serde(rename = "Behavior")]
+    behavior: &'static str,
+    #[serde(rename = "TTL")]
+    ttl: String,
+    #[serde(rename = "NodeChecks")]
+    node_checks: &'a [String],
+    #[serde(rename = "ServiceChecks")]
+    service_checks: Option<()>,
+    #[serde(rename = "CreateIndex")]
+    create_index: u64,
+    #[serde(rename = "ModifyIndex")]
+    modify_index: u64,
+}
+
+impl<'a> SessionDocument<'a> {
+    fn of((id, session): (SessionId, &'a Session)) -> Self {
+        Self {
+            id: id.to_string(),
+            name: &session.name,
+            node: &session.member,
+            lock_delay: session.lock_delay_ms.saturating_mul(1_000_000),
+            behavior: if session.on_end == OnEnd::Delete { "delete" } else { "release" },
+            ttl: go_duration(session.lease_ms / LEASE),
+            node_checks: &session.checks,
+            service_checks: None,
+            create_index: session.created,
+            modify_index: session.created,
+        }
+    }
+}
+
+/// Formats a TTL, always down to seconds: `1h0m0s`, `1m30s`, `0.5s`. A session without a TTL has an empty string.
+fn go_duration(millis: u64) -> String {
+    match millis {
+        0 => String::new(),
+        1..1000 => format!("{}s", millis as f64 / 1000.0),
+        _ => duration::format(i64::try_from(millis.saturating_mul(1_000_000)).unwrap_or(i64::MAX)),
+    }
+}
+
+/// The fields of a request, whose names may be written in any way.
+struct Fields(Map<String, Value>);
+
+impl Fields {
+    fn read(body: &[u8]) -> Result<Self, ApiError> {
+        if body.iter().all(u8::is_ascii_whitespace) {
+            return Ok(Self(Map::new()));
+        }
+        let fields: Map<String, Value> = serde_json::from_slice(body)
+            .map_err(|error| ApiError::bad_request(format!("Request decode failed: {error}")))?;
+        let plain = |name: String| name.replace('_', "").to_lowercase();
+        let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
+        Ok(Self(fields.map(|(name, value)| (plain(name), value)).collect()))
+    }
+
+    fn text(&self, name: &str) -> Result<&str, ApiError> {
+        match self.0.get(&name.to_lowercase()) {
+            None => Ok(""),
+            Some(Value::String(text)) => Ok(text),
+            Some(_) => Err(ApiError::bad_request(format!("Request decode failed: {name} must be text"))),
+        }
+    }
+
+    /// The IDs in a list of texts, or of objects with an ID. `None` if there is no list.
+    fn ids(&self, name: &str) -> Result<Option<Vec<String>>, ApiError> {
+        let malformed =
+            || ApiError::bad_request(format!("Request decode failed: {name} must be a list of checks"));
+        let id = |value: &Value| {
+            let id = value.as_str().or_else(|| value.get("ID")?.as_str());
+            id.map(str::to_owned).ok_or_else(malformed)
+        };
+        match self.0.get(&name.to_lowercase()) {
+            None => Ok(None),
+            Some(Value::Array(all)) => all.iter().map(id).collect::<Result<_, _>>().map(Some),
+            Some(_) => Err(malformed()),
+        }
+    }
+
+    /// A text such as `15s`, or a number: of seconds if it is small, and of nanoseconds otherwise.
+    fn lock_delay(&self) -> Result<Duration, ApiError> {
+        let malformed =
+            || ApiError::bad_request("Request decode failed: LockDelay must be a time such as 15s");
+        match self.0.get("lockdelay") {
+            None => Ok(LOCK_DELAY),
+            Some(Value::String(text)) => parse_duration(text).ok_or_else(malformed),
+            Some(number) => match number.as_u64().ok_or_else(malformed)? {
+                seconds @ ..1000 => Ok(Duration::from_secs(seconds)),
+                nanos => Ok(Duration::from_nanos(nanos)),
+            },
+        }
+    }
+}
+
+async fn create(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {
+    let session = requested(&api, &Fields::read(&body)?).await?;
+    let id = keys_of(&api).await?.open_session(session).await.map_err(undecided)?;
+    blocking::json(&json!({ "ID": id.to_string() }))
+}
+
+async fn requested(api: &Api, fields: &Fields) -> Result<Session, ApiError> {
+    let behavior = fields.text("Behavior")?;
+    let on_end = match behavior {
+        "" | "release" => OnEnd::Release,
+        "delete" => OnEnd::Delete,
+        _ => return Err(ApiError::internal(format!("Invalid Behavior setting '{behavior}'"))),
+    };
+    let ttl = match fields.text("TTL")? {
+        "" => Duration::ZERO,
+        text => {
+            let ttl = parse_duration(text);
+            let [shortest, longest] = TTLS;
+            ttl.filter(|it| it.is_zero() || (shortest..=longest).contains(it)).ok_or_else(|| {
+                ApiError::internal(format!("Invalid Session TTL '{text}', must be between [10s=24h0m0s]"))
+            })?
+        }
+    };
+    let own = api.node().name();
+    let member = match fields.text("Node")? {
+        "" => own,
+        name if name == own || api.node().member(name).await.is_some() => name,
+        _ => return Err(ApiError::internal("Missing node registration")),
+    };
+    let node_checks = match fields.ids("NodeChecks")? {
+        Some(checks) => Some(checks),
+        None => fields.ids("Checks")?,
+    };
+    let mut checks = node_checks.unwrap_or_else(|| vec![MEMBER_CHECK.to_owned()]);
+    checks.extend(fields.ids("ServiceChecks")?.unwrap_or_default());
+    if member == own {
+        let critical = critical_checks(api, &checks);
+        if let Some(check) = critical.first() {
+            return Err(ApiError::internal(format!("Check '{check}' is missing, or in critical state")));
+        }
+    }
+    Ok(Session {
+        name: fields.text("Name")?.to_owned(),
+        member: member.to_owned(),
+        lease_ms: LEASE * ttl.as_millis() as u64,
+        lock_delay_ms: fields.lock_delay()?.as_millis() as u64,
+        on_end,
+        checks,
+        ..Session::default()
+    })
+}
+
+/// Those of these checks of this agent that are critical or gone. The voters watch the member itself.
+fn critical_checks(api: &Api, checks: &[String]) -> Vec<String> {
+    if checks.iter().all(|it| it == MEMBER_CHECK) {
+        return Vec::new();
+    }
+    let own = api.registry().checks();
+    let is_healthy =
+        |id: &String| own.iter().any(|it| *it.check.id == **id && it.check.health != Health::Critical);
+    checks.iter().filter(|it| *it != MEMBER_CHECK && !is_healthy(it)).cloned().collect()
+}
+
+/// Ends sessions of this agent when one of their checks is critical or gone.
+pub(super) async fn watch_checks(api: Weak<Parts>) {
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let Some(api) = api.upgrade().map(Api) else { return };
+        let Some(kv) = api.node().consistent_kv_if_there() else { continue };
+        let own = kv.read(|store: &ConsistentStore| {
+            let sessions = store.sessions().filter(|(_, it)| it.member == api.node().name());
+            sessions.map(|(id, it)| (id, it.checks.clone())).collect::<Vec<_>>()
+        });
+        for (id, checks) in own {
+            if let Some(check) = critical_checks(&api, &checks).first() {
+                tracing::info!(target: "thane::http", kind = "session_ended", "session {id} ends, since its check {check} is critical or gone");
+                // If the voters do not decide it, the next round tries again.
+                _ = kv.end_session(id).await;
+            }
+        }
+    }
+}
+
+async fn destroy(State(api): State<Api>, Name(id): Name) -> Result<Response, ApiError> {
+    let Ok(id) = id.parse() else { return blocking::json(&true) };
+    match keys_of(&api).await?.end_session(id).await {
+        Err(error) if !matches!(error.refusal(), Some(Why::NoSession(_))) => Err(undecided(error)),
+        _ => blocking::json(&true),
+    }
+}
+
+async fn renew(State(api): State<Api>, Name(name): Name) -> Result<Response, ApiError> {
+    let not_found = || ApiError::not_found(format!("Session id '{name}' not found"));
+    let id: SessionId = name.parse().map_err(|_malformed| not_found())?;
+    let kv = keys_of(&api).await?;
+    match kv.renew_session(id).await {
+        Ok(()) => {
+            let session = kv.read(|store| store.session(id).cloned());
+            blocking::json(&session.iter().map(|it| SessionDocument::of((id, it))).collect::<Vec<_>>())
+        }
+        Err(error) if matches!(error.refusal(), Some(Why::NoSession(_))) => Err(not_found()),
+        Err(error) => Err(undecided(error)),
+    }
+}
+
+async fn info(State(api): State<Api>, Name(id): Name, params: Params) -> Result<Response, ApiError> {
+    let id = id.parse().ok();
+    sessions(&api, &params, |it, _| Some(it) == id).await
+}
+
+async fn list(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+    sessions(&api, &params, |_, _| true).await
+}
+
+async fn of_node(State(api): State<Api>, Name(name): Name, params: Params) -> Result<Response, ApiError> {
+    sessions(&api, &params, |_, session| session.member == name).await
+}
+
+async fn sessions(
+    api: &Api,
+    params: &Params,
+    is_meant: impl Fn(SessionId, &Session) -> bool + Send + Sync,
+) -> Result<Response, ApiError> {
+    respond(api, params, Scope::Sessions, |store| {
+        let found = store.sessions().filter(|(id, session)| is_meant(*id, session));
+        Answer::json(&found.map(SessionDocument::of).collect::<Vec<_>>())
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_written_as_in_go() {
+        for (millis, text) in [
+            (0, ""),
+            (10_000, "10s"),
+            (500, "0.5s"),
+            (1_500, "1.5s"),
+            (90_000, "1m30s"),
+            (60_000, "1m0s"),
+            (86_400_000, "24h0m0s"),
+        ] {
+            assert_eq!(go_duration(millis), text);
+        }
+    }
+
+    #[test]
+    fn fields_are_read_in_any_spelling() {
+        for (body, delay) in [
+            (r#"{"LockDelay": "0.001s"}"#, Duration::from_millis(1)),
+            (r#"{"lockdelay": 30}"#, Duration::from_secs(30)),
+            (r#"{"lock_delay": 5000000}"#, Duration::from_millis(5)),
+            (r#"{"LockDelay": null}"#, LOCK_DELAY),
+            ("", LOCK_DELAY),
+        ] {
+            assert_eq!(Fields::read(body.as_bytes()).unwrap().lock_delay(), Ok(delay), "{body}");
+        }
+        let fields = Fields::read(br#"{"checks": [], "serviceChecks": [{"ID": "web"}, "db"]}"#).unwrap();
+        assert_eq!(fields.ids("Checks"), Ok(Some(Vec::new())));
+        assert_eq!(fields.ids("ServiceChecks"), Ok(Some(vec!["web".to_owned(), "db".to_owned()])));
+        assert!(Fields::read(b"[]").is_err() && Fields::read(b"{\"TTL\": 5}").unwrap().text("TTL").is_err());
+    }
+}

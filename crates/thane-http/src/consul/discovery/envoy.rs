@@ -1,0 +1,136 @@
+//! Envoy's endpoint discovery over REST: each cluster of type `EDS` has the instances of the service with its
+//! name.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use thane::services::{Health, Index, Instance};
+
+use crate::consul::blocking;
+use crate::consul::fingerprint::Fingerprint;
+use crate::params::Content;
+use crate::{Api, ApiError};
+
+const ASSIGNMENT: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
+/// Clusters in one request.
+const CLUSTERS_MAX: usize = 4096;
+/// The tags of members that say where they are.
+const REGION: &str = "region";
+const ZONE: &str = "zone";
+
+/// A `DiscoveryRequest`, of which the rest does not matter here. Protocol Buffers allow both forms of the
+/// names.
+#[derive(Debug, Deserialize)]
+struct Request {
+    #[serde(alias = "resourceNames", default)]
+    resource_names: Vec<String>,
+    #[serde(alias = "typeUrl", default)]
+    type_url: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Answer {
+    version_info: String,
+    resources: Vec<Assignment>,
+    type_url: &'static str,
+}
+
+#[derive(Debug, Serialize)]
+struct Assignment {
+    #[serde(rename = "@type")]
+    kind: &'static str,
+    cluster_name: String,
+    endpoints: Vec<LocalityEndpoints>,
+}
+
+#[derive(Debug, Serialize)]
+struct LocalityEndpoints {
+    locality: Locality,
+    lb_endpoints: Vec<LbEndpoint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Locality {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    region: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    zone: String,
+}
+
+#[derive(Debug, Serialize)]
+struct LbEndpoint {
+    endpoint: Endpoint,
+    health_status: &'static str,
+    load_balancing_weight: u32,
+}
+
+#[derive(Debug, Serialize)]
+struct Endpoint {
+    address: Address,
+}
+
+#[derive(Debug, Serialize)]
+struct Address {
+    socket_address: SocketAddress,
+}
+
+#[derive(Debug, Serialize)]
+struct SocketAddress {
+    address: IpAddr,
+    port_value: u16,
+}
+
+pub(super) async fn endpoints(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {
+    let request: Request = serde_json::from_slice(&body)
+        .map_err(|error| ApiError::bad_request(format!("This is no DiscoveryRequest in JSON: {error}")))?;
+    if !matches!(request.type_url.as_str(), "" | ASSIGNMENT) {
+        return Err(ApiError::bad_request(format!("There are only resources of the type {ASSIGNMENT}")));
+    }
+    if request.resource_names.len() > CLUSTERS_MAX {
+        return Err(ApiError::bad_request(format!("A request can name {CLUSTERS_MAX} clusters at most")));
+    }
+    let services = api.node().services();
+    let index = services.catalog().read();
+    let resources: Vec<_> = request.resource_names.into_iter().map(|name| assignment(&index, name)).collect();
+    drop(index);
+    // Envoy takes over an answer only if its version is another one.
+    let contents = serde_json::to_vec(&resources).map_err(ApiError::internal)?;
+    let version_info = format!("{:016x}", Fingerprint::new().bytes(&contents).finish());
+    blocking::json(&Answer { version_info, resources, type_url: ASSIGNMENT })
+}
+
+/// A service that is not there has no endpoints. Envoy would wait for one that is left out.
+fn assignment(index: &Index, cluster_name: String) -> Assignment {
+    let mut localities: BTreeMap<Locality, Vec<LbEndpoint>> = BTreeMap::new();
+    for instance in index.service(&cluster_name) {
+        if let Some(endpoint) = endpoint(instance) {
+            let tag = |name: &str| instance.node.meta.get(name).cloned().unwrap_or_default();
+            let locality = Locality { region: tag(REGION), zone: tag(ZONE) };
+            localities.entry(locality).or_default().push(endpoint);
+        }
+    }
+    let endpoints = localities.into_iter();
+    let endpoints = endpoints.map(|(locality, lb_endpoints)| LocalityEndpoints { locality, lb_endpoints });
+    Assignment { kind: ASSIGNMENT, cluster_name, endpoints: endpoints.collect() }
+}
+
+/// `None`: it has a host name, or no port. Envoy would refuse the whole answer for it.
+fn endpoint(instance: &Instance) -> Option<LbEndpoint> {
+    let address = instance.address().parse().ok()?;
+    let port_value = u16::try_from(instance.service.port).ok().filter(|it| *it > 0)?;
+    let weights = instance.service.weights;
+    let (health_status, weight) = match instance.health() {
+        Health::Passing => ("HEALTHY", weights.passing),
+        Health::Warning => ("DEGRADED", weights.warning),
+        Health::Critical => ("UNHEALTHY", 1),
+    };
+    Some(LbEndpoint {
+        endpoint: Endpoint { address: Address { socket_address: SocketAddress { address, port_value } } },
+        health_status,
+        // Envoy knows no weight of 0.
+        load_balancing_weight: u32::try_from(weight.max(1)).unwrap_or(u32::MAX),
+    })
+}

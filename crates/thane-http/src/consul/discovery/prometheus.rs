@@ -1,0 +1,100 @@
+//! A list for `http_sd_configs`, with the labels of `consul_sd_configs`, so that rules for relabelling stay
+//! as they are.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::Serialize;
+use thane::services::{Health, Index, Instance};
+
+use crate::consul::filter::Filter;
+use crate::consul::filter::fields::INSTANCE;
+use crate::consul::records::{HealthEntry, tagged_addresses_of};
+use crate::consul::selection::Selection;
+use crate::consul::{blocking, reads};
+use crate::{Api, ApiError, Params};
+
+#[derive(Debug, Serialize)]
+struct Target {
+    targets: [String; 1],
+    labels: BTreeMap<String, String>,
+}
+
+/// `service` (several), `tag`, `node-meta`, `passing` and `filter` choose instances.
+pub(super) async fn targets(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+    let selection = Selection::read(&params);
+    let is_passing = params.flag("passing")?.unwrap_or_default();
+    let filter = reads::filter(&params, &INSTANCE)?;
+    let datacenter = &api.settings().datacenter;
+    let services = api.node().services();
+    let index = services.catalog().read();
+    let mut targets = Vec::new();
+    for instance in wanted(&index, &params) {
+        let is_wanted = selection.has(instance) && (!is_passing || instance.health() == Health::Passing);
+        if is_wanted && fits(filter.as_ref(), instance, datacenter)? {
+            targets.push(target(instance, datacenter));
+        }
+    }
+    drop(index);
+    blocking::json(&targets)
+}
+
+fn wanted<'a>(index: &'a Index, params: &'a Params) -> Box<dyn Iterator<Item = &'a Instance> + 'a> {
+    if params.has("service") {
+        Box::new(params.all("service").flat_map(|name| index.service(name)))
+    } else {
+        Box::new(index.services().flat_map(|(_, instances)| instances))
+    }
+}
+
+fn fits(filter: Option<&Filter>, instance: &Instance, datacenter: &str) -> Result<bool, ApiError> {
+    if filter.is_none() { Ok(true) } else { reads::fits(filter, &HealthEntry::new(instance, datacenter)) }
+}
+
+fn target(instance: &Instance, datacenter: &str) -> Target {
+    let Instance { node, service, .. } = instance;
+    let address = instance.address();
+    let target = match address.parse() {
+        Ok(IpAddr::V6(address)) => format!("[{address}]:{}", service.port),
+        _ => format!("{address}:{}", service.port),
+    };
+    // Commas around each tag, so that a pattern such as `.*,v1,.*` finds it.
+    let tags = format!(",{},", service.tags.join(","));
+    let port = service.port.to_string();
+    let plain = [
+        ("address", node.address.as_str()),
+        ("dc", datacenter),
+        ("health", health(instance)),
+        ("node", &node.name),
+        ("service", &service.name),
+        ("service_address", &service.address),
+        ("service_id", &service.id),
+        ("service_port", &port),
+        ("tags", &tags),
+    ];
+    let mut labels: BTreeMap<String, String> =
+        plain.into_iter().map(|(name, value)| (format!("__meta_consul_{name}"), value.to_owned())).collect();
+    let mut add = |kind: &str, name: &str, value: &str| {
+        labels.insert(format!("__meta_consul_{kind}_{}", label(name)), value.to_owned());
+    };
+    node.meta.iter().for_each(|(name, value)| add("metadata", name, value));
+    service.meta.iter().for_each(|(name, value)| add("service_metadata", name, value));
+    for (name, address) in tagged_addresses_of(node).unwrap_or_default() {
+        add("tagged_address", name, address);
+    }
+    Target { targets: [target], labels }
+}
+
+/// As Consul's clients sum up checks: maintenance is a state of its own.
+fn health(instance: &Instance) -> &'static str {
+    let mut checks = instance.node.checks.iter().chain(&instance.service.checks);
+    let is_maintenance = |id: &str| id == "_node_maintenance" || id.starts_with("_service_maintenance:");
+    if checks.any(|it| is_maintenance(&it.id)) { "maintenance" } else { instance.health().as_str() }
+}
+
+/// A name as labels may have it.
+fn label(name: &str) -> String {
+    name.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '_' }).collect()
+}

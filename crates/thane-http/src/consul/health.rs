@@ -1,0 +1,136 @@
+//! `/v1/health/…`: instances with their checks, and checks alone.
+
+use axum::Router;
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use thane::services::{Health, Index, Instance, Service, Subject, catalog};
+
+use super::filter::fields;
+use super::fingerprint::Fingerprint;
+use super::reads::{self, Found, Read};
+use super::records::{CheckEntry, HealthEntry};
+use super::selection::{Near, Selection};
+use crate::params::Name;
+use crate::{Api, ApiError};
+
+pub(crate) fn routes() -> Router<Api> {
+    Router::new()
+        .route("/v1/health/service/", get(service))
+        .route("/v1/health/service/{*name}", get(service))
+        .route("/v1/health/checks/", get(checks))
+        .route("/v1/health/checks/{*name}", get(checks))
+        .route("/v1/health/state/", get(state))
+        .route("/v1/health/state/{*name}", get(state))
+        .route("/v1/health/node/", get(node))
+        .route("/v1/health/node/{*name}", get(node))
+        // There are no proxies and gateways.
+        .route("/v1/health/connect/{*name}", get(reads::nothing))
+        .route("/v1/health/ingress/{*name}", get(reads::nothing))
+}
+
+/// A hash of what `health/service` says of an instance.
+pub(crate) fn digest(instance: &Instance) -> u64 {
+    let Instance { node, digest, health_digest, .. } = instance;
+    let of_node = Fingerprint::new().text(&node.name).number(node.digest).number(node.health_digest);
+    of_node.number(*digest).number(*health_digest).finish()
+}
+
+async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
+    if name.is_empty() {
+        return Err(ApiError::bad_request("Missing service name"));
+    }
+    let selection = Selection::read(&read.params);
+    let only_passing = read.params.flag("passing")?.unwrap_or(false);
+    let filter = reads::filter(&read.params, &fields::INSTANCE)?;
+    let near = Near::read(&api, &mut read).await;
+    let find = |index: &Index| {
+        let is_wanted =
+            |it: &&Instance| selection.has(it) && (!only_passing || it.health() == Health::Passing);
+        let mut found: Vec<_> = index.service(&name).filter(is_wanted).collect();
+        near.sort(&mut found, |it| &it.node);
+        let datacenter = &api.settings().datacenter;
+        Found::list(
+            found.into_iter().map(|it| (digest(it), HealthEntry::new(it, datacenter))),
+            filter.as_ref(),
+        )
+    };
+    read.respond(&api, &[Subject::service(&name)], find).await
+}
+
+/// Checks, each with a hash of what it says. Its output is no part of that: some have the time in it.
+fn with_digests<'a>(
+    entries: impl Iterator<Item = CheckEntry<'a>>,
+    checks: &'a [thane::services::Check],
+    node: &'a str,
+    service: Option<&'a Service>,
+) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
+    let of_service = service.into_iter().flat_map(|it| [&it.id, &it.name].into_iter().chain(&it.tags));
+    let about = of_service.fold(Fingerprint::new().text(node), |hash, text| hash.text(text));
+    let digest = move |check: &thane::services::Check| {
+        let texts = [&*check.id, &check.name, &check.notes, &check.kind, check.health.as_str()];
+        texts.into_iter().fold(about, Fingerprint::text).finish()
+    };
+    checks.iter().map(digest).zip(entries)
+}
+
+fn of_node(node: &catalog::Node) -> impl Iterator<Item = (u64, CheckEntry<'_>)> {
+    with_digests(CheckEntry::of_node(node), &node.checks, &node.name, None)
+}
+
+fn of_service(it: &Instance) -> impl Iterator<Item = (u64, CheckEntry<'_>)> {
+    with_digests(CheckEntry::of_service(it), &it.service.checks, &it.node.name, Some(&*it.service))
+}
+
+async fn checks(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
+    if name.is_empty() {
+        return Err(ApiError::bad_request("Missing service name"));
+    }
+    let selection = Selection::read(&read.params);
+    let filter = reads::filter(&read.params, &fields::CHECK)?;
+    let near = Near::read(&api, &mut read).await;
+    let find = |index: &Index| {
+        let mut found: Vec<_> = index.service(&name).filter(|it| selection.has_node(&it.node)).collect();
+        near.sort(&mut found, |it| &it.node);
+        Found::list(found.into_iter().flat_map(of_service), filter.as_ref())
+    };
+    read.respond(&api, &[Subject::service(&name)], find).await
+}
+
+async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Result<Response, ApiError> {
+    if name.is_empty() {
+        return Err(ApiError::bad_request("Missing node name"));
+    }
+    let filter = reads::filter(&read.params, &fields::CHECK)?;
+    let find = |index: &Index| {
+        let node = index.node(&name);
+        let of_services = node.into_iter().flat_map(|it| index.on_node(it)).flat_map(of_service);
+        Found::list(node.into_iter().flat_map(|it| of_node(it)).chain(of_services), filter.as_ref())
+    };
+    read.respond(&api, &[Subject::Node(name.as_str().into())], find).await
+}
+
+async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Result<Response, ApiError> {
+    if state.is_empty() {
+        return Err(ApiError::bad_request("Missing check state"));
+    }
+    let health = Health::parse(&state);
+    let selection = Selection::read(&read.params);
+    let filter = reads::filter(&read.params, &fields::CHECK)?;
+    let near = Near::read(&api, &mut read).await;
+    let find = |index: &Index| {
+        let is_wanted = |health_of: Health| state == "any" || health == Some(health_of);
+        let mut nodes: Vec<_> = index.nodes().filter(|it| selection.has_node(it)).collect();
+        near.sort(&mut nodes, |it| it);
+        let checks = nodes.into_iter().flat_map(|node| {
+            let own = node.checks.iter().map(|it| it.health).zip(of_node(node));
+            let of_services = index.on_node(node).flat_map(|instance| {
+                instance.service.checks.iter().map(|it| it.health).zip(of_service(instance))
+            });
+            own.chain(of_services)
+        });
+        Found::list(checks.filter(|(health, _)| is_wanted(*health)).map(|(_, it)| it), filter.as_ref())
+    };
+    // Checks have the tags of their services.
+    read.respond(&api, &[Subject::Checks, Subject::Names, Subject::Nodes], find).await
+}

@@ -1,0 +1,389 @@
+//! `/v1/kv/…`: the keys of the store, which is always writable.
+//!
+//! What needs a decision of all members, such as locks, is refused with one sentence. Clients show it.
+
+mod flags;
+mod indexes;
+#[cfg(test)]
+mod tests;
+mod waiting;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use axum::routing::{any, get, put};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::Serialize;
+use thane::CommandError;
+use thane::kv::{Action, Edit, Entry, Kind, Kv, Value, WriteError, limits};
+
+use self::flags::Flags;
+use self::indexes::Indexes;
+use self::waiting::Waiting;
+use super::blocking::{self, Answer};
+use super::fingerprint::Fingerprint;
+use crate::params::{Content, Name};
+use crate::{Api, ApiError, Params};
+
+/// Bytes of a value that clients may write, as in Consul.
+const VALUE_BYTES_MAX: usize = 512 << 10;
+/// Bytes of the keys and values in one answer.
+pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// What clients are told that want locks. Patroni and Vault log it.
+const NO_LOCKS: &str = "locks need agents with -order-voters and -http-kv=order";
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
+
+pub(crate) fn routes() -> Router<Api> {
+    let keys = || get(read).put(write).delete(delete);
+    let refused = async || no_locks();
+    Router::new()
+        .route("/v1/kv/", keys())
+        .route("/v1/kv/{*key}", keys())
+        .route("/v1/session/{*rest}", any(refused))
+        .route("/v1/txn", put(refused))
+}
+
+fn no_locks() -> ApiError {
+    ApiError::new(StatusCode::NOT_IMPLEMENTED, NO_LOCKS)
+}
+
+/// What all requests for keys share.
+#[derive(Debug, Default)]
+pub(crate) struct Keys {
+    indexes: Indexes,
+    waiting: Arc<Waiting>,
+    /// Whether the node is known to have a store.
+    has_store: AtomicBool,
+}
+
+impl Keys {
+    /// The store of the node. Without one, all keys would seem to be missing.
+    async fn store(&self, api: &Api) -> Result<Kv, ApiError> {
+        let store = api.node().kv();
+        if !self.has_store.load(Ordering::Relaxed) {
+            store.status().await.map_err(refused)?;
+            self.has_store.store(true, Ordering::Relaxed);
+        }
+        Ok(store)
+    }
+}
+
+fn refused(error: CommandError) -> ApiError {
+    match error {
+        CommandError::NoLayer { .. } => ApiError::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "this agent has no keys: it runs with disable_kv; ask another one",
+        ),
+        other => ApiError::internal(other),
+    }
+}
+
+fn not_written(error: WriteError) -> ApiError {
+    match error {
+        WriteError::Refused(error) => refused(error),
+        other => ApiError::internal(other),
+    }
+}
+
+/// What a read wants to know of the keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wanted<'a> {
+    Pair,
+    /// Only the value, as it is.
+    Raw,
+    /// All pairs with this prefix.
+    Tree,
+    /// Their names, up to the first separator behind the prefix.
+    Names {
+        separator: &'a str,
+    },
+}
+
+impl<'a> Wanted<'a> {
+    pub(crate) fn read(params: &'a Params) -> Self {
+        if params.has("recurse") {
+            Self::Tree
+        } else if params.has("keys") {
+            Self::Names { separator: params.get("separator").unwrap_or_default() }
+        } else if params.has("raw") {
+            Self::Raw
+        } else {
+            Self::Pair
+        }
+    }
+
+    pub(crate) const fn is_one_key(self) -> bool {
+        matches!(self, Self::Pair | Self::Raw)
+    }
+}
+
+async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result<Response, ApiError> {
+    let wanted = Wanted::read(&params);
+    if key.is_empty() && wanted.is_one_key() {
+        return Err(ApiError::bad_request("Missing key name"));
+    }
+    let keys = api.keys();
+    let store = keys.store(&api).await?;
+    // Before the first look, so that no change is missed.
+    let waiting = if blocking::waits(&params)? { Some(keys.waiting.watch(&store, &key)?) } else { None };
+    let known = params.get("index").and_then(|it| it.parse().ok());
+    blocking::respond(&params, waiting, || {
+        let found = match wanted {
+            Wanted::Pair | Wanted::Raw => one(&store, &key, wanted)?,
+            Wanted::Tree => tree(&store, &key)?,
+            Wanted::Names { separator } => listed(&store, &key, separator)?,
+        };
+        let Found { body, hash, written } = found;
+        // Some clients wait with the index of the pair instead of that of the answer.
+        let is_known = wanted.is_one_key() && known == Some(blocking::index(written, hash));
+        let changed =
+            if is_known { written } else { keys.indexes.changed(format!("{wanted:?}{key}"), hash, written) };
+        let content_type = if wanted == Wanted::Raw { TEXT } else { crate::JSON };
+        Ok(match body {
+            Some(body) => Answer::new(StatusCode::OK, content_type, body, hash, changed),
+            None => Answer::nothing(changed),
+        })
+    })
+    .await
+}
+
+/// The contents of an answer.
+#[derive(Debug, Default)]
+struct Found {
+    /// `None`: there is nothing.
+    body: Option<Bytes>,
+    hash: u64,
+    /// The time of the last write that is still there, in milliseconds since 1970.
+    written: u64,
+}
+
+/// A pair, as Consul has it.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Pair<'a> {
+    lock_index: u64,
+    key: &'a str,
+    flags: u64,
+    value: Option<String>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+/// What a value says to clients of Consul, who know only bytes: types of the store are JSON.
+fn shown(value: &Value) -> Result<Bytes, ApiError> {
+    let json = match value {
+        Value::Register(bytes) => return Ok(bytes.clone()),
+        Value::Counter(sum) => serde_json::to_vec(sum),
+        Value::Set(elements) => serde_json::to_vec(elements),
+        Value::Map(fields) => {
+            let fields = fields.iter().map(|(name, value)| (name, String::from_utf8_lossy(value)));
+            serde_json::to_vec(&fields.collect::<std::collections::BTreeMap<_, _>>())
+        }
+        other => return Err(ApiError::internal(format!("this version cannot show a {}", other.kind()))),
+    };
+    json.map(Bytes::from).map_err(ApiError::internal)
+}
+
+/// The same for the same contents, on all members.
+fn digest(key: &str, value: &[u8], flags: u64) -> u64 {
+    Fingerprint::new().text(key).number(flags).bytes(value).finish()
+}
+
+fn pair<'a>(entry: &'a Entry, value: &[u8], flags: u64) -> Pair<'a> {
+    let hash = digest(&entry.key, value, flags);
+    Pair {
+        lock_index: 0,
+        key: &entry.key,
+        flags,
+        value: (!value.is_empty()).then(|| STANDARD.encode(value)),
+        // The store does not keep when a key was first written, and clients only expect that this stays the
+        // same.
+        create_index: 1,
+        modify_index: blocking::index(entry.time, hash),
+    }
+}
+
+fn one(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Found, ApiError> {
+    let Some(entry) = store.get(key).filter(|it| !flags::is_companion(&it.key)) else {
+        return Ok(Found::default());
+    };
+    let value = shown(&entry.value)?;
+    let flags = Flags::of(store, key).get(key, &value);
+    let (hash, written) = (digest(key, &value, flags), entry.time);
+    let body = match wanted {
+        Wanted::Raw => value,
+        _ => json(&[pair(&entry, &value, flags)])?,
+    };
+    Ok(Found { body: Some(body), hash, written })
+}
+
+fn json(value: &impl Serialize) -> Result<Bytes, ApiError> {
+    serde_json::to_vec(value).map(Bytes::from).map_err(ApiError::internal)
+}
+
+/// Counts what goes into an answer.
+#[derive(Debug, Default)]
+struct Size(usize);
+
+impl Size {
+    fn add(&mut self, bytes: usize) -> Result<(), ApiError> {
+        self.0 += bytes;
+        if self.0 <= ANSWER_BYTES_MAX {
+            return Ok(());
+        }
+        Err(too_many())
+    }
+}
+
+pub(crate) fn too_many() -> ApiError {
+    let text = format!("these keys have more than {} MiB; ask with a longer prefix", ANSWER_BYTES_MAX >> 20);
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+}
+
+/// The keys with a prefix, which are in order, up to the first separator behind it.
+pub(crate) fn names<'a>(keys: impl Iterator<Item = &'a str>, prefix: &str, separator: &str) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for key in keys {
+        let end = if separator.is_empty() { None } else { key[prefix.len()..].find(separator) };
+        let name = end.map_or(key, |at| &key[..prefix.len() + at + separator.len()]);
+        // Names that are the same follow each other.
+        if names.last() != Some(&name) {
+            names.push(name);
+        }
+    }
+    names
+}
+
+/// The entries with a prefix, in their order, without those that have the flags of others.
+fn entries(store: &Kv, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
+    store.list(prefix).filter(|it| !flags::is_companion(&it.key))
+}
+
+fn tree(store: &Kv, prefix: &str) -> Result<Found, ApiError> {
+    let flags = Flags::below(store, prefix);
+    let (mut size, mut all, mut hash, mut written) = (Size::default(), Vec::new(), Fingerprint::new(), 0);
+    for entry in entries(store, prefix) {
+        let value = shown(&entry.value)?;
+        size.add(entry.key.len() + value.len())?;
+        let flags = flags.get(&entry.key, &value);
+        hash = hash.number(digest(&entry.key, &value, flags));
+        written = written.max(entry.time);
+        if !all.is_empty() {
+            all.push(b',');
+        }
+        serde_json::to_writer(&mut all, &pair(&entry, &value, flags)).map_err(ApiError::internal)?;
+    }
+    if all.is_empty() {
+        return Ok(Found::default());
+    }
+    all.insert(0, b'[');
+    all.push(b']');
+    Ok(Found { body: Some(all.into()), hash: hash.finish(), written })
+}
+
+fn listed(store: &Kv, prefix: &str, separator: &str) -> Result<Found, ApiError> {
+    let (mut size, mut keys, mut written) = (Size::default(), Vec::new(), 0);
+    for entry in entries(store, prefix) {
+        size.add(entry.key.len())?;
+        written = written.max(entry.time);
+        keys.push(entry.key);
+    }
+    let names = names(keys.iter().map(|it| &**it), prefix, separator);
+    if names.is_empty() {
+        return Ok(Found::default());
+    }
+    let hash = names.iter().fold(Fingerprint::new(), |hash, name| hash.text(name)).finish();
+    Ok(Found { body: Some(json(&names)?), hash, written })
+}
+
+/// Refuses what needs a decision of all members.
+fn refuse_locks(params: &Params) -> Result<(), ApiError> {
+    if ["cas", "acquire", "release"].iter().any(|it| params.has(it)) { Err(no_locks()) } else { Ok(()) }
+}
+
+fn edit(key: impl Into<String>, action: Action) -> Edit {
+    Edit { key: key.into(), action, expects: None, lasts: None }
+}
+
+pub(crate) fn too_long(bytes: usize) -> ApiError {
+    let text = format!("Request body({bytes} bytes) too large, max size: {VALUE_BYTES_MAX} bytes");
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+}
+
+/// The flags of a write.
+pub(crate) fn flags_of(params: &Params) -> Result<u64, ApiError> {
+    match params.get("flags").filter(|it| !it.is_empty()).map(str::parse) {
+        None => Ok(0),
+        Some(Ok(flags)) => Ok(flags),
+        // Consul's status, too.
+        Some(Err(_)) => Err(ApiError::internal("flags must be a number from 0 to 18446744073709551615")),
+    }
+}
+
+async fn write(
+    State(api): State<Api>,
+    Name(key): Name,
+    params: Params,
+    Content(value): Content,
+) -> Result<Response, ApiError> {
+    if key.is_empty() {
+        return Err(ApiError::bad_request("Missing key name"));
+    }
+    refuse_locks(&params)?;
+    if key.len() > limits::KEY_BYTES_MAX || key.chars().any(char::is_control) {
+        let bytes = limits::KEY_BYTES_MAX;
+        let text = format!("A key has {bytes} bytes at most, and no control characters");
+        return Err(ApiError::bad_request(text));
+    }
+    if value.len() > VALUE_BYTES_MAX {
+        return Err(too_long(value.len()));
+    }
+    let flags = flags_of(&params)?;
+    let store = api.keys().store(&api).await?;
+    let kind = store.get(&key).map_or(Kind::Register, |it| it.value.kind());
+    if kind != Kind::Register {
+        let text = format!(
+            "{key} is a {kind}, which only \"thane kv\" can change; delete it first to write a value"
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, text));
+    }
+    let about_flags = flags::edit(&store, &key, &value, flags)?;
+    let edits = [edit(key, Action::Put(value))].into_iter().chain(about_flags).collect();
+    store.write(edits).await.map_err(not_written)?;
+    blocking::json(&true)
+}
+
+async fn delete(State(api): State<Api>, Name(key): Name, params: Params) -> Result<Response, ApiError> {
+    let is_tree = params.has("recurse");
+    if key.is_empty() && !is_tree {
+        return Err(ApiError::bad_request("Missing key name"));
+    }
+    refuse_locks(&params)?;
+    let store = api.keys().store(&api).await?;
+    if !is_tree {
+        let companion = flags::companion(&key);
+        let keys = [key, companion].into_iter().filter(|it| store.get(it).is_some());
+        let edits: Vec<Edit> = keys.map(|it| edit(it, Action::Delete)).collect();
+        if !edits.is_empty() {
+            store.write(edits).await.map_err(not_written)?;
+        }
+        return blocking::json(&true);
+    }
+    for prefix in [flags::companion(&key), key] {
+        let mut after = None;
+        loop {
+            let found = store.list_after(&prefix, after.as_deref(), limits::EDITS_MAX);
+            let Some(last) = found.last() else { break };
+            after = Some(Arc::clone(&last.key));
+            let edits = found.iter().map(|it| edit(&*it.key, Action::Delete)).collect();
+            store.write(edits).await.map_err(not_written)?;
+        }
+    }
+    blocking::json(&true)
+}

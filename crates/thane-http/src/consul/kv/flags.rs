@@ -1,0 +1,86 @@
+//! The flags of a key: a number that clients of Consul keep beside its value.
+//!
+//! They have a key of their own, so that the value stays plain for everybody else, and members of all
+//! versions replicate them. It also has a hash of the value. If somebody else writes the value, or the two
+//! arrive one after the other, the flags are 0 and never those of another value.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use thane::kv::{Action, Edit, Entry, Kv, limits};
+
+use super::ApiError;
+use crate::consul::fingerprint::Fingerprint;
+
+/// What precedes a key in the name of that with its flags.
+const PREFIX: &str = ".consul-flags/";
+
+/// The key that has the flags of another.
+pub(super) fn companion(key: &str) -> String {
+    format!("{PREFIX}{key}")
+}
+
+/// Whether a key only has the flags of another.
+pub(super) fn is_companion(key: &str) -> bool {
+    key.starts_with(PREFIX)
+}
+
+/// The key that a change is about.
+pub(super) fn owner(key: &str) -> &str {
+    key.strip_prefix(PREFIX).unwrap_or(key)
+}
+
+fn digest(value: &[u8]) -> u64 {
+    Fingerprint::new().bytes(value).finish()
+}
+
+/// The flags of some keys.
+#[derive(Debug, Default)]
+pub(super) struct Flags(BTreeMap<Arc<str>, (u64, u64)>);
+
+impl Flags {
+    /// Those of one key.
+    pub(super) fn of(store: &Kv, key: &str) -> Self {
+        store.get(&companion(key)).into_iter().collect()
+    }
+
+    /// Those of all keys with this prefix.
+    pub(super) fn below(store: &Kv, prefix: &str) -> Self {
+        store.list(&companion(prefix)).collect()
+    }
+
+    pub(super) fn get(&self, key: &str, value: &[u8]) -> u64 {
+        let of_value = |(_, of): &&(u64, u64)| *of == digest(value);
+        self.0.get(key).filter(of_value).map_or(0, |(flags, _)| *flags)
+    }
+}
+
+impl FromIterator<Entry> for Flags {
+    fn from_iter<I: IntoIterator<Item = Entry>>(companions: I) -> Self {
+        let read = |it: Entry| {
+            let (flags, of) = str::from_utf8(it.value.bytes()?).ok()?.split_once(' ')?;
+            Some((owner(&it.key).into(), (flags.parse().ok()?, u64::from_str_radix(of, 16).ok()?)))
+        };
+        Self(companions.into_iter().filter_map(read).collect())
+    }
+}
+
+/// What must be written beside a value that gets these flags.
+pub(super) fn edit(store: &Kv, key: &str, value: &[u8], flags: u64) -> Result<Option<Edit>, ApiError> {
+    if is_companion(key) {
+        return Err(ApiError::bad_request(format!("Keys that begin with {PREFIX} have the flags of others")));
+    }
+    let companion = companion(key);
+    let action = if flags > 0 {
+        if companion.len() > limits::KEY_BYTES_MAX {
+            let bytes = limits::KEY_BYTES_MAX - PREFIX.len();
+            return Err(ApiError::bad_request(format!("A key with flags has {bytes} bytes at most")));
+        }
+        Action::Put(format!("{flags} {:016x}", digest(value)).into())
+    } else if store.get(&companion).is_some() {
+        Action::Delete
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(super::edit(companion, action)))
+}

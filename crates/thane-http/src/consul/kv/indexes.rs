@@ -1,0 +1,70 @@
+//! When an answer has last changed. The store does not keep when something was deleted, so this is what was
+//! answered before.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use crate::consul::blocking;
+
+/// Answers that are remembered. Beyond it all are forgotten, and clients that wait ask once more.
+const ANSWERS_MAX: usize = 1 << 14;
+
+#[derive(Debug)]
+pub(super) struct Indexes(Mutex<Known>);
+
+#[derive(Debug)]
+struct Known {
+    /// The hash of each answer, and when it has changed.
+    answers: BTreeMap<String, (u64, u64)>,
+    /// Nothing that is forgotten has changed later.
+    forgotten: u64,
+}
+
+impl Default for Indexes {
+    /// Whatever an earlier process has answered, it was before now.
+    fn default() -> Self {
+        Self::since(blocking::now())
+    }
+}
+
+impl Indexes {
+    fn since(forgotten: u64) -> Self {
+        Self(Mutex::new(Known { answers: BTreeMap::new(), forgotten }))
+    }
+
+    /// When the answer to this question became the one with this hash, in milliseconds since 1970. `written`:
+    /// the time of the last write that it has. It never falls, also not when the last thing that was written
+    /// is deleted.
+    pub(super) fn changed(&self, question: String, hash: u64, written: u64) -> u64 {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let changed = match known.answers.get(&question) {
+            Some((before, changed)) if *before == hash => return *changed,
+            Some((_, changed)) => written.max(changed + 1),
+            None => written.max(known.forgotten),
+        };
+        if known.answers.len() >= ANSWERS_MAX {
+            let last = known.answers.values().map(|(_, changed)| *changed).max().unwrap_or_default();
+            known.forgotten = known.forgotten.max(last);
+            known.answers.clear();
+        }
+        known.answers.insert(question, (hash, changed));
+        changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_has_a_later_time_and_nothing_else_has() {
+        let indexes = Indexes::since(100);
+        let changed = |hash, written| indexes.changed("a".to_owned(), hash, written);
+        // An old value, the same again, a new one, and its end.
+        assert_eq!([changed(1, 50), changed(1, 60), changed(2, 170), changed(0, 0)], [100, 100, 170, 171]);
+        for other in 0..=ANSWERS_MAX {
+            indexes.changed(other.to_string(), 1, 0);
+        }
+        assert!(changed(0, 0) >= 171, "what is forgotten does not fall either");
+    }
+}

@@ -1,0 +1,216 @@
+//! Reads of the catalog. Clients that ask the same share one answer, until what it is about changes.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Mutex, PoisonError};
+
+use axum::extract::{FromRequestParts, State};
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use serde::Serialize;
+use thane::services::{Catalog, Index, Subject};
+use tokio::sync::watch;
+
+use super::blocking::{self, Answer, Changes};
+use super::filter::Filter;
+use super::filter::fields::Kind;
+use crate::{Api, ApiError, Params};
+
+/// Answers that are kept.
+const ANSWERS_MAX: usize = 4096;
+/// Their bytes, keys included.
+const ANSWER_BYTES_MAX: usize = 32 << 20;
+/// Parameters that do not change what an answer has.
+const WITHOUT_EFFECT: [&str; 10] =
+    ["index", "wait", "stale", "consistent", "cached", "pretty", "token", "dc", "ns", "partition"];
+
+/// A request for something in the catalog.
+#[derive(Debug)]
+pub(crate) struct Read {
+    pub(crate) params: Params,
+    /// The same for all requests that have the same answer. `None`: nobody else has it.
+    key: Option<String>,
+}
+
+impl<S: Sync> FromRequestParts<S> for Read {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
+        let query = parts.uri.query().unwrap_or_default();
+        let mut key = parts.uri.path().to_owned();
+        for pair in query.split('&') {
+            let name = pair.split('=').next().unwrap_or_default();
+            if !WITHOUT_EFFECT.contains(&name) {
+                key.push('&');
+                key.push_str(pair);
+            }
+        }
+        Ok(Self { params: Params::parse(query), key: Some(key) })
+    }
+}
+
+/// The contents of an answer.
+#[derive(Debug)]
+pub(crate) struct Found {
+    body: Bytes,
+    /// Independent of the order, which is no change.
+    hash: u64,
+}
+
+impl Found {
+    /// One value, with a hash of what it says.
+    pub(crate) fn one(value: &impl Serialize, hash: u64) -> Result<Self, ApiError> {
+        Ok(Self { body: serde_json::to_vec(value).map_err(ApiError::internal)?.into(), hash })
+    }
+
+    /// A list. Each element comes with a hash of what it says.
+    pub(crate) fn list<T: Serialize>(
+        elements: impl Iterator<Item = (u64, T)>,
+        filter: Option<&Filter>,
+    ) -> Result<Self, ApiError> {
+        let mut hash = 0_u64;
+        let mut body = vec![b'['];
+        for (digest, element) in elements {
+            if !fits(filter, &element)? {
+                continue;
+            }
+            hash = hash.wrapping_add(digest);
+            if body.len() > 1 {
+                body.push(b',');
+            }
+            serde_json::to_writer(&mut body, &element).map_err(ApiError::internal)?;
+        }
+        body.push(b']');
+        Ok(Self { body: body.into(), hash })
+    }
+}
+
+/// The filter of a request, for elements with these fields.
+pub(crate) fn filter(params: &Params, fields: &'static Kind) -> Result<Option<Filter>, ApiError> {
+    if params.has("filter") { Filter::read(params, fields).map(Some) } else { Ok(None) }
+}
+
+/// Whether an element is in the answer.
+pub(crate) fn fits(filter: Option<&Filter>, element: &impl Serialize) -> Result<bool, ApiError> {
+    match filter {
+        Some(filter) => Ok(filter.fits(&serde_json::to_value(element).map_err(ApiError::internal)?)),
+        None => Ok(true),
+    }
+}
+
+/// The answer to questions for something that never exists. Clients wait for it all the same.
+pub(crate) async fn nothing(State(api): State<Api>, read: Read) -> Result<Response, ApiError> {
+    let nothing = |_: &Index| Found::list(std::iter::empty::<(u64, ())>(), None);
+    read.respond(&api, &[Subject::Nodes], nothing).await
+}
+
+impl Read {
+    /// The answer depends on the moment, so nobody else gets the same.
+    pub(crate) fn share_with_nobody(&mut self) {
+        self.key = None;
+    }
+
+    /// Answers with what `find` finds, at once or when it has changed. That it can only do when one of the subjects does.
+    pub(crate) async fn respond(
+        self,
+        api: &Api,
+        subjects: &[Subject],
+        find: impl Fn(&Index) -> Result<Found, ApiError>,
+    ) -> Result<Response, ApiError> {
+        let services = api.node().services();
+        let catalog = services.catalog();
+        let watched = blocking::waits(&self.params)?.then(|| Watched::new(catalog, subjects));
+        let evaluate = || {
+            let index = catalog.read();
+            let changed = subjects.iter().map(|it| index.changed(it)).max().unwrap_or_default();
+            let version = Version { changed, outputs_changed: index.outputs_changed() };
+            if let Some(answer) = self.key.as_ref().and_then(|key| api.answers().get(key, version)) {
+                return Ok(answer);
+            }
+            let Found { body, hash } = find(&index)?;
+            drop(index);
+            let answer = Answer::new(axum::http::StatusCode::OK, crate::JSON, body, hash, changed);
+            if let Some(key) = &self.key {
+                api.answers().put(key, version, &answer);
+            }
+            Ok(answer)
+        };
+        blocking::respond(&self.params, watched, evaluate).await
+    }
+}
+
+/// Notifications for up to three subjects.
+#[derive(Debug, Default)]
+struct Watched([Option<watch::Receiver<u64>>; 3]);
+
+impl Watched {
+    fn new(catalog: &Catalog, subjects: &[Subject]) -> Self {
+        assert!(subjects.len() <= 3, "{} subjects for one answer", subjects.len());
+        let mut subjects = subjects.iter().map(|it| catalog.watch(it.clone()));
+        Self(std::array::from_fn(|_| subjects.next()))
+    }
+}
+
+impl Changes for Watched {
+    async fn changed(&mut self) {
+        let [first, second, third] = &mut self.0;
+        tokio::select! {
+            () = Changes::changed(first) => {}
+            () = Changes::changed(second) => {}
+            () = Changes::changed(third) => {}
+        }
+    }
+}
+
+/// `None`: nothing is watched.
+impl<C: Changes> Changes for Option<C> {
+    async fn changed(&mut self) {
+        match self {
+            Some(changes) => changes.changed().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// Answers stay the same while these times do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Version {
+    changed: u64,
+    outputs_changed: u64,
+}
+
+/// The last answers, by what was asked.
+#[derive(Debug, Default)]
+pub(crate) struct Answers(Mutex<Kept>);
+
+#[derive(Debug, Default)]
+struct Kept {
+    answers: BTreeMap<Box<str>, (Version, Answer)>,
+    bytes: usize,
+}
+
+impl Answers {
+    fn get(&self, key: &str, version: Version) -> Option<Answer> {
+        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.answers.get(key).filter(|(of, _)| *of == version).map(|(_, answer)| answer.clone())
+    }
+
+    fn put(&self, key: &str, version: Version, answer: &Answer) {
+        let size = |key: &str, answer: &Answer| key.len() + answer.body.len();
+        let bytes = size(key, answer);
+        if bytes > ANSWER_BYTES_MAX {
+            return;
+        }
+        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, former)) = kept.answers.remove(key) {
+            kept.bytes -= size(key, &former);
+        }
+        if kept.answers.len() >= ANSWERS_MAX || kept.bytes + bytes > ANSWER_BYTES_MAX {
+            // What is still asked for comes back at once.
+            *kept = Kept::default();
+        }
+        kept.bytes += bytes;
+        kept.answers.insert(key.into(), (version, answer.clone()));
+    }
+}

@@ -1,0 +1,62 @@
+//! The parameters with which clients pick instances and nodes: `tag`, `node-meta` and `near`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::services::{Instance, catalog};
+
+use super::reads::Read;
+use crate::{Api, Params};
+
+/// Tags and metadata that an answer's elements must have.
+#[derive(Debug)]
+pub(crate) struct Selection {
+    /// In small letters.
+    tags: Vec<String>,
+    node_meta: Vec<(String, String)>,
+}
+
+impl Selection {
+    pub(crate) fn read(params: &Params) -> Self {
+        let node_meta = params.all("node-meta").map(|it| it.split_once(':').unwrap_or((it, "")));
+        Self {
+            tags: params.all("tag").filter(|it| !it.is_empty()).map(str::to_lowercase).collect(),
+            node_meta: node_meta.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        }
+    }
+
+    pub(crate) fn has_node(&self, node: &catalog::Node) -> bool {
+        self.node_meta.iter().all(|(name, value)| node.meta.get(name) == Some(value))
+    }
+
+    pub(crate) fn has(&self, instance: &Instance) -> bool {
+        let has_tag = |wanted: &String| instance.service.tags.iter().any(|it| it.to_lowercase() == *wanted);
+        self.tags.iter().all(has_tag) && self.has_node(&instance.node)
+    }
+
+    /// Whether nodes matter.
+    pub(crate) fn is_about_nodes(&self) -> bool {
+        !self.node_meta.is_empty()
+    }
+}
+
+/// The order of an answer: by round trip from a node, or as it is.
+#[derive(Debug)]
+pub(crate) struct Near(Option<BTreeMap<Arc<str>, Duration>>);
+
+impl Near {
+    pub(crate) async fn read(api: &Api, read: &mut Read) -> Self {
+        let Some(from) = read.params.get("near").filter(|it| !it.is_empty()) else { return Self(None) };
+        let from = if from == "_agent" { api.node().name() } else { from }.to_owned();
+        read.share_with_nobody();
+        Self(Some(api.node().round_trips(&from).await))
+    }
+
+    /// The nearest first. Nodes at an unknown distance come last, in their order.
+    pub(crate) fn sort<T>(&self, found: &mut [T], node: impl Fn(&T) -> &catalog::Node) {
+        if let Some(round_trips) = &self.0 {
+            found.sort_by_key(|it| round_trips.get(&node(it).name).copied().unwrap_or(Duration::MAX));
+        }
+    }
+}
