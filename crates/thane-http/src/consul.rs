@@ -6,7 +6,7 @@
 
 mod absent;
 mod agent;
-pub(crate) mod blocking;
+mod blocking;
 mod catalog;
 mod common_params;
 mod consistent;
@@ -15,10 +15,11 @@ mod datacenters;
 mod discovery;
 mod events;
 mod external;
-pub(crate) mod filter;
+mod filter;
 mod fingerprint;
 mod health;
 mod kv;
+pub(crate) mod openapi;
 mod reads;
 mod records;
 mod selection;

@@ -7,12 +7,12 @@
 //! | --- | --- |
 //! | `server` | connections, TLS, the guard (host, origin and token), compression |
 //! | `consul` | Consul's API, with one module for each group of routes |
-//! | `openapi` | `/openapi.json` |
+//! | [`openapi`] | `/openapi.json`, to which an application can add its own routes |
 //! | `params`, `error` | the request parts and the error type that handlers use |
 
 mod consul;
 mod error;
-mod openapi;
+pub mod openapi;
 mod params;
 mod server;
 #[cfg(test)]
@@ -163,8 +163,13 @@ impl Api {
         &self.0.settings
     }
 
-    /// All routes.
+    /// Returns Consul's routes and `/openapi.json`.
     pub fn router(&self) -> Router {
-        consul::routes(self.settings().keys).merge(openapi::routes()).with_state(self.clone())
+        self.router_with(|_| {})
+    }
+
+    /// Like [`Api::router`], but `describe` adds the application's own routes to `/openapi.json` when it is first requested.
+    pub fn router_with(&self, describe: fn(&mut openapi::Document)) -> Router {
+        consul::routes(self.settings().keys).merge(openapi::routes(describe)).with_state(self.clone())
     }
 }

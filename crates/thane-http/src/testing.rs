@@ -4,13 +4,14 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::{HeaderMap, Request, StatusCode};
 use serde_json::Value;
 use thane::services::Service;
 use thane_services::Registry;
 
-use crate::{Api, BoxFuture, Control, Settings, Site};
+use crate::{Api, BoxFuture, Control, KeysFrom, Settings, Site};
 
 /// A program around the node that does nothing.
 #[derive(Debug)]
@@ -70,11 +71,22 @@ impl Answer {
 impl Agent {
     /// An agent alone, named `a` and with the tag `zone=z1`.
     pub(crate) async fn start() -> Self {
+        Self::start_with(KeysFrom::Store).await
+    }
+
+    /// Like [`Agent::start`], but with this backend for `/v1/kv`.
+    pub(crate) async fn start_with(keys: KeysFrom) -> Self {
         let builder = thane::Node::builder().name("a").tag("zone", "z1").bind("127.0.0.1:0");
         let node = builder.kv(true).services(true).start().await.unwrap();
         let registry = Registry::start(&node).await.unwrap();
-        let api = Api::new(node, registry, Arc::new(Idle), Settings::default());
-        let site = api.guard(api.router());
+        let api = Api::new(node, registry, Arc::new(Idle), Settings { keys, ..Settings::default() });
+        let routes = api.router();
+        Self::serving(api, routes)
+    }
+
+    /// An agent that serves these routes.
+    pub(crate) fn serving(api: Api, routes: Router) -> Self {
+        let site = api.guard(routes);
         Self { api, site }
     }
 

@@ -13,7 +13,7 @@ use tower_service::Service;
 
 use super::compression;
 use crate::consul::CommonParams;
-use crate::{Api, JSON, Params};
+use crate::{Api, JSON, Params, openapi};
 
 /// Methods in the order in which `Allow` has them.
 const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "PATCH"];
@@ -53,6 +53,9 @@ impl Site {
         if is_api && method == Method::HEAD {
             // No route has this method, so the answer says which ones there are. axum would answer HEAD like GET.
             parts.method = Method::TRACE;
+        }
+        if parts.uri.path() == openapi::PATH {
+            parts.extensions.insert(openapi::ServedRoutes(routes.clone()));
         }
         let answered = match &common.other_cell {
             Some(cell) => Ok(Box::pin(api.forward(cell, &parts, body)).await.into_response()),
