@@ -11,6 +11,7 @@ mod events;
 mod keyring;
 mod locks;
 mod members;
+pub(crate) mod openapi;
 mod order;
 mod queries;
 mod request;

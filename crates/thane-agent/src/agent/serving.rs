@@ -185,7 +185,7 @@ impl Serving {
             servers.spawn(follows);
             let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
             let routes = http::routes(backend).merge(page.routes());
-            let site = api.guard(api.router().merge(routes));
+            let site = api.guard(api.router_with(http::openapi::describe).merge(routes));
             let catalog = agent.node.services().catalog().clone();
             servers.spawn(async move {
                 // Until then, connections wait in the socket.

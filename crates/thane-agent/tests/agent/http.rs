@@ -20,7 +20,7 @@ fn own_address(last: u8) -> String {
 }
 
 /// An agent that serves HTTP.
-struct Served {
+pub(crate) struct Served {
     agent: Agent,
     address: String,
 }
@@ -41,14 +41,14 @@ impl Answer {
 }
 
 impl Served {
-    fn start(last: u8, flags: &[&str]) -> Self {
+    pub(crate) fn start(last: u8, flags: &[&str]) -> Self {
         let address = own_address(last);
         let http = format!("-http-addr={address}");
         let agent = Agent::start(&[&[http.as_str()], flags].concat());
         Self { agent, address }
     }
 
-    fn send(&self, method: &str, path: &str, headers: &str, body: &str) -> TcpStream {
+    pub(crate) fn send(&self, method: &str, path: &str, headers: &str, body: &str) -> TcpStream {
         // With so small a buffer, a client that does not read is noticed soon.
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.set_recv_buffer_size(8 << 10).unwrap();

@@ -31,6 +31,7 @@ mod kv;
 mod locks;
 #[cfg(target_os = "linux")]
 mod log_goldens;
+mod openapi;
 mod order;
 #[cfg(target_os = "linux")]
 mod own_host;

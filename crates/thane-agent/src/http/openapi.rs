@@ -1,0 +1,100 @@
+//! The description of `/v1/thane/` and `/metrics` in `/openapi.json`.
+//!
+//! Each module describes one feature: its endpoints, then the schemas of their bodies. These functions run only when the document is first
+//! requested. The tests in `tests/agent/openapi.rs` fail if a route, a parameter or a response field is missing here.
+
+mod cells;
+mod events;
+mod keyring;
+mod members;
+mod order;
+mod store;
+mod topics;
+mod ui;
+
+use thane_http::openapi::schema::{any, base64, named, object, one_of, string};
+use thane_http::openapi::{Document, Operation};
+
+const BYTES: &str = "application/octet-stream";
+const TEXT: &str = "text/plain";
+
+/// Adds the agent's own routes to the document.
+pub(crate) fn describe(api: &mut Document) {
+    api.introduce(
+        "Thane's own API is under `/v1/thane/`. It offers what the `thane` command does, with the same JSON. It rejects unknown query \
+         parameters, and names the kind of an error in the `X-Thane-Error` header.",
+    );
+    errors(api);
+    payloads(api);
+    members::describe(api);
+    events::describe(api);
+    topics::describe(api);
+    store::describe(api);
+    order::describe(api);
+    cells::describe(api);
+    keyring::describe(api);
+    ui::describe(api);
+
+    api.group("metrics", "Monitoring.", |operation| _ = operation.errors("forbidden"));
+    api.get("/metrics", "Get the agent's metrics in Prometheus format").returns_as(TEXT, string());
+}
+
+/// Defines the kinds of errors, which operations refer to by name.
+fn errors(api: &mut Document) {
+    for (kind, status, description) in [
+        ("invalid", 400, "A parameter or the body is invalid."),
+        ("not-found", 404, "The requested item does not exist."),
+        ("conflict", 409, "The request conflicts with the current state."),
+        ("overloaded", 429, "A rate or capacity limit was reached. Retry later."),
+        ("internal", 500, "The agent failed to carry out the request."),
+        ("disabled", 501, "The feature is not enabled on this agent."),
+        ("unreachable", 502, "Another member or cell could not be reached."),
+        ("unavailable", 503, "The agent is shutting down, or the voters have no quorum. Retry later."),
+        ("in-doubt", 504, "The outcome is unknown: the request may or may not have taken effect."),
+    ] {
+        api.error(kind, status, description, Some(("X-Thane-Error", one_of(kind))));
+    }
+}
+
+fn payloads(api: &mut Document) {
+    api.schema(
+        "Payload",
+        object()
+            .field("text", string(), "The payload as text. Invalid UTF-8 is replaced with U+FFFD.")
+            .field("base64", base64(), "The exact bytes."),
+    );
+    api.schema(
+        "PayloadInput",
+        object()
+            .describe("A payload wrapped in JSON. To send JSON as the payload itself, use `Content-Type: text/plain`.")
+            .optional("text", string(), "")
+            .optional("base64", base64(), "Takes precedence over `text`."),
+    );
+}
+
+/// The parameters and errors that every operation under `/v1/thane/` has.
+fn common(operation: &mut Operation) {
+    operation.params("pretty").errors("invalid forbidden internal unavailable");
+}
+
+/// The request body is a payload: raw bytes, or JSON that wraps them.
+fn takes_payload(operation: &mut Operation) {
+    operation.takes_as(BYTES, any()).takes(named("PayloadInput")).errors("too-large");
+}
+
+/// The request must have a body.
+fn required_body(operation: &mut Operation) {
+    operation.requires_body().errors("too-large");
+}
+
+/// The operation responds without a body.
+fn no_content(operation: &mut Operation) {
+    operation.status(204, "Success.");
+}
+
+/// The operation can respond with server-sent events, which count toward the agent's limit on streams.
+fn can_stream(operation: &mut Operation) {
+    operation
+        .details("With `Accept: text/event-stream`, the response is a stream of server-sent events.")
+        .errors("overloaded");
+}

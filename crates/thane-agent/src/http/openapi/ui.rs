@@ -1,0 +1,95 @@
+//! The data behind the web UI.
+
+use thane_http::openapi::Document;
+use thane_http::openapi::schema::{any, boolean, integer, list, map, named, object, string};
+
+pub(super) fn describe(api: &mut Document) {
+    api.group(
+        "thane-ui",
+        "Data for the web UI. Times are Unix milliseconds, and unknown query parameters are ignored.",
+        |operation| _ = operation.params("pretty").errors("forbidden"),
+    );
+    api.get("/v1/thane/ui/events", "Stream the state of the cluster")
+        .details(
+            "The stream has three event types: `all` is a complete snapshot, `change` is one change, and `pulse` has the parts of the \
+             snapshot's summary that have changed. Event IDs are cursors.",
+        )
+        .query("since", string(), "Resume after this cursor instead of starting with a snapshot, if possible.")
+        .query("wait", string(), "`0` ends the stream once the client is up to date.")
+        .streams(named("UiState").or(named("UiChange")))
+        .errors("overloaded unavailable");
+    api.get("/v1/thane/ui/explain/{member}", "Explain why a member is in its current state")
+        .returns(named("Explanation"))
+        .errors("not-found");
+    api.get("/v1/thane/ui/keys", "List the keys and directories under a prefix")
+        .query("prefix", string(), "")
+        .returns(named("UiKeyList"));
+    api.get("/v1/thane/ui/key/{key}", "Get a key with its value as text")
+        .returns(named("UiKey"))
+        .errors("not-found");
+
+    stream(api);
+    keys(api);
+}
+
+fn stream(api: &mut Document) {
+    api.schema(
+        "UiState",
+        object()
+            .describe("The data of an `all` or `pulse` event. The nested objects are specific to the web UI.")
+            .field("now", integer(), "")
+            .optional("agent", object(), "The agent whose view this is.")
+            .optional("places", list(object()), "Groups of members that are close to each other.")
+            .optional(
+                "tags",
+                list(map(string())),
+                "The distinct sets of tags, which members refer to by position.",
+            )
+            .optional("members", list(object()), "")
+            .optional("services", list(object()), "")
+            .optional("history", list(named("UiChange")), "")
+            .optional("known_since", integer(), "When the history starts.")
+            .optional("findings", list(named("Finding")), "")
+            .optional("order", object().nullable(), "The voters.")
+            .optional("store", object().nullable(), "The size of the key-value store.")
+            .optional("topics", list(object()), "")
+            .optional("compared", object().nullable(), "The last comparison with another member's view.")
+            .optional("until", integer().nullable(), "When a simulation or recording ended."),
+    );
+    api.schema(
+        "UiChange",
+        map(any())
+            .describe("One change. The remaining fields depend on its kind.")
+            .field("number", integer(), "The sequence number.")
+            .field("at", integer(), "")
+            .field(
+                "kind",
+                string(),
+                "For example `joined`, `failed`, `registered`, `leader`, `event` or `key`.",
+            ),
+    );
+}
+
+fn keys(api: &mut Document) {
+    let directory = object()
+        .field("name", string(), "The prefix, up to and including the next slash.")
+        .optional("keys", integer(), "The number of keys, unless there are too many to count.");
+    let key = object().field("key", string(), "").field("bytes", integer(), "").field("at", integer(), "");
+    api.schema(
+        "UiKeyList",
+        object().field("folders", list(directory), "").field("keys", list(key), "").field(
+            "more",
+            boolean(),
+            "Whether the list was truncated.",
+        ),
+    );
+    api.schema(
+        "UiKey",
+        object()
+            .field("key", string(), "")
+            .field("value", string(), "Truncated to 64 KiB.")
+            .field("others", list(string()), "Values that were written concurrently.")
+            .field("at", integer(), "When the key was last written.")
+            .optional("ends", integer(), "When the key expires."),
+    );
+}
