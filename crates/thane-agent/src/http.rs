@@ -28,6 +28,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, FromRequestParts};
 use axum::http::request::Parts;
+use axum::middleware::map_response;
 use axum::routing::{delete, get, post, put};
 use tokio::sync::Semaphore;
 
@@ -109,6 +110,7 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
             "/keyring",
             get(keyring::list).post(keyring::install).put(keyring::make_primary).delete(keyring::remove),
         )
+        .layer(map_response(response::classify_rejection))
         // Bodies are read up to a limit of their own.
         .layer(DefaultBodyLimit::disable())
         .with_state(context);

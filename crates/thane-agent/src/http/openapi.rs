@@ -4,6 +4,7 @@
 //! requested. The tests in `tests/agent/openapi.rs` fail if a route, a parameter or a response field is missing here.
 
 mod cells;
+mod consistent;
 mod events;
 mod keyring;
 mod members;
@@ -12,8 +13,11 @@ mod store;
 mod topics;
 mod ui;
 
+use thane::ErrorKind;
 use thane_http::openapi::schema::{any, base64, named, object, one_of, string};
 use thane_http::openapi::{Document, Operation};
+
+use super::response::status;
 
 const BYTES: &str = "application/octet-stream";
 const TEXT: &str = "text/plain";
@@ -22,7 +26,8 @@ const TEXT: &str = "text/plain";
 pub(crate) fn describe(api: &mut Document) {
     api.introduce(
         "Thane's own API is under `/v1/thane/`. It offers what the `thane` command does, with the same JSON. It rejects unknown query \
-         parameters, and names the kind of an error in the `X-Thane-Error` header.",
+         parameters, and names the kind of an error in the `X-Thane-Error` header. Some errors also name a specific cause in \
+         `X-Thane-Error-Code`.",
     );
     errors(api);
     payloads(api);
@@ -31,6 +36,7 @@ pub(crate) fn describe(api: &mut Document) {
     topics::describe(api);
     store::describe(api);
     order::describe(api);
+    consistent::describe(api);
     cells::describe(api);
     keyring::describe(api);
     ui::describe(api);
@@ -41,18 +47,28 @@ pub(crate) fn describe(api: &mut Document) {
 
 /// Defines the kinds of errors, which operations refer to by name.
 fn errors(api: &mut Document) {
-    for (kind, status, description) in [
-        ("invalid", 400, "A parameter or the body is invalid."),
-        ("not-found", 404, "The requested item does not exist."),
-        ("conflict", 409, "The request conflicts with the current state."),
-        ("overloaded", 429, "A rate or capacity limit was reached. Retry later."),
-        ("internal", 500, "The agent failed to carry out the request."),
-        ("disabled", 501, "The feature is not enabled on this agent."),
-        ("unreachable", 502, "Another member or cell could not be reached."),
-        ("unavailable", 503, "The agent is shutting down, or the voters have no quorum. Retry later."),
-        ("in-doubt", 504, "The outcome is unknown: the request may or may not have taken effect."),
-    ] {
-        api.error(kind, status, description, Some(("X-Thane-Error", one_of(kind))));
+    for kind in ErrorKind::ALL {
+        let description = match kind {
+            ErrorKind::Invalid => "A parameter or the body is invalid.",
+            ErrorKind::NotFound => "The requested item does not exist.",
+            ErrorKind::Conflict => "The request conflicts with the current state.",
+            // The server's guard rejects such a request, and describes that response as `forbidden`.
+            ErrorKind::Denied => continue,
+            ErrorKind::Overloaded => "A rate or capacity limit was reached. Retry later.",
+            ErrorKind::Internal => "The agent failed to carry out the request.",
+            ErrorKind::Disabled => "The feature is not enabled on this agent.",
+            ErrorKind::Unreachable => "Another member or cell could not be reached.",
+            ErrorKind::Unavailable => {
+                "The agent is shutting down, or the voters have no quorum. Retry later."
+            }
+            ErrorKind::InDoubt => "The outcome is unknown: the request may or may not have taken effect.",
+        };
+        api.error(
+            kind.name(),
+            status(*kind).as_u16(),
+            description,
+            Some(("X-Thane-Error", one_of(kind.name()))),
+        );
     }
 }
 

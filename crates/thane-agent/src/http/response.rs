@@ -54,7 +54,7 @@ impl From<Error> for HttpError {
     }
 }
 
-fn status(kind: ErrorKind) -> StatusCode {
+pub(super) fn status(kind: ErrorKind) -> StatusCode {
     match kind {
         ErrorKind::Invalid => StatusCode::BAD_REQUEST,
         ErrorKind::Denied => StatusCode::FORBIDDEN,
@@ -79,6 +79,14 @@ impl IntoResponse for HttpError {
         }
         response
     }
+}
+
+/// Adds the kind to axum's own rejections, such as that of a path that is not UTF-8.
+pub(super) async fn classify_rejection(mut response: Response) -> Response {
+    if response.status() == StatusCode::BAD_REQUEST {
+        response.headers_mut().insert(KIND, HeaderValue::from_static(ErrorKind::Invalid.name()));
+    }
+    response
 }
 
 /// Flattens one of Go's lists of errors, as a failed join returns it.

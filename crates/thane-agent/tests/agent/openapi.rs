@@ -115,6 +115,7 @@ fn requests_and_responses_match_their_schemas() {
     members_and_events(&mut client, &agent, &peer.address("Bind addr"));
     topics(&mut client, &agent);
     stores(&mut client, &agent);
+    consistent_keys_and_locks(&mut client, &agent);
     consul_services(&mut client, &agent);
     consul_locks(&mut client, &agent);
     cluster(&mut client, &agent);
@@ -137,6 +138,7 @@ fn members_and_events(client: &mut Client, agent: &Served, peer: &str) {
            200 DELETE /v1/thane/members/gone?prune
            200 GET /v1/thane/explain/b
            404 GET /v1/thane/explain/nobody
+           200 GET /v1/thane/coordinates/a
            200 GET /v1/thane/rtt/a?to=a
            404 GET /v1/thane/rtt/nobody
            200 GET /v1/thane/info
@@ -144,6 +146,7 @@ fn members_and_events(client: &mut Client, agent: &Served, peer: &str) {
            200 GET /v1/thane/tags
            200 POST /v1/thane/events/deploy?coalesce=false {"text": "v42"}
            200 POST /v1/thane/queries/load?timeout=200ms
+           400 POST /v1/thane/responses/first 0.7
            404 POST /v1/thane/responses/999999 0.7"#,
     );
     events.until("coalesce");
@@ -200,6 +203,32 @@ fn stores(client: &mut Client, agent: &Served) {
         client.call(agent, &format!("204 DELETE {store}/set"));
         changes.until("gone");
     }
+}
+
+fn consistent_keys_and_locks(client: &mut Client, agent: &Served) {
+    let session = client.call(agent, "200 POST /v1/thane/sessions?name=backup&lease=1h");
+    let script = r#"200 PUT /v1/thane/consistent/limit?cas=0 100
+                    409 PUT /v1/thane/consistent/limit?cas=0 200
+                    200 PUT /v1/thane/consistent/binary {"base64": "/w=="}
+                    200 POST /v1/thane/consistent [{"key": "leader", "action": "acquire", "session": "SESSION"}]
+                    200 GET /v1/thane/consistent?stale
+                    200 GET /v1/thane/consistent/leader
+                    200 GET /v1/thane/consistent/limit?raw
+                    204 DELETE /v1/thane/consistent/limit
+                    404 GET /v1/thane/consistent/limit
+                    200 PUT /v1/thane/locks/job?session=SESSION&wait=1s host-1
+                    200 GET /v1/thane/locks
+                    200 GET /v1/thane/locks/job
+                    200 GET /v1/thane/sessions
+                    200 GET /v1/thane/sessions/SESSION
+                    204 PUT /v1/thane/sessions/SESSION
+                    204 DELETE /v1/thane/locks/job?session=SESSION
+                    409 DELETE /v1/thane/locks/job?session=SESSION
+                    204 DELETE /v1/thane/sessions/SESSION
+                    404 PUT /v1/thane/sessions/SESSION
+                    409 PUT /v1/thane/order/voters/a
+                    404 DELETE /v1/thane/order/voters/nobody"#;
+    client.run(agent, &script.replace("SESSION", session["id"].as_str().unwrap()));
 }
 
 fn consul_services(client: &mut Client, agent: &Served) {

@@ -191,10 +191,10 @@ fn moments_are_told_on_the_wall_clock() {
 async fn a_name_that_nobody_has_is_refused_with_the_one_that_may_be_meant() {
     let node = thane::Node::builder().name("web-1").bind("127.0.0.1:0").start().await.unwrap();
     assert_eq!(
-        explain(&node, "wbe-1").await.unwrap_err(),
+        explain(&node, "wbe-1").await.unwrap_err().message(),
         r#"no member is named "wbe-1"; did you mean "web-1"?"#
     );
-    assert_eq!(explain(&node, "other").await.unwrap_err(), r#"no member is named "other""#);
+    assert_eq!(explain(&node, "other").await.unwrap_err().message(), r#"no member is named "other""#);
     let why = explain(&node, "web-1").await.unwrap();
     assert_eq!(
         (why.status.as_str(), why.evidence[0].kind.as_str(), why.advice.len()),

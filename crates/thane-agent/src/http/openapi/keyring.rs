@@ -23,11 +23,11 @@ pub(super) fn describe(api: &mut Document) {
     api.put("/v1/thane/member-keys/{member}", "Trust a member's signing key")
         .details("Without a body, the member's newest key is trusted.")
         .with(takes_key)
-        .errors("not-found");
+        .errors("not-found conflict overloaded");
     api.delete("/v1/thane/member-keys/{member}", "Distrust a member's signing key")
         .with(takes_key)
         .requires_body()
-        .errors("not-found");
+        .errors("not-found conflict overloaded");
 
     schemas(api);
 }

@@ -21,6 +21,16 @@ pub(super) fn describe(api: &mut Document) {
     api.get("/v1/thane/explain/{member}", "Explain why a member is in its current state")
         .returns(named("Explanation"))
         .errors("not-found");
+    api.get("/v1/thane/coordinates/{member}", "Get a member's network coordinate")
+        .returns(
+            object()
+                .field("member", string(), "")
+                .field("vec", list(number()), "The position, in seconds.")
+                .field("error", number(), "The estimated relative error.")
+                .field("adjustment", number(), "In seconds.")
+                .field("height", number(), "In seconds."),
+        )
+        .errors("not-found");
     api.get("/v1/thane/rtt/{member}", "Estimate the round-trip time between two members")
         .query("to", string(), "The other member. Defaults to this agent.")
         .returns(object().field("from", string(), "").field("to", string(), "").field("rtt_ms", number(), ""))

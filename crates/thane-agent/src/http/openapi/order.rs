@@ -18,7 +18,7 @@ pub(super) fn describe(api: &mut Document) {
 }
 
 fn change(operation: &mut Operation) {
-    operation.with(no_content).errors("not-found conflict in-doubt");
+    operation.with(no_content).errors("not-found conflict overloaded unreachable in-doubt");
 }
 
 fn schemas(api: &mut Document) {

@@ -81,7 +81,7 @@ fn target(operation: &mut Operation) {
 }
 
 fn write_errors(operation: &mut Operation) {
-    operation.errors("conflict too-large overloaded");
+    operation.errors("conflict too-large overloaded in-doubt");
 }
 
 /// An object with exactly one of the fields that hold a value.

@@ -7,7 +7,7 @@ pub(super) fn describe(api: &mut Document) {
     api.group(
         "thane-ui",
         "Data for the web UI. Times are Unix milliseconds, and unknown query parameters are ignored.",
-        |operation| _ = operation.params("pretty").errors("forbidden"),
+        |operation| _ = operation.params("pretty").errors("forbidden disabled"),
     );
     api.get("/v1/thane/ui/events", "Stream the state of the cluster")
         .details(

@@ -152,7 +152,10 @@ impl Client {
         assert!(described.is_object(), "{line}: the status is not described");
         for (name, header) in described["headers"].as_object().into_iter().flatten() {
             let Some(value) = response.headers.get(&name.to_lowercase()) else {
-                assert!(response.status >= 400, "{line}: the header {name} is missing");
+                assert!(
+                    response.status >= 400 && name != "X-Thane-Error",
+                    "{line}: the header {name} is missing"
+                );
                 continue;
             };
             let value = value
