@@ -1,4 +1,4 @@
-# An agent in a container: https://docs.docker.com/reference/dockerfile/ says what the words mean, docs/containers.md how to use it.
+# An agent in a container: https://docs.docker.com/reference/dockerfile/ says what the words mean, docs/operations/docker.md how to use it.
 #
 #   docker build -t thane .        builds the program from source; needs a registry for the two images below, and no Rust here
 #   cargo xtask image              takes the program that Cargo builds here, and needs no registry on Debian

@@ -1,4 +1,4 @@
-# Three members that find each other by name: docs/containers.md tells what to do with them.
+# Three members that find each other by name: docs/operations/docker.md tells what to do with them.
 x-member: &member
   image: ${THANE_IMAGE:-thane:latest}
   build: .

@@ -42,7 +42,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     println!("==> the image {TAG}");
     build(TAG, &base, &program)?;
     println!(
-        "\n{TAG} is there. Three members of it find each other with `docker compose up`; see docs/containers.md."
+        "\n{TAG} is there. Three members of it find each other with `docker compose up`; see docs/operations/docker.md."
     );
     Ok(Outcome::Held)
 }

@@ -36,7 +36,7 @@ const HELP: &str = "\
 Usage: cargo xtask CHORE [OPTIONS]
 
   test     Installs what the tests need (the Debian package `serf`, clients of others), then formats, lints, runs all
-           tests beside the real Serf, doc tests and docs, tells the story of docs/containers.md with real containers
+           tests beside the real Serf, doc tests and docs, tells the story of docs/operations/docker.md with real containers
            where Docker is, and checks the source itself.
              --without-peers     do not run the tests beside Serf, and pass without them
 
@@ -54,7 +54,7 @@ Usage: cargo xtask CHORE [OPTIONS]
              --base IMAGE        another base, such as debian:trixie-slim, where a registry can be reached
              --program PATH      another program than the dist build
 
-  story    Tells the story of docs/containers.md with real containers: three members up, one stopped, failed, started again, moved.
+  story    Tells the story of docs/operations/docker.md with real containers: three members up, one stopped, failed, started again, moved.
              --program PATH      another program than the debug build
 
   tidy     Checks the source itself: crate edges, leftover markers, links, dependencies.

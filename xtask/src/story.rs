@@ -1,5 +1,5 @@
-//! The story of docs/containers.md, told by real containers: three members up, one stopped, suspected and failed, started again, back;
-//! then made anew at another address.
+//! The story of docs/operations/docker.md, told by real containers: three members up, one stopped, suspected and failed, started
+//! again, back; then made anew at another address.
 
 use crate::{
     Outcome,

@@ -1,5 +1,5 @@
 //! Everything that the agent's RPC can do, over HTTP, below `/v1/thane/`: for programs in languages without a client for the
-//! RPC, for shells and for browsers. `docs/http.md` is its manual.
+//! RPC, for shells and for browsers. `docs/reference/http-api.md` is its manual.
 //!
 //! [`routes`] goes into the server of the crate `thane-http`, whose guard checks the token. Each handler translates its
 //! request into an operation of the [API layer](crate::api), and the result into that operation's JSON form.

@@ -1,4 +1,4 @@
-//! The live page: a cluster as one member sees it, in a browser. `docs/page.md` is its manual.
+//! The live page: a cluster as one member sees it, in a browser. `docs/how-to/web-ui.md` is its manual.
 //!
 //! A [`Source`] says what the page shows: an [agent](agent::AgentSource), or a simulated member. [`Page`] serves the files and a stream of
 //! events. While nobody looks, a change costs an entry in a [`ChangeLog`] and nothing more.

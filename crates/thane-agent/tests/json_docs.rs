@@ -1,4 +1,4 @@
-//! `docs/json.md` says what the commands print: each of its examples is run, and what comes must have the same shape.
+//! `docs/reference/json.md` says what the commands print: each of its examples is run, and what comes must have the same shape.
 //!
 //! With `THANE_BLESS=1` the examples are written anew from what the commands print.
 
@@ -119,7 +119,7 @@ fn try_example(command: &[String], shown: &[Value]) -> Result<String, String> {
 
 #[test]
 fn examples_are_what_the_commands_print() {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/json.md");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/json.md");
     let text = std::fs::read_to_string(&path).unwrap();
     let data = std::env::temp_dir().join(format!("thane-json-{}", std::process::id()));
     let _a =
@@ -177,7 +177,7 @@ fn examples_are_what_the_commands_print() {
 
 #[test]
 fn every_command_with_the_flag_has_an_example() {
-    let text = include_str!("../../../docs/json.md");
+    let text = include_str!("../../../docs/reference/json.md");
     let list = thane(&["-h"], &BTreeMap::new()).stderr;
     let commands = list.lines().filter_map(|line| line.strip_prefix("    ")?.split(' ').next());
     let mut with_flag = 0;

@@ -182,6 +182,21 @@ fn page(name: &str) -> String {
     fs::read_to_string(root.join(name)).unwrap()
 }
 
+/// A page with each `console` block turned into an `sh` block: the commands after `$ `, without their output.
+fn page_with_transcripts(name: &str) -> String {
+    let mut text = String::new();
+    let mut in_transcript = false;
+    for line in page(name).lines() {
+        if line.starts_with("```") {
+            in_transcript = line == "```console";
+            writeln!(text, "{}", if in_transcript { "```sh" } else { line }).unwrap();
+        } else if let Some(line) = if in_transcript { line.strip_prefix("$ ") } else { Some(line) } {
+            writeln!(text, "{line}").unwrap();
+        }
+    }
+    text
+}
+
 /// The shell examples of a page that can be run here.
 fn examples(session: &Session, page: &str) -> Vec<String> {
     let all = blocks(page, "sh").into_iter();
@@ -192,17 +207,24 @@ fn examples(session: &Session, page: &str) -> Vec<String> {
 #[test]
 fn the_readme_starts_a_cluster() {
     let mut session = Session::new(1);
-    let examples = examples(&session, &page("README.md"));
+    let examples = examples(&session, &page_with_transcripts("README.md"));
     assert_eq!(examples.len(), 1, "{examples:?}");
     session.run(&as_script(&examples));
     let log = session.log();
-    assert!(["a", "b"].iter().all(|name| log.contains(&format!("\n{name}  {}", session.host))), "{log}");
+    let is_listed = |name| log.lines().any(|line| line.starts_with(&format!("{name}  {}", session.host)));
+    assert!(is_listed("a") && is_listed("b"), "{log}");
 }
 
 #[test]
 fn the_guide_works_as_printed() {
     let mut session = Session::new(2);
-    let examples = examples(&session, &page("docs/guide.md"));
+    let pages = [
+        page_with_transcripts("docs/tutorials/getting-started.md"),
+        page_with_transcripts("docs/how-to/events-and-handlers.md"),
+        page("docs/operations/security.md"),
+        page("docs/operations/install.md"),
+    ];
+    let examples = examples(&session, &pages.concat());
     assert!(examples.len() >= 10, "{examples:?}");
     session.run(&as_script(&examples));
 }
@@ -212,7 +234,7 @@ fn services_are_found_as_printed() {
     let mut session = Session::new(8);
     // A check needs its moment, however busy the machine is.
     let checked = "until command thane services | grep '1 of 1'; do command sleep 0.1; done\nthane services ";
-    let examples = examples(&session, &page("docs/services.md"));
+    let examples = examples(&session, &page_with_transcripts("docs/tutorials/service-discovery.md"));
     let examples: Vec<_> =
         examples.iter().map(|it| it.replace("sleep 1\nthane services ", checked)).collect();
     assert!(examples.len() >= 4, "{examples:?}");
@@ -226,7 +248,7 @@ fn services_are_found_as_printed() {
 #[test]
 fn cells_are_set_up_as_printed() {
     let mut session = Session::new(24);
-    let examples = examples(&session, &page("docs/cells.md"));
+    let examples = examples(&session, &page_with_transcripts("docs/how-to/cells.md"));
     session.run(&as_script(&examples));
     assert!(session.log().contains(&format!("\nus  b  {}:7947  alive", session.host)), "{}", session.log());
 }
@@ -234,7 +256,7 @@ fn cells_are_set_up_as_printed() {
 #[test]
 fn the_live_page_is_found_as_printed() {
     let mut session = Session::new(14);
-    let examples = examples(&session, &page("docs/page.md"));
+    let examples = examples(&session, &page_with_transcripts("docs/how-to/web-ui.md"));
     session.run(&as_script(&examples));
     assert!(session.log().contains(&format!("http://{}:8500/ui/", session.host)), "{}", session.log());
 }
@@ -242,11 +264,8 @@ fn the_live_page_is_found_as_printed() {
 #[test]
 fn http_is_used_as_printed() {
     let mut session = Session::new(7);
-    let text = page("docs/http.md");
-    let mut all = examples(&session, &text);
-    all.extend(
-        examples(&session, &page("docs/other-languages.md")).into_iter().filter(|it| it.contains("curl ")),
-    );
+    let text = page("docs/reference/http-api.md");
+    let all = examples(&session, &text);
     session.run(&as_script(&all));
     let log = session.log();
     for shown in [
@@ -279,7 +298,7 @@ fn http_is_used_as_printed() {
 #[test]
 fn an_agent_starts_with_the_files_of_the_manual() {
     let mut session = Session::new(6);
-    let page = page("docs/configuration.md");
+    let page = page("docs/reference/configuration.md");
     let examples = examples(&session, &page);
     assert_eq!(examples.len(), 1, "{examples:?}");
     let mut script = as_script(&examples);
@@ -294,19 +313,19 @@ fn an_agent_starts_with_the_files_of_the_manual() {
 #[test]
 fn the_key_of_a_cluster_is_changed_as_printed() {
     let mut session = Session::new(3);
-    let guide = examples(&session, &page("docs/guide.md"));
-    let first_ring = guide.iter().find(|block| block.contains("keygen")).unwrap();
+    let security = examples(&session, &page("docs/operations/security.md"));
+    let first_ring = security.iter().find(|block| block.contains("keygen")).unwrap();
     let agent = first_ring.lines().find(|line| line.starts_with("thane agent")).unwrap();
     let started = first_ring.replace(agent, &format!("{agent} -node=a -bind={} &\nsleep 1", session.host));
     let mut blocks = vec![started];
-    blocks.extend(examples(&session, &page("docs/operations.md")));
+    blocks.extend(examples(&session, &page("docs/operations/key-rotation.md")));
     assert!(blocks.iter().any(|block| block.contains("-remove")), "{blocks:?}");
     session.run(&as_script(&blocks));
 }
 
-/// An agent of the recipes, and the scripts that the page has.
+/// An agent of the recipes, and the scripts that their pages have.
 fn with_scripts(session: &mut Session, flags: &str) {
-    let recipes = blocks(&page("docs/recipes.md"), "sh");
+    let recipes = blocks(&(page("docs/how-to/topics.md") + &page("docs/how-to/load-balancers.md")), "sh");
     let scripts = recipes.iter().filter(|block| block.starts_with("#!/bin/sh"));
     for (name, script) in ["follow", "backends"].iter().zip(scripts) {
         let path = session.folder.join("bin").join(name);

@@ -200,7 +200,7 @@ fn the_gallery_and_the_keys_are_listed() {
 
 #[test]
 fn the_documentation_names_every_key_and_every_fault() {
-    let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/simulator.md");
+    let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/how-to/simulator.md");
     let docs = std::fs::read_to_string(docs).unwrap();
     let keys = sim(&["keys"]).stdout;
     let (keys, faults) = keys.split_once("[fault]").unwrap();
@@ -208,7 +208,7 @@ fn the_documentation_names_every_key_and_every_fault() {
         keys.split_once("[settings]").unwrap().0.lines().skip_while(|line| !line.starts_with('['));
     let names = of_cluster.chain(faults.lines().skip(1)).filter_map(|line| line.split_whitespace().next());
     for name in names.filter(|name| !name.starts_with('[')) {
-        assert!(docs.contains(&format!("`{name}")), "docs/simulator.md does not name {name}");
+        assert!(docs.contains(&format!("`{name}")), "docs/how-to/simulator.md does not name {name}");
     }
 }
 

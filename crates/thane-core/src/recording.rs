@@ -4,7 +4,8 @@
 //! input that made the node do something it also holds a hash of what was done, so that [`Replay`] can say that the decisions are the
 //! same, or where they first differ. And it holds what happened, with the reasons: a [`Story`] tells that whatever this version would decide.
 //!
-//! This module knows the bytes; who records brings the file, and who replays reads it. The format is described in `docs/recording.md`.
+//! This module knows the bytes; who records brings the file, and who replays reads it. The format is described in
+//! `docs/reference/recording-format.md`.
 //!
 //! ```
 //! use thane_core::recording::{Header, Recorder, Replay, Step};

@@ -227,5 +227,10 @@ impl Order {
 
 /// Compiles and runs the program of the manual.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/order.md")]
+#[doc = include_str!("../../../docs/how-to/total-order.md")]
 struct Manual;
+
+/// Compiles and runs the example of the page about locks.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/how-to/locks.md")]
+struct Locks;

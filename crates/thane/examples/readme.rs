@@ -9,13 +9,13 @@ use tokio::time::timeout;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // What `docker stop` and systemd send.
+    // `docker stop` and systemd send SIGTERM.
     let mut stop = signal(SignalKind::terminate())?;
-    // Seeds are tried until one answers, so that services may start in any order.
+    // Seeds are retried until one responds, so services can start in any order.
     let builder =
         Node::builder().name("web-1").bind("127.0.0.1:7948").tag("role", "web").seeds(["127.0.0.1:7946"]);
     let (node, mut events) = builder.start_with_events().await?;
-    // Whoever starts first has nobody to greet.
+    // The first node to start has no cluster to greet yet.
     if node.joined(Duration::from_secs(1)).await.is_ok() {
         node.user_event("hello", "from web-1", Coalesce::No).await?;
     }
@@ -30,7 +30,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             _ = stop.recv() => break,
         }
     }
-    // The others hear that this is no failure. Whom that does not reach in time finds out.
+    // Leave gracefully, so that the other members do not report a failure.
     _ = timeout(Duration::from_millis(700), node.leave()).await;
     Ok(())
 }

@@ -153,12 +153,12 @@ pub mod recording {
 mod manual {
     #[doc = include_str!("../../../README.md")]
     struct Readme;
-    #[doc = include_str!("../../../docs/cells.md")]
+    #[doc = include_str!("../../../docs/how-to/cells.md")]
     struct Cells;
-    #[doc = include_str!("../../../docs/embedding.md")]
+    #[doc = include_str!("../../../docs/tutorials/embedding.md")]
     struct Embedding;
-    #[doc = include_str!("../../../docs/store.md")]
+    #[doc = include_str!("../../../docs/how-to/key-value-store.md")]
     struct Store;
-    #[doc = include_str!("../../../docs/topics.md")]
+    #[doc = include_str!("../../../docs/how-to/topics.md")]
     struct Topics;
 }

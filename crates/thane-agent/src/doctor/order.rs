@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn each_fault_of_the_voters_is_found() {
-        let document: &str = include_str!("../../../../docs/json.md");
+        let document: &str = include_str!("../../../../docs/reference/json.md");
         let good: [OrderVoter; 3] = [voter("a", "leads"), voter("b", "follows"), voter("c", "follows")];
         let kinds = |voters: &[OrderVoter], members: &[Member]| {
             let findings: Vec<Finding> = check(voters, members);

@@ -31,9 +31,13 @@ const ALIVE: &[(&str, u8, &str)] = &[("a", 1, "alive"), ("b", 2, "alive")];
 
 /// What was found; scripts may rely on the words, so each must be in the document.
 fn kinds(findings: &[Finding]) -> Vec<(&'static str, Severity)> {
-    let document = include_str!("../../../../docs/json.md");
+    let document = include_str!("../../../../docs/reference/json.md");
     for finding in findings {
-        assert!(document.contains(&format!("`{}`", finding.kind)), "docs/json.md lacks {}", finding.kind);
+        assert!(
+            document.contains(&format!("`{}`", finding.kind)),
+            "docs/reference/json.md lacks {}",
+            finding.kind
+        );
     }
     findings.iter().map(|finding| (finding.kind, finding.severity)).collect()
 }

@@ -1,4 +1,4 @@
-//! Load balancers find their servers, started as the page about services tells.
+//! Load balancers find their servers, started as `docs/how-to/load-balancers.md` describes.
 
 use std::process::{Command, Stdio};
 
@@ -45,7 +45,7 @@ fn haproxy_goes_on_when_an_instance_dies() {
     agent.register_web("web-2", &two);
     let folder = Folder::new("haproxy");
     let balancer = format!("{}:8000", own_host(24));
-    let settings = block("", "resolvers thane").replace("127.0.0.1:8600", &agent.dns());
+    let settings = block("haproxy", "resolvers thane").replace("127.0.0.1:8600", &agent.dns());
     let around = "defaults\n  mode http\n  timeout connect 1s\n  timeout client 5s\n  timeout server 5s\n";
     let text = format!("{around}{settings}frontend all\n  bind {balancer}\n  default_backend web\n");
     let file = folder.write("haproxy.cfg", &text);
@@ -68,7 +68,7 @@ fn a_file_for_nginx_follows_a_service() {
     let (one, two) = (Site::start(32, "one"), Site::start(33, "two"));
     agent.register_web("web-1", &one);
     let folder = Folder::new("nginx");
-    let template = folder.write("web.j2", &block("", "upstream web"));
+    let template = folder.write("web.j2", &block("jinja", "upstream web"));
     let file = folder.path().join("web.conf");
     let mut follow = program();
     // nginx would be told here to read it again.

@@ -10,7 +10,7 @@ use crate::served::{Agent, Folder, get};
 use crate::support::{Reaped, wait_for};
 
 /// The page that lists the commands that work.
-const PAGE: &str = include_str!("../../../../docs/from-consul.md");
+const PAGE: &str = include_str!("../../../../docs/operations/migrate-from-consul.md");
 
 struct Consul {
     program: PathBuf,

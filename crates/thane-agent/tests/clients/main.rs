@@ -116,7 +116,7 @@ fn the_python_programs_of_the_manual_work() {
     let cluster = Cluster::start(4);
     let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), format!("{}:{BETA_RPC}", cluster.host))]);
     assert_eq!(thane(&["topics", "create", "deploys"], &env).exit_code, Some(0));
-    let page = include_str!("../../../../docs/other-languages.md");
+    let page = include_str!("../../../../docs/reference/rpc.md");
     let programs = blocks(page, "python");
     let (first, others) = programs.split_first().unwrap();
     let agent = format!("host=\"{}\", port={BETA_RPC}", cluster.host);

@@ -15,7 +15,7 @@ use crate::support::manual::own_host;
 use crate::support::{Reaped, program, thane, wait_for};
 
 /// The page whose examples the clients are started with.
-pub(crate) const PAGE: &str = include_str!("../../../../docs/services.md");
+pub(crate) const PAGE: &str = include_str!("../../../../docs/how-to/load-balancers.md");
 
 /// A folder that is removed with the test.
 #[derive(Debug)]

@@ -1,5 +1,5 @@
 //! How soon a crash is known, to the first member and to the last, by Serf's rules and by ours, and how often a member that lives is
-//! taken for failed. `docs/failure-detection.md` says why the faster rules are safe. Here it is measured.
+//! taken for failed. `docs/concepts/failure-detection.md` says why the faster rules are safe. Here it is measured.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -349,7 +349,8 @@ mod tests {
     /// The reference that people look things up in.
     #[test]
     fn the_page_of_settings_has_each_key_as_it_is() {
-        let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md"));
+        let page =
+            include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md"));
         let rows: Vec<Vec<&str>> = page
             .lines()
             .map(|line| line.split('|').map(str::trim).collect())
@@ -358,14 +359,14 @@ mod tests {
         for key in KEYS {
             let name = format!("`{}`", key.name);
             let Some(row) = rows.iter().find(|row| row[1] == name) else {
-                panic!("docs/configuration.md has no row for {name}")
+                panic!("docs/reference/configuration.md has no row for {name}")
             };
             let flag = key.flag.map_or("—".to_owned(), |flag| format!("`-{}`", flag.name));
             let kind = match key.kind {
-                Kind::Text | Kind::Secret => "text",
-                Kind::Bool | Kind::Switch | Kind::Ignored => "true or false",
-                Kind::Int | Kind::PositiveInt => "number",
-                Kind::Duration => "time",
+                Kind::Text | Kind::Secret => "string",
+                Kind::Bool | Kind::Switch | Kind::Ignored => "boolean",
+                Kind::Int | Kind::PositiveInt => "integer",
+                Kind::Duration => "duration",
                 Kind::List => "list",
                 Kind::Map => "map",
             };
@@ -381,6 +382,6 @@ mod tests {
                 "default of {name}"
             );
         }
-        assert_eq!(rows.len(), KEYS.len(), "docs/configuration.md has a row for no key");
+        assert_eq!(rows.len(), KEYS.len(), "docs/reference/configuration.md has a row for no key");
     }
 }

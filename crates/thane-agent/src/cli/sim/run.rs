@@ -156,7 +156,7 @@ fn from_file(setup: Setup, path: &str) -> Result<Setup, Failure> {
     let text = files::text(path).map_err(|error| {
         Failure::mendable(
             format!("The file '{path}' cannot be read: {error}"),
-            "It should be a TOML file; docs/simulator.md tells what may be in it.",
+            "It should be a TOML file; docs/how-to/simulator.md tells what may be in it.",
         )
     })?;
     setup.with_toml_beside(&text, &|name| files::beside(path, name)).map_err(|wrong| {

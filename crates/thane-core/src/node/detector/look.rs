@@ -9,7 +9,7 @@
 //! accusation, so that the accused can refute within one round trip. If the connection is refused, relays are asked
 //! too, and after a short time for their answers the refusal counts. The first one that counts makes an accusation,
 //! which is sent to several members directly, so that they check too. The second one, a quarter of a probe interval
-//! later, makes a verdict if enough others accuse the member. `docs/failure-detection.md` explains why that is safe.
+//! later, makes a verdict if enough others accuse the member. `docs/concepts/failure-detection.md` explains why that is safe.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
