@@ -126,9 +126,10 @@ impl Topic {
                 together.push(payload);
             }
             if size > MESSAGE_BYTES_MAX {
-                return Some(Err(self.node.layer_error(Error::invalid(format!(
-                    "a message has {size} bytes, but {MESSAGE_BYTES_MAX} are the most"
-                )))));
+                let message = format!("a message has {size} bytes, but {MESSAGE_BYTES_MAX} are the most");
+                return Some(Err(
+                    self.failed_after(first.as_ref(), self.node.layer_error(Error::invalid(message)))
+                ));
             }
             let (reply, outcome) = oneshot::channel();
             let topic: Arc<str> = Arc::clone(&self.name);
@@ -143,11 +144,12 @@ impl Topic {
                 Err(mpsc::error::TrySendError::Closed(_)) => false,
             };
             if !is_sent {
-                return Some(Err(CommandError::NotYet { what: "messages", retry_after: PAUSE }));
+                let error = CommandError::NotYet { what: "messages", retry_after: PAUSE };
+                return Some(Err(self.failed_after(first.as_ref(), error)));
             }
             match outcome.await {
                 Ok(Ok(published)) => first = Some(first.unwrap_or(published)),
-                Ok(Err(error)) => return Some(Err(error)),
+                Ok(Err(error)) => return Some(Err(self.failed_after(first.as_ref(), error))),
                 Err(_not_ordered_any_more) => {
                     self.node.inner.orderer.note(&self.name, false);
                     return None;
@@ -155,6 +157,15 @@ impl Topic {
             }
         }
         first.map(Ok)
+    }
+
+    /// The error of a call whose batch has failed. If an earlier batch was published, a retry would repeat it.
+    fn failed_after(&self, published: Option<&Published>, error: CommandError) -> CommandError {
+        if published.is_some() && self.node.inner.has_typed_errors {
+            CommandError::Typed(Error::from(error).with_kind(ErrorKind::InDoubt))
+        } else {
+            error
+        }
     }
 
     /// Waits until this member has all messages that anybody has published before the call. So the next read is linearizable.
