@@ -296,6 +296,17 @@ fn http_is_used_as_printed() {
 }
 
 #[test]
+fn a_lock_is_held_over_http_as_printed() {
+    let mut session = Session::new(25);
+    let page = page_with_transcripts("docs/how-to/locks.md");
+    let section = page.split("\n## ").find(|section| section.starts_with("Use locks over HTTP")).unwrap();
+    let voter = "thane agent -node=a -bind=127.0.0.1 -order-voters=a -data-dir=data -http-addr=127.0.0.1:8500 &\n\
+                 until curl 127.0.0.1:8500/v1/thane/locks; do command sleep 0.1; done";
+    session.run(&as_script(&[vec![session.here(voter)], examples(&session, section)].concat()));
+    assert!(session.log().contains(r#"{"name":"backup","session":""#), "{}", session.log());
+}
+
+#[test]
 fn an_agent_starts_with_the_files_of_the_manual() {
     let mut session = Session::new(6);
     let page = page("docs/reference/configuration.md");

@@ -111,3 +111,14 @@ async fn every_rpc_command_has_an_http_route_or_a_stated_exemption() {
         }
     }
 }
+
+#[test]
+fn the_manual_has_every_kind_with_its_status_and_every_code() {
+    let page = include_str!("../../../../docs/reference/errors.md");
+    for kind in thane::ErrorKind::ALL {
+        assert!(page.contains(&format!("| `{kind}` | {}", response::status(*kind).as_u16())), "{kind}");
+    }
+    for code in thane::ErrorCode::ALL {
+        assert!(page.contains(&format!("`{code}`")), "{code}");
+    }
+}
