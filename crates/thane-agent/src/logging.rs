@@ -20,7 +20,6 @@ pub(crate) use console::Console;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 pub(crate) use syslog::SyslogSink;
-use tracing_subscriber::layer::SubscriberExt as _;
 
 use crate::format::for_terminal;
 use crate::local_time;
@@ -176,8 +175,7 @@ impl Log {
     /// # Errors
     /// If the process has one already.
     pub(crate) fn install(&self) -> Result<(), tracing::subscriber::SetGlobalDefaultError> {
-        let layer = layer::LogLayer::new(self.clone());
-        tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer))
+        tracing::subscriber::set_global_default(layer::LogSubscriber::new(self.clone()))
     }
 
     /// The least level that standard output gets.

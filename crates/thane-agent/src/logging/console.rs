@@ -2,16 +2,13 @@
 
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Lines waiting to be written. Beyond that further lines are dropped and counted.
 const QUEUE_LINES_MAX: usize = 1024;
-
-/// Pause between two attempts to flush a full queue.
-const FLUSH_RETRY: Duration = Duration::from_millis(5);
 
 /// The writer's stack, in bytes. It formats nothing and calls `write`.
 const STACK_BYTES: usize = 64 * 1024;
@@ -25,8 +22,19 @@ const STACK_BYTES: usize = 64 * 1024;
 /// leaving. Here the agent goes on without an output.
 #[derive(Clone, Debug)]
 pub(crate) struct Console {
-    queue: SyncSender<Job>,
-    dropped: Arc<AtomicU64>,
+    /// Bounded by [`Lines::queued`]. A bounded channel would initialize all its slots up front, although the queue is
+    /// almost always empty.
+    queue: Sender<Job>,
+    lines: Arc<Lines>,
+}
+
+/// Line counts that the senders share with the writer.
+#[derive(Debug, Default)]
+struct Lines {
+    /// Lines in the queue, at most [`QUEUE_LINES_MAX`].
+    queued: AtomicUsize,
+    /// Lines dropped since the writer last reported a loss.
+    dropped: AtomicU64,
 }
 
 enum Job {
@@ -45,14 +53,14 @@ impl Console {
 
     /// A console that writes to `out`.
     pub(super) fn start(mut out: impl Write + Send + 'static) -> io::Result<Self> {
-        let (queue, jobs) = sync_channel(QUEUE_LINES_MAX);
-        let dropped = Arc::new(AtomicU64::new(0));
-        let counter = Arc::clone(&dropped);
+        let (queue, jobs) = channel();
+        let lines = Arc::new(Lines::default());
+        let counts = Arc::clone(&lines);
         thread::Builder::new()
             .name("stdout".to_owned())
             .stack_size(STACK_BYTES)
-            .spawn(move || run(&jobs, &counter, &mut out))?;
-        Ok(Self { queue, dropped })
+            .spawn(move || run(&jobs, &counts, &mut out))?;
+        Ok(Self { queue, lines })
     }
 
     /// A line of the program itself, after `==> `.
@@ -76,43 +84,36 @@ impl Console {
     }
 
     fn send(&self, prefix: &'static str, text: Arc<str>) {
-        match self.queue.try_send(Job::Line { prefix, text }) {
-            Ok(()) => {}
-            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
-                self.dropped.fetch_add(1, Ordering::Relaxed);
-            }
+        let one_more = |queued: usize| (queued < QUEUE_LINES_MAX).then_some(queued + 1);
+        let fits = self.lines.queued.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok();
+        if !fits || self.queue.send(Job::Line { prefix, text }).is_err() {
+            self.lines.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Waits until all lines so far are written, but not longer than `limit`.
     pub(crate) fn flush(&self, limit: Duration) {
-        let deadline = Instant::now() + limit;
         let (done, is_done) = sync_channel(1);
-        let mut job = Job::Flush { done };
-        while let Err(TrySendError::Full(refused)) = self.queue.try_send(job) {
-            if Instant::now() >= deadline {
-                return;
-            }
-            job = refused;
-            thread::sleep(FLUSH_RETRY);
+        if self.queue.send(Job::Flush { done }).is_ok() {
+            // Whether it was written in time or not, there is nothing more to do.
+            _ = is_done.recv_timeout(limit);
         }
-        // Whether it was written in time or not, there is nothing more to do.
-        _ = is_done.recv_timeout(deadline.saturating_duration_since(Instant::now()));
     }
 }
 
-fn run(jobs: &Receiver<Job>, dropped: &AtomicU64, out: &mut impl Write) {
+fn run(jobs: &Receiver<Job>, lines: &Lines, out: &mut impl Write) {
     let mut buffer = Vec::new();
     let mut has_reader = true;
     while let Ok(job) = jobs.recv() {
         match job {
             Job::Line { prefix, text } => {
+                lines.queued.fetch_sub(1, Ordering::Relaxed);
                 buffer.clear();
                 // Only the first of several lines in one message carries the prefix, as with Serf.
                 for part in [prefix, &text, "\n"] {
                     buffer.extend_from_slice(part.as_bytes());
                 }
-                let lost = dropped.swap(0, Ordering::Relaxed);
+                let lost = lines.dropped.swap(0, Ordering::Relaxed);
                 if lost > 0 {
                     let notice = format!("    ({lost} lines left out: standard output does not keep up)\n");
                     buffer.extend_from_slice(notice.as_bytes());
@@ -131,7 +132,7 @@ const LARGEST_BUFFER_KEPT_BYTES: usize = 4096;
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Mutex, mpsc};
+    use std::sync::Mutex;
 
     use super::*;
 
@@ -168,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_blocked_reader_costs_lines_but_never_blocks_the_agent() {
-        let (permit, go) = mpsc::channel();
+        let (permit, go) = channel();
         let written = Arc::new(Mutex::new(Vec::new()));
         let console = Console::start(Paused { go: Some(go), written: Arc::clone(&written) }).unwrap();
         for number in 0..3 * QUEUE_LINES_MAX {
@@ -181,5 +182,8 @@ mod tests {
         assert!((QUEUE_LINES_MAX..2 * QUEUE_LINES_MAX).contains(&lines), "{lines} lines");
         assert!(text.starts_with("    0\n"), "the oldest lines are kept");
         assert!(text.contains("lines left out: standard output does not keep up"), "{}", &text[..200]);
+        console.info("later");
+        console.flush(Duration::from_secs(10));
+        assert!(written.lock().unwrap().ends_with(b"    later\n"), "a drained queue accepts lines again");
     }
 }

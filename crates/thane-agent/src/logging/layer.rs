@@ -3,18 +3,19 @@
 use std::fmt::{self, Write as _};
 
 use tracing::field::{Field, Visit};
+use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
-use tracing_subscriber::layer::{Context, Layer};
 
 use super::Log;
 use crate::troubles::{self, FileNews};
 
-/// Gives every event to a [`Log`]. Spans are ignored: none of Serf's lines has one.
-pub(super) struct LogLayer {
+/// Passes every event to a [`Log`]. Spans are disabled: none of Serf's lines has one, and a registry for them would take
+/// 32 KiB even when it is empty.
+pub(super) struct LogSubscriber {
     log: Log,
 }
 
-impl LogLayer {
+impl LogSubscriber {
     pub(super) fn new(log: Log) -> Self {
         Self { log }
     }
@@ -23,12 +24,12 @@ impl LogLayer {
 /// A library that logs each of its steps. The voters log the important ones in Thane's words.
 const TALKATIVE: &str = "openraft";
 
-impl<S: Subscriber> Layer<S> for LogLayer {
-    fn enabled(&self, metadata: &Metadata<'_>, _context: Context<'_, S>) -> bool {
-        !metadata.target().starts_with(TALKATIVE)
+impl Subscriber for LogSubscriber {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        !metadata.is_span() && !metadata.target().starts_with(TALKATIVE)
     }
 
-    fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
+    fn event(&self, event: &Event<'_>) {
         let mut sentence = Sentence::default();
         event.record(&mut sentence);
         let metadata = event.metadata();
@@ -37,6 +38,19 @@ impl<S: Subscriber> Layer<S> for LogLayer {
         }
         self.log.write((*metadata.level()).into(), component(metadata.target()), &sentence.finish());
     }
+
+    fn new_span(&self, _span: &Attributes<'_>) -> Id {
+        // The identifier is never looked up, but must not be zero.
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _span: &Id, _values: &Record<'_>) {}
+
+    fn record_follows_from(&self, _span: &Id, _follows: &Id) {}
+
+    fn enter(&self, _span: &Id) {}
+
+    fn exit(&self, _span: &Id) {}
 }
 
 /// The name by which a line's source goes in Serf's log.
