@@ -173,13 +173,8 @@ impl Metrics {
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 ticks.tick().await;
-                let (counters, io, stats) =
-                    (node.counters().await, node.io_counters().await, node.stats().await);
-                let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
-                // A node without a store reports an empty one.
-                let kv: thane::kv::Status = node.kv().status().await.unwrap_or_default();
-                metrics.read(&library::Numbers { counters, io, stats, kv, tasks });
-                let mut taken = node.take_measurements().await;
+                let (numbers, mut taken) = library::Numbers::read(&node).await;
+                metrics.read(&numbers);
                 metrics.lock().measurements_lost += taken.missed;
                 for some in taken.kept.make_contiguous().chunks(MEASUREMENTS_AT_ONCE) {
                     metrics.measured(some);

@@ -1,7 +1,7 @@
 //! From the library's counters to Serf's metrics.
 
 use thane::kv::Status;
-use thane::{Counters, IoCounters, Measure, Measurement, Stats};
+use thane::{Counters, IoCounters, Measure, Measurement, Measurements, Node, Stats};
 
 use super::Kind;
 
@@ -21,6 +21,25 @@ pub(super) struct Numbers {
     pub(super) kv: Status,
     /// Tasks of the runtime.
     pub(super) tasks: usize,
+}
+
+impl Numbers {
+    /// Reads the node's numbers, and takes its measurements since the last reading.
+    pub(super) async fn read(node: &Node) -> (Self, Measurements) {
+        // Sent together, the requests wake each thread once instead of once per request. Wakeups account for most of an
+        // idle agent's CPU time.
+        let store = node.kv();
+        let (counters, io, stats, kv, measurements) = tokio::join!(
+            node.counters(),
+            node.io_counters(),
+            node.stats(),
+            store.status(),
+            node.take_measurements()
+        );
+        let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        // A node without a store reports an empty one.
+        (Self { counters, io, stats, kv: kv.unwrap_or_default(), tasks }, measurements)
+    }
 }
 
 /// A metric to record: the name, the number of observations, and their sum.
@@ -136,3 +155,27 @@ const QUEUES: &[Queue] = &[
     ("serf.queue.Query", |s| s.query_queue),
     ("memberlist.queue.broadcasts", |s| s.membership_queue),
 ];
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_reading_takes_one_round_trip_to_the_node() {
+        let node = Node::builder().name("a").bind("127.0.0.1:0").start().await.unwrap();
+        let mut reading = pin!(Numbers::read(&node));
+        assert!(
+            reading.as_mut().now_or_never().is_none(),
+            "the node shares this thread, and has not run yet"
+        );
+        // The node handles requests in order, so it has now responded to all earlier ones.
+        node.stats().await;
+        let (numbers, _measurements) =
+            reading.now_or_never().expect("all requests were sent at the first poll");
+        assert_eq!(numbers.stats.members, 1);
+    }
+}
