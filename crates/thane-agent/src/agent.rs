@@ -106,7 +106,8 @@ fn run_on(console: &Console, arguments: &[String]) -> Exit {
         .build();
     match runtime {
         Ok(runtime) => {
-            let exit = runtime.block_on(supervise::run(console, &parsed));
+            // Unboxed, the future would be copied several times into stack frames that last as long as the process.
+            let exit = runtime.block_on(Box::pin(supervise::run(console, &parsed)));
             // A disk that does not answer must not delay the end.
             runtime.shutdown_background();
             exit

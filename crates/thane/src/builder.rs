@@ -483,8 +483,11 @@ impl Builder {
         let recording = open_recording(record, record_limit).await?;
         let files = Files { keyring, keyring_age, snapshot };
         let seed: Seed = seed()?;
-        // Restoring persisted state may take a while.
-        let begun: Begun = blocking(move || storage::begin(config, seed, layers, recording)).await?;
+        // Restoring persisted state may take a while. A node without files needs no thread for it: the thread's stack and
+        // allocator arena would stay resident after it has exited.
+        let uses_disk = layers.storage.is_some() || recording.is_some();
+        let begin = move || storage::begin(config, seed, layers, recording);
+        let begun: Begun = if uses_disk { blocking(begin).await } else { begin() }?;
         driver::start(begun, sockets, files, Names { resolver, seeds })
     }
 

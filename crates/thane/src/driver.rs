@@ -193,11 +193,11 @@ pub(crate) fn start(
         has_typed_errors: core.has_typed_errors(),
     });
     core.handle(Time::ZERO, Input::SeedsChanged { count: names.seeds.len() });
-    let driver = Driver {
+    let driver = Box::new(Driver {
         core,
         start,
         sockets,
-        packet: vec![0; PACKET_BYTES_MAX],
+        packet: Vec::with_capacity(PACKET_BYTES_MAX),
         streams: Streams::new(flush_max),
         commands,
         commands_in,
@@ -232,7 +232,7 @@ pub(crate) fn start(
         receive_pause: Pause::default(),
         accept_pause: Pause::default(),
         must_stop: None,
-    };
+    });
     if driver.core.config().services {
         tokio::spawn(catalog.follow());
     }
@@ -275,7 +275,10 @@ fn warn_of_openness(config: &Config) {
 }
 
 /// Runs the driver in a task of its own, so that a panic, which is a bug in Thane, ends this node and nothing else.
-async fn supervise(driver: Driver, ending: Ending) {
+///
+/// The driver is boxed because a future reserves space for several copies of its arguments, and spawning copies the
+/// future across the stack several times. Those stack pages would stay resident for the life of the thread.
+async fn supervise(driver: Box<Driver>, ending: Ending) {
     let stopped = match tokio::spawn(driver.run()).await {
         Ok((stopped, last)) => {
             // Only this task sets it.
@@ -325,7 +328,7 @@ struct Driver {
     /// Zero on the core's clock.
     start: Instant,
     sockets: Sockets,
-    /// Where packets are received.
+    /// The receive buffer. It is never zeroed, so only the pages that packets have filled occupy memory.
     packet: Vec<u8>,
     streams: Streams,
     commands: mpsc::Receiver<Command>,
@@ -433,7 +436,7 @@ impl Failures {
 }
 
 impl Driver {
-    async fn run(mut self) -> (Stopped, Last) {
+    async fn run(mut self: Box<Self>) -> (Stopped, Last) {
         // A fresh socket counts as not writable until the runtime has looked; the first packets would be dropped.
         if let Err(error) = self.sockets.udp.writable().await {
             tracing::debug!(target: "thane::driver", kind = "udp_writable", %error, "the UDP socket is not ready");
@@ -601,10 +604,11 @@ impl Driver {
             if !self.receive_pause.is_over() {
                 return false;
             }
-            match self.sockets.udp.try_recv_from(&mut self.packet) {
-                Ok((bytes, from)) => {
+            self.packet.clear();
+            match self.sockets.udp.try_recv_buf_from(&mut self.packet) {
+                Ok((_bytes, from)) => {
                     self.receive_pause.clear();
-                    let packet = Bytes::copy_from_slice(&self.packet[..bytes]);
+                    let packet = Bytes::copy_from_slice(&self.packet);
                     self.core.handle(self.now(), Input::Packet { from: sockets::canonical(from), packet });
                     self.drain();
                 }

@@ -122,7 +122,7 @@ const SEARCH_CHECK: Duration = Duration::from_millis(20);
 
 /// The last state of a stopped node.
 pub(crate) struct Last {
-    pub(crate) core: Core,
+    pub(crate) core: Box<Core>,
     pub(crate) io: IoCounters,
 }
 

@@ -23,8 +23,10 @@ pub(crate) async fn start(builder: Builder) -> Result<(Node, Events), StartError
             // The caller may have given up meanwhile, here and below.
             Err(error) => return drop(tell.send(Err(no_thread(&error)))),
         };
+        // Unboxed, the future would be copied several times into stack frames that last as long as the thread.
+        let start = Box::pin(builder.start_here());
         runtime.block_on(async move {
-            match builder.start_here().await {
+            match start.await {
                 Ok((node, events)) => {
                     let stopped = node.watch_stopped();
                     drop(tell.send(Ok((node, events))));

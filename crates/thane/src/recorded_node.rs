@@ -13,7 +13,8 @@ use crate::recorder::{Opened, Recorder};
 /// A core, and the recorder of its inputs. It dereferences to the core for reading.
 #[derive(Debug)]
 pub(crate) struct RecordedNode {
-    core: Core,
+    /// Boxed, because its several kilobytes would otherwise be part of every future and stack frame that it moves through.
+    core: Box<Core>,
     recorder: Option<Recorder>,
     /// The number of inputs.
     revision: Arc<AtomicU64>,
@@ -28,7 +29,7 @@ impl RecordedNode {
     ) -> Result<Self, StartError> {
         let recorder = recording.map(|opened| opened.start(&config, seed)).transpose()?;
         let core = Core::with_layers(config, seed, Time::ZERO, layers).map_err(StartError::Config)?;
-        Ok(Self { core, recorder, revision: Arc::default() })
+        Ok(Self { core: Box::new(core), recorder, revision: Arc::default() })
     }
 
     /// See [`Core::use_typed_errors`].
@@ -88,7 +89,7 @@ impl RecordedNode {
     }
 
     /// The core alone, when all that was recorded is on the disk.
-    pub(crate) async fn finish(self) -> Core {
+    pub(crate) async fn finish(self) -> Box<Core> {
         if let Some(recorder) = self.recorder {
             recorder.finish().await;
         }

@@ -88,7 +88,8 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
     if let Err(reason) = log.install() {
         return refuse(console, &format!("Error setting up the log: {reason}"));
     }
-    let started = start(console, &log, &metrics, &settings, &place).await;
+    // Boxed, so that the memory for starting every optional feature is freed once the agent runs.
+    let started = Box::pin(start(console, &log, &metrics, &settings, &place)).await;
     let running = match started {
         Ok(running) => {
             metrics.watch(&running.agent.node, &mut sinks);

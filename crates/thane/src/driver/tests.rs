@@ -1,3 +1,5 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use super::*;
 use crate::{Coalesce, CommandError, Prune, Tags};
 
@@ -77,4 +79,50 @@ fn that_packets_are_held_is_told_before_all_else() {
     assert!(failures.next(FAILURES_AT_ONCE_MAX + 1).is_none(), "it is told once");
     failures.sends_held = true;
     assert!(matches!(failures.next(0), Some(Failure::SendsHeld)));
+}
+
+#[test]
+fn a_node_without_files_starts_no_thread() {
+    let threads = Arc::new(AtomicUsize::new(0));
+    let started = Arc::clone(&threads);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .on_thread_start(move || _ = started.fetch_add(1, Ordering::Relaxed))
+        .build()
+        .unwrap();
+    runtime.block_on(async { node().await.shutdown().await });
+    assert_eq!(threads.load(Ordering::Relaxed), 0);
+}
+
+/// Spawning copies a future across the stack several times, and the pages that it touches stay resident.
+#[test]
+fn the_futures_of_the_driver_fit_in_a_page() {
+    fn size_of_future<Arguments, F: Future>(_start: impl FnOnce(Arguments) -> F) -> usize {
+        size_of::<F>()
+    }
+    for (name, bytes) in [
+        ("run", size_of_future(Driver::run)),
+        ("supervise", size_of_future(|(driver, ending)| supervise(driver, ending))),
+    ] {
+        assert!(bytes <= 4096, "the future of {name} has {bytes} bytes; box its largest part");
+    }
+}
+
+#[tokio::test]
+async fn packets_are_received_whole_whatever_came_before_them() {
+    let node = node().await;
+    let peer = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let mut total = 0;
+    // Together they exceed the receive buffer, and each is within the default limit of macOS.
+    for (count, bytes) in (1..).zip([9000, 1].repeat(8)) {
+        peer.send_to(&vec![0xff; bytes], node.local_addr()).await.unwrap();
+        total += bytes as u64;
+        let received = async {
+            while node.counters().await.packets_received < count {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), received).await.expect("the packet arrives");
+        assert_eq!(node.counters().await.packet_bytes_received, total);
+    }
 }
