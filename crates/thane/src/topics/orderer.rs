@@ -114,6 +114,10 @@ impl Waiting {
 impl Topic {
     /// Has the authority sequence these messages. `None`: the topic was replaced by one without a total order.
     pub(super) async fn order(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Option<Outcome> {
+        if let Some(size) = payloads.iter().map(Bytes::len).find(|size| *size > MESSAGE_BYTES_MAX) {
+            let message = format!("a message has {size} bytes, but {MESSAGE_BYTES_MAX} are the most");
+            return Some(Err(self.node.layer_error(Error::invalid(message))));
+        }
         let mut first: Option<Published> = None;
         let mut rest = payloads.into_iter().peekable();
         while rest.peek().is_some() {
@@ -124,12 +128,6 @@ impl Topic {
             }) {
                 size += payload.len();
                 together.push(payload);
-            }
-            if size > MESSAGE_BYTES_MAX {
-                let message = format!("a message has {size} bytes, but {MESSAGE_BYTES_MAX} are the most");
-                return Some(Err(
-                    self.failed_after(first.as_ref(), self.node.layer_error(Error::invalid(message)))
-                ));
             }
             let (reply, outcome) = oneshot::channel();
             let topic: Arc<str> = Arc::clone(&self.name);

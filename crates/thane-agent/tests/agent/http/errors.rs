@@ -79,17 +79,18 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
     assert_eq!(a.ask("DELETE", "order/voters/nobody", "").error(), (404, "not-found", ""));
     assert_eq!(a.ask("PUT", "order/voters/b", "").error(), (409, "conflict", ""));
 
-    let too_large = json!({"text": "x".repeat((1 << 20) + 1)});
-    let publish = |messages: Value| {
-        a.ask_with(
-            "POST",
-            "/v1/thane/topics/ledger/messages",
-            "Content-Type: application/json\r\n",
-            &messages.to_string(),
-        )
-    };
-    assert_eq!(publish(json!([too_large])).error(), (400, "invalid", ""));
-    assert_eq!(publish(json!([{"text": "published"}, too_large])).error(), (504, "in-doubt", ""));
+    let messages = json!([{"text": "valid"}, {"text": "x".repeat((1 << 20) + 1)}]).to_string();
+    let rejected = a.ask_with(
+        "POST",
+        "/v1/thane/topics/ledger/messages",
+        "Content-Type: application/json\r\n",
+        &messages,
+    );
+    assert_eq!(rejected.error(), (400, "invalid", ""));
+    assert!(
+        !a.ask("GET", "topics/ledger/messages", "").body.contains("valid"),
+        "an invalid request has no effect"
+    );
 
     b.agent.kill();
     a.agent.wait_for("EventMemberFailed: b");
