@@ -131,8 +131,7 @@ mod tests {
     #[test]
     fn a_quoted_name_does_not_change_the_classification() {
         let codes = CODES.iter().map(|(fragment, _)| fragment);
-        for (Start(text) | End(text) | Item(text)) in codes.chain(KINDS.iter().map(|(fragment, _)| fragment))
-        {
+        for Start(text) | End(text) | Item(text) in codes.chain(KINDS.iter().map(|(fragment, _)| fragment)) {
             for name in [(*text).to_owned(), format!("\n* {text}")] {
                 let error = agent_error(&format!("{name:?} is a counter and no set; delete it first"));
                 assert_eq!((error.kind(), error.code()), (ErrorKind::Internal, None), "{error}");

@@ -16,9 +16,9 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
-    fn read(command: &Command, answer: CellAnswer) -> Result<Self, RpcError> {
+    fn read(command: &Command, answer: &CellAnswer) -> Result<Self, RpcError> {
         if !answer.error.is_empty() {
-            return Err(RpcError::Agent(failed_call(&answer)));
+            return Err(RpcError::Agent(failed_call(answer)));
         }
         let mut decoder = ResponseDecoder::new();
         decoder.expect(0, command.clone());
@@ -92,7 +92,7 @@ impl Client {
         let mut poll = || loop {
             let arrived = self.call(&std::mem::take(&mut ask))?;
             for answer in arrived.answers {
-                take(answer.cell.clone(), Remote::read(command, answer));
+                take(answer.cell.clone(), Remote::read(command, &answer));
             }
             if arrived.is_done {
                 return Ok(());

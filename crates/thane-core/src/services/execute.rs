@@ -21,7 +21,7 @@ impl Command for ServicesCommand {
             // The first life of this process as an owner begins after them.
             Self::Begin { epoch } => layer.replica.set_epoch(epoch),
             Self::Restore { rows } => {
-                layer.replica.restore(cx, &mut layer.view.change(), &rows).map_err(Error::internal)?
+                layer.replica.restore(cx, &mut layer.view.change(), &rows).map_err(Error::internal)?;
             }
             Self::Keep => {
                 layer.replica.persistence.turn_on();

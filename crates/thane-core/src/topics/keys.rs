@@ -476,8 +476,8 @@ mod tests {
         assert_eq!(taken[1], Claimed::Doubted);
         assert_eq!(book.believe("ada", None), Ok(new.claim.key));
         assert_eq!([signed(&book, &old), signed(&book, &new)], [Signed::Yes; 2], "old messages stay good");
-        assert!(book.believe("ada", None).unwrap_err().contains("are trusted already"));
-        assert!(book.believe("ben", None).unwrap_err().contains("no key of \"ben\" is known"));
+        assert!(book.believe("ada", None).unwrap_err().message().contains("are trusted already"));
+        assert!(book.believe("ben", None).unwrap_err().message().contains("no key of \"ben\" is known"));
         // A stolen key must not be able to sign a successor.
         assert_eq!(book.refuse("ada", old.claim.key), Ok(()));
         assert!(book.refuse("ada", old.claim.key).is_err());
