@@ -28,8 +28,7 @@ impl Operation for CreateTopic {
     const VIEW: View = View::Topics;
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let Self { name, settings } = self;
-        Ok(cx.node().create_topic(&name, settings).await?)
+        Ok(cx.node().create_topic(&self.name, self.settings).await?)
     }
 }
 
@@ -38,8 +37,7 @@ impl Operation for DeleteTopic {
     const VIEW: View = View::Topics;
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let Self { name } = self;
-        Ok(cx.node().delete_topic(&name).await?)
+        Ok(cx.node().delete_topic(&self.name).await?)
     }
 }
 

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use thane::topics::{MemberKey, PublicKey};
-use thane::{CommandError, Error, Node};
+use thane::{Error, Node};
 use thane_wire::rpc::{self, DistrustMemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 
 use crate::api::{Context, Operation, View};
@@ -25,7 +25,8 @@ impl Operation for TrustMemberKey {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let (node, Self { member, key }) = (cx.node(), self);
         let key = if key.is_empty() { None } else { Some(read(&key)?) };
-        of_member(node, &member, node.trust_member_key(&member, key).await.map(drop)).await
+        node.trust_member_key(&member, key).await?;
+        of_member(node, &member).await
     }
 }
 
@@ -35,7 +36,8 @@ impl Operation for DistrustMemberKey {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let (node, Self { member, key }) = (cx.node(), self);
-        of_member(node, &member, node.distrust_member_key(&member, read(&key)?).await).await
+        node.distrust_member_key(&member, read(&key)?).await?;
+        of_member(node, &member).await
     }
 }
 
@@ -45,7 +47,8 @@ impl Operation for RenewMemberKey {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let node = cx.node();
-        of_member(node, node.name(), node.renew_member_key().await.map(drop)).await
+        node.renew_member_key().await?;
+        of_member(node, node.name()).await
     }
 }
 
@@ -60,12 +63,7 @@ async fn list(node: &Node) -> Result<Vec<rpc::MemberKey>, Error> {
     Ok(keys.into_iter().map(key).collect())
 }
 
-async fn of_member(
-    node: &Node,
-    member: &str,
-    done: Result<(), CommandError>,
-) -> Result<Vec<rpc::MemberKey>, Error> {
-    done?;
+async fn of_member(node: &Node, member: &str) -> Result<Vec<rpc::MemberKey>, Error> {
     let mut keys = list(node).await?;
     keys.retain(|key| key.member == member);
     Ok(keys)
