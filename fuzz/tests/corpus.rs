@@ -48,6 +48,7 @@ fn each_folder_has_its_target() {
 
 /// A few thousand inputs that nobody chose, so that a target that fails at once is noticed without libFuzzer.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn every_target_takes_bytes_at_random() {
     // Any generator will do: this is SplitMix64.
     let mut state = 7_u64;

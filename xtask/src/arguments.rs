@@ -5,38 +5,39 @@ use std::{collections::VecDeque, fmt::Display, str::FromStr};
 
 /// The arguments that no chore has taken yet.
 #[derive(Debug)]
-pub(crate) struct Arguments(VecDeque<String>);
+pub struct Arguments(VecDeque<String>);
 
 impl Arguments {
-    pub(crate) fn new(arguments: impl Iterator<Item = String>) -> Self {
+    /// Wraps the command line, without the name of the binary.
+    pub fn new(arguments: impl Iterator<Item = String>) -> Self {
         Self(arguments.collect())
     }
 
     /// Takes the first argument, the name of the chore.
-    pub(crate) fn chore(&mut self) -> Option<String> {
+    pub fn chore(&mut self) -> Option<String> {
         self.0.pop_front()
     }
 
     /// Whether the next argument is this word.
-    pub(crate) fn is_next(&self, word: &str) -> bool {
+    pub fn is_next(&self, word: &str) -> bool {
         self.0.front().is_some_and(|next| next == word)
     }
 
     /// Takes the next argument that is no option. Take the values of options first.
-    pub(crate) fn word(&mut self) -> Option<String> {
+    pub fn word(&mut self) -> Option<String> {
         let at = self.0.iter().position(|argument| !argument.starts_with('-'))?;
         self.0.remove(at)
     }
 
     /// Takes `--name`; whether it was there.
-    pub(crate) fn flag(&mut self, name: &str) -> bool {
+    pub fn flag(&mut self, name: &str) -> bool {
         let before = self.0.len();
         self.0.retain(|argument| argument != name);
         self.0.len() < before
     }
 
     /// Takes the value of `--name`, or `default` if the option is not there.
-    pub(crate) fn value<T: FromStr<Err: Display>>(&mut self, name: &str, default: T) -> Result<T> {
+    pub fn value<T: FromStr<Err: Display>>(&mut self, name: &str, default: T) -> Result<T> {
         let text = if let Some(at) = self.0.iter().position(|argument| argument == name) {
             self.0.remove(at);
             self.0.remove(at).with_context(|| format!("{name} needs a value"))?
@@ -54,7 +55,7 @@ impl Arguments {
     }
 
     /// Refuses whatever is left.
-    pub(crate) fn finish(self) -> Result<()> {
+    pub fn finish(self) -> Result<()> {
         match self.0.front() {
             None => Ok(()),
             Some(unknown) => bail!("this chore has no option `{unknown}`; see `cargo xtask help`"),

@@ -15,7 +15,7 @@ use std::{
 };
 
 /// Names the clients of others that could not be had, whose tests skip themselves then.
-pub(crate) const WITHOUT_CLIENTS: &str = "THANE_WITHOUT_CLIENTS";
+pub const WITHOUT_CLIENTS: &str = "THANE_WITHOUT_CLIENTS";
 
 /// A program of ours that uses the crate `serf-rpc`, with a lock file of its own.
 const SERF_RPC: &str = "crates/thane-agent/tests/clients/serf_rpc/Cargo.toml";
@@ -147,17 +147,20 @@ const MORE: [Client; 5] = [
 const THROUGH_COREDNS: &str = "balancers::caddy_finds_its_servers_through_coredns";
 const WITH_PATRONI: &str = "patroni::no_committed_row_is_lost_with_the_machine_of_the_primary";
 
-/// A client that could not be had.
+/// A test whose client is not installed.
 #[derive(Debug)]
-pub(crate) struct Missing {
-    pub(crate) client: &'static str,
-    pub(crate) test: &'static str,
+pub struct Missing {
+    /// The name of the client.
+    pub client: &'static str,
+    /// The name of the test in the `clients` binary.
+    pub test: &'static str,
 }
 
-pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
+/// Runs `cargo xtask clients`.
+pub fn run(mut arguments: Arguments) -> Result<Outcome> {
     let all = arguments.flag("--all");
     arguments.finish()?;
-    let mut missing = install()?;
+    let mut missing = install_some(&CLIENTS)?;
     if !all {
         return Ok(Outcome::held_if(missing.is_empty()));
     }
@@ -176,33 +179,40 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 }
 
 /// A program of others that Thane is compared with. `None`: it could not be installed; the reason has been printed.
-pub(crate) fn program(name: &str) -> Result<Option<PathBuf>> {
+pub fn program(name: &str) -> Result<Option<PathBuf>> {
     let client = CLIENTS.iter().find(|client| client.name == name).context("there is no such client")?;
-    let folder = std::path::absolute(target_folder())?.join("clients").join(name);
+    let folder = std::path::absolute(client.folder())?;
     Ok(client.install(&folder)?.then(|| folder.join("bin").join(name)))
 }
 
-/// Puts the clients that each change is tested with into the target folder, those that are there already excepted. Gives the tests of
-/// those that could not be had; the reason has then been printed.
-pub(crate) fn install() -> Result<Vec<Missing>> {
-    install_some(&CLIENTS)
+/// The tests of `cargo xtask test --all` whose clients are not in the target directory.
+pub fn missing() -> Vec<Missing> {
+    CLIENTS.iter().filter(|client| !client.folder().is_dir()).flat_map(Client::missing).collect()
 }
 
+/// Installs the clients that are not installed yet. Returns the tests of those that failed, and prints the reason.
 fn install_some(clients: &[Client]) -> Result<Vec<Missing>> {
     let mut missing = Vec::new();
     for client in clients {
-        let folder = target_folder().join("clients").join(client.name);
         let started = Instant::now();
-        if client.install(&folder)? {
+        if client.install(&client.folder())? {
             println!("    {} is there after {:.1?}", client.name, started.elapsed());
         } else {
-            missing.extend(client.tests.iter().map(|test| Missing { client: client.name, test }));
+            missing.extend(client.missing());
         }
     }
     Ok(missing)
 }
 
 impl Client {
+    fn folder(&self) -> PathBuf {
+        target_folder().join("clients").join(self.name)
+    }
+
+    fn missing(&self) -> impl Iterator<Item = Missing> {
+        self.tests.iter().map(|test| Missing { client: self.name, test })
+    }
+
     fn install(&self, folder: &Path) -> Result<bool> {
         if let Source::Crate(manifest) = self.source {
             // Cargo knows what of it is still good.

@@ -5,7 +5,7 @@
 use crate::{
     Outcome,
     arguments::Arguments,
-    process::{self, cargo, output_of, succeeds, target_folder},
+    process::{self, output_of, succeeds, target_folder},
     serf::{as_root, install},
 };
 use anyhow::{Context as _, Result, bail, ensure};
@@ -38,7 +38,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     }
     // First what fails soon.
     let base = if base.is_empty() { find_or_make_base()? } else { base };
-    let program = if program.is_empty() { build_program()? } else { program.into() };
+    let program = if program.is_empty() { process::build_agent("dist")? } else { program.into() };
     println!("==> the image {TAG}");
     build(TAG, &base, &program)?;
     println!(
@@ -61,13 +61,6 @@ pub(crate) fn engine() -> Result<(), String> {
             "Docker's engine does not answer; start it, or run this as somebody who may use it: {failure:#}"
         )
     })
-}
-
-fn build_program() -> Result<PathBuf> {
-    println!("==> the program");
-    let build = ["build", "--locked", "--profile=dist", "--package=thane-agent"];
-    ensure!(succeeds(cargo().args(build))?, "the program could not be built");
-    Ok(target_folder().join("dist/thane"))
 }
 
 /// Builds an image with a program that is there already, and sees whether it runs in it.

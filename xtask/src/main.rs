@@ -1,44 +1,34 @@
-//! The repository's own chores: `cargo xtask CHORE`.
+//! Development tasks: `cargo xtask CHORE`.
 //!
-//! Everything here is plain Rust that starts other programs; nothing has to be installed first.
+//! This binary compiles in seconds, so that the first checks of `cargo xtask test` do not wait for a build. The tasks that
+//! link against Thane are in the package `xtask-lab`, which is built when one of them is requested.
 
 #![allow(clippy::print_stdout, reason = "a chore talks to the person who runs it")]
 
-mod arguments;
-mod bench;
-mod calibrate;
-mod chaos;
-mod clients;
+mod binaries;
 mod compat;
-mod costs;
-mod fleet;
 mod fuzz;
-mod herd;
 mod image;
-mod memory;
-mod order;
-mod process;
-mod serf;
 mod story;
-mod swarm;
 mod test;
 mod tidy;
 
-use anyhow::{Result, bail};
-use arguments::Arguments;
-use std::{
-    env,
-    path::{Path, PathBuf},
-    process::ExitCode,
-};
+use anyhow::{Context as _, Result, bail};
+use std::{env, os::unix::process::CommandExt as _, process::ExitCode};
+use xtask::{Outcome, arguments, clients, process, root, serf};
 
 const HELP: &str = "\
 Usage: cargo xtask CHORE [OPTIONS]
 
-  test     Installs what the tests need (the Debian package `serf`, clients of others), then formats, lints, runs all
-           tests beside the real Serf, doc tests and docs, tells the story of docs/operations/docker.md with real containers
-           where Docker is, and checks the source itself.
-             --without-peers     do not run the tests beside Serf, and pass without them
+  test [FILTER...]
+           Runs the quick tier: formatting, tidy, doc tests, and every test that is not marked as long, including those against
+           the real Serf. Installs the Debian package `serf` if it is missing. With filters, runs only the tests and checks whose
+           names contain one of them, such as `thane-core/node::probing` or `clippy`.
+             --all               run everything that CI runs: adds clippy, rustdoc, the long tests, third-party clients, the
+                                 browser and containers, and installs what they need
+             --without-peers     skip the tests against Serf, and pass without them
+             --jobs N            maximum number of real-time tests that run concurrently (3 per core; 2 with --all)
+             --list              print each test with the tier that runs it, and run nothing
 
   compat   Replays everything that was recorded of Serf and memberlist, and prints how much of it Thane
            answers the same, and which topics of their behaviour have a test or a line in COMPATIBILITY.md.
@@ -55,9 +45,12 @@ Usage: cargo xtask CHORE [OPTIONS]
              --program PATH      another program than the dist build
 
   story    Tells the story of docs/operations/docker.md with real containers: three members up, one stopped, failed, started again, moved.
+           Exits with status 77 if Docker, Compose or a base image is unavailable.
              --program PATH      another program than the debug build
+             --prepare           only create the base image
 
-  tidy     Checks the source itself: crate edges, leftover markers, links, dependencies.
+  tidy     Checks the source without compiling it: dependencies and their features, leftover markers, links, and the test
+           names in xtask/compat.
              --bless             write the list of direct dependencies as it is now
 
   fuzz     Looks for bytes that break a decoder or the core: libFuzzer on every target, two at a time.
@@ -149,37 +142,14 @@ Usage: cargo xtask CHORE [OPTIONS]
 ";
 
 fn main() -> ExitCode {
-    match run() {
-        Ok(Outcome::Held) => ExitCode::SUCCESS,
-        Ok(Outcome::Failed) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    xtask::main(run)
 }
 
-/// What a chore that ran to its end found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
-    Held,
-    Failed,
-}
-
-impl Outcome {
-    fn held_if(condition: bool) -> Self {
-        if condition { Self::Held } else { Self::Failed }
-    }
-}
-
-fn run() -> Result<Outcome> {
-    let mut arguments = Arguments::new(env::args().skip(1));
+fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
     let Some(chore) = arguments.chore() else {
         eprint!("{HELP}");
         bail!("say which chore to run");
     };
-    // Cargo runs aliases in the folder they were typed in; the chores think of the repository's root.
-    env::set_current_dir(root())?;
     match chore.as_str() {
         "test" => test::run(arguments),
         "compat" => compat::run(arguments),
@@ -188,11 +158,7 @@ fn run() -> Result<Outcome> {
         "tidy" => tidy::run(arguments),
         "fuzz" => fuzz::run(arguments),
         "story" => story::run(arguments),
-        "swarm" => swarm::run(arguments),
-        "memory" => memory::run(arguments),
-        "bench" => bench::run(arguments),
-        "chaos" => chaos::run(arguments),
-        "calibrate" => calibrate::run(arguments),
+        "swarm" | "memory" | "bench" | "chaos" | "calibrate" => exec_lab(),
         "help" | "-h" | "--help" => {
             print!("{HELP}");
             Ok(Outcome::Held)
@@ -204,7 +170,9 @@ fn run() -> Result<Outcome> {
     }
 }
 
-/// The root of the repository.
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lies in the repository").to_owned()
+/// Replaces this process with `xtask-lab`, whose codecs are optimized so that the load generator is not the bottleneck.
+fn exec_lab() -> Result<Outcome> {
+    let mut lab = process::cargo();
+    lab.args(["run", "--package=xtask-lab", process::OPTIMIZED, "--"]).args(env::args_os().skip(1));
+    Err(lab.exec()).context("cannot start cargo")
 }

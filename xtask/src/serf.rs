@@ -12,7 +12,7 @@ const PACKAGE: &str = "serf";
 
 /// Finds `serf`, and installs the Debian package if it is not there. `None` if that did not work; the reason has
 /// then been printed.
-pub(crate) fn find_or_install() -> Result<Option<PathBuf>> {
+pub fn find_or_install() -> Result<Option<PathBuf>> {
     if let Some(path) = process::find("serf") {
         println!("    {} is there", path.display());
         return Ok(Some(path));
@@ -35,7 +35,7 @@ pub(crate) fn find_or_install() -> Result<Option<PathBuf>> {
 }
 
 /// Stops the service that a Debian package has started, if it has one.
-pub(crate) fn stop_service(package: &str) -> Result<()> {
+pub fn stop_service(package: &str) -> Result<()> {
     let has_service = Path::new("/lib/systemd/system").join(format!("{package}.service")).exists();
     if has_service && Path::new("/run/systemd/system").exists() {
         println!("    stopping the service that the package has started");
@@ -45,7 +45,7 @@ pub(crate) fn stop_service(package: &str) -> Result<()> {
 }
 
 /// Installs a Debian package; whether that worked.
-pub(crate) fn install(package: &str) -> Result<bool> {
+pub fn install(package: &str) -> Result<bool> {
     if process::find("apt-get").is_none() {
         return Ok(false);
     }
@@ -62,7 +62,7 @@ fn apt_get(arguments: &[&str]) -> Result<bool> {
 
 /// An `env` command that runs as root: directly, or through `sudo` where that asks no password. Without either it
 /// runs as we are, and what needs root then says so itself.
-pub(crate) fn as_root() -> Result<Command> {
+pub fn as_root() -> Result<Command> {
     if is_root()? || process::find("sudo").is_none() {
         return Ok(Command::new("env"));
     }
@@ -71,6 +71,7 @@ pub(crate) fn as_root() -> Result<Command> {
     Ok(command)
 }
 
-pub(crate) fn is_root() -> Result<bool> {
+/// Whether this process runs as root.
+pub fn is_root() -> Result<bool> {
     Ok(process::output_of(Command::new("id").arg("-u"))?.trim() == "0")
 }

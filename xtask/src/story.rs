@@ -7,7 +7,7 @@ use crate::{
     image,
     process::{cargo, output_of, succeeds, succeeds_quietly, target_folder},
 };
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use std::{
     collections::hash_map::DefaultHasher,
     hash::{Hash as _, Hasher as _},
@@ -23,32 +23,28 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// What a container ends with that did not end when it was asked to: 128 and the number of KILL.
 const KILLED: &str = "137";
 
-/// How a story ended.
-#[derive(Debug)]
-pub(crate) enum Told {
-    /// All of it happened.
-    Whole,
-    /// It was not begun, for this reason.
-    Not(String),
-}
-
 /// `cargo xtask story`: tells it alone.
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = arguments.value("--program", String::new())?;
+    let prepare_only = arguments.flag("--prepare");
     arguments.finish()?;
+    let (compose, base) = match prepare() {
+        Ok(prepared) => prepared,
+        Err(reason) => {
+            eprintln!("{}", reason.replace('\n', " "));
+            return Ok(Outcome::Unavailable);
+        }
+    };
+    if prepare_only {
+        return Ok(Outcome::Held);
+    }
     let program = if program.is_empty() {
-        ensure!(
-            succeeds(cargo().args(["build", "--package=thane-agent"]))?,
-            "the program could not be built"
-        );
+        ensure!(succeeds(cargo().arg("build"))?, "the program could not be built");
         built_by_tests()
     } else {
         program.into()
     };
-    match tell(&program)? {
-        Told::Whole => Ok(Outcome::Held),
-        Told::Not(reason) => bail!("{reason}"),
-    }
+    tell(&compose, &base, &program).map(|()| Outcome::Held)
 }
 
 /// The program that is there after the tests.
@@ -56,31 +52,24 @@ pub(crate) fn built_by_tests() -> PathBuf {
     target_folder().join("debug/thane")
 }
 
-/// Tells it with this program.
-///
-/// # Errors
-/// The first step that did not happen.
-pub(crate) fn tell(program: &Path) -> Result<Told> {
-    if let Err(missing) = image::engine() {
-        return Ok(Told::Not(missing));
-    }
-    let Some(compose) = Compose::find() else {
-        return Ok(Told::Not(
-            "there is no Compose here, neither `docker compose` nor `docker-compose`".to_owned(),
-        ));
-    };
-    let base = match image::find_or_make_base() {
-        Ok(base) => base,
-        Err(missing) => return Ok(Told::Not(format!("{missing:#}"))),
-    };
+/// Finds Compose and the base image, which is created if necessary. The error says what this machine is missing.
+fn prepare() -> Result<(Compose, String), String> {
+    image::engine()?;
+    let compose = Compose::find().ok_or("neither `docker compose` nor `docker-compose` is installed")?;
+    let base = image::find_or_make_base().map_err(|missing| format!("{missing:#}"))?;
+    Ok((compose, base))
+}
+
+/// Runs the scenario with this binary. The error is the first step that failed.
+fn tell(compose: &Compose, base: &str, program: &Path) -> Result<()> {
     compose.clear();
-    image::build(&compose.image(), &base, program)?;
+    image::build(&compose.image(), base, program)?;
     let told = compose.story();
     if told.is_err() {
         // What the members say themselves is most of what there is to know.
         println!("{}", compose.run(&["logs", "--no-color", "--tail=40"]).unwrap_or_default());
     }
-    told.map(|()| Told::Whole)
+    told
 }
 
 /// The services of `compose.yaml` as a project of our own, which goes away with this, whatever else runs on the machine.

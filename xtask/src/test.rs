@@ -1,363 +1,263 @@
-//! `cargo xtask test`: everything that must hold before a change is done.
+//! `cargo xtask test`: the quick tier, or with `--all` everything that must pass before a change is merged.
+//!
+//! The checks that need no build run first. After the build, each test runs in a separate process, and three kinds of
+//! work proceed concurrently:
+//!
+//! * Real-time tests, which mostly wait for timers. Several run per core, at normal priority.
+//! * Deterministic tests, which only need CPU time. They run at low priority, so that they never delay the first kind.
+//! * Cargo commands, one at a time because they lock the target directory: doc tests, the optimized build for the long
+//!   simulations, clippy and rustdoc. All but the doc tests run at low priority.
 
+mod job;
+mod plan;
+mod runner;
+mod tally;
+
+use self::{
+    job::{Job, Kind, Verdict},
+    plan::{Lane, OPTIMIZED_TARGETS, Test, Tier},
+    runner::Runner,
+};
 use crate::{
     Outcome,
     arguments::Arguments,
-    clients::{self, Missing, WITHOUT_CLIENTS},
+    binaries::{self, TestBinary},
+    clients::{self, WITHOUT_CLIENTS},
     compat,
-    process::{cargo, line_of, output_of, succeeds},
-    serf,
-    story::{self, Told},
-    tidy,
+    process::{OPTIMIZED, cargo, succeeds},
+    serf, story, tidy,
 };
-use anyhow::{Context as _, Result};
-use std::{
-    io::{self, BufRead as _, BufReader},
-    process::Command,
-    time::Instant,
-};
+use anyhow::{Result, ensure};
+use std::{env, ffi::OsStr, iter, num::NonZeroUsize, path::PathBuf, process::Command, thread};
 
-/// The test binary that runs Thane beside Serf, as arguments of `cargo test`.
-const PEER_TESTS: [&str; 3] = ["--workspace", "--test", "peers"];
-
-/// Tells that test binary to skip its tests, saying so.
+/// Makes the tests that need Serf return early.
 const WITHOUT_PEERS: &str = "THANE_WITHOUT_PEERS";
 
-/// The packages whose tests live in real time, with processes and sockets: a machine that stands still for seconds can fail any of them.
-/// Everything else is deterministic, and a failure there is one.
-const IN_REAL_TIME: [&str; 2] = ["thane", "thane-agent"];
+/// Tells the test that runs an example not to start Cargo, which would wait for the lock on the target directory.
+const EXAMPLES_BUILT: &str = "THANE_EXAMPLES_BUILT";
 
-/// So many tests of a run may be unlucky. If more fail, it is not the machine.
-const UNLUCKY: usize = 3;
+/// The Cargo commands that `--all` adds, by name.
+const CARGO_CHECKS: [(&str, &str); 4] = [
+    ("clippy", "clippy --workspace --all-targets -- -D warnings"),
+    ("rustdoc", "doc --workspace --no-deps"),
+    // Without dev-dependencies, which could hide a feature that only `domain` enabled.
+    ("no-dns clippy", "clippy --package=thane --no-default-features -- -D warnings"),
+    ("no-dns tests", "test --package=thane --no-default-features --lib resolve::"),
+];
 
-/// Whether the tests beside Serf run.
+const CONTAINERS: &str = "containers";
+
+#[derive(Debug)]
+struct Options {
+    tier: Tier,
+    peers: Peers,
+    /// Maximum number of real-time tests that run concurrently.
+    jobs: usize,
+    cores: usize,
+    filters: Vec<String>,
+    /// The path of this binary, which runs the installers and the container scenario as jobs.
+    xtask: PathBuf,
+}
+
+/// Whether the tests against Serf run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Peers {
     Run,
-    /// The caller asked to go without them.
-    NotWanted,
-    /// Serf could not be had.
-    Missing,
+    Skip,
 }
 
-/// What was run, for the closing line. Tests count one by one, each other check counts as one.
-#[derive(Debug, Default)]
-struct Tally {
-    passed: usize,
-    failed: usize,
-    skipped: usize,
-    /// What has to be said once more at the end.
-    remarks: Vec<String>,
+impl Options {
+    fn selects(&self, name: &str) -> bool {
+        self.filters.is_empty() || self.filters.iter().any(|filter| name.contains(filter))
+    }
+
+    fn xtask(&self, name: &str, kind: Kind, arguments: &[&dyn AsRef<OsStr>]) -> Job {
+        let mut command = Command::new(&self.xtask);
+        command.args(arguments);
+        Job::new(name, kind, command)
+    }
 }
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
-    let without_peers = arguments.flag("--without-peers");
+    let tier = if arguments.flag("--all") { Tier::All } else { Tier::Quick };
+    let peers = if arguments.flag("--without-peers") { Peers::Skip } else { Peers::Run };
+    let list_only = arguments.flag("--list");
+    let cores = thread::available_parallelism().map_or(2, NonZeroUsize::get);
+    // With `--all`, compiling takes longer than these tests anyway, so fewer of them compete for the CPU.
+    let jobs = arguments.value("--jobs", (cores * if tier == Tier::All { 2 } else { 3 }).min(16))?;
+    ensure!(jobs > 0, "--jobs is 0; it must be at least 1");
+    let filters = iter::from_fn(|| arguments.word()).collect();
     arguments.finish()?;
-    let mut tally = Tally::default();
+    let mut options = Options { tier, peers, jobs, cores, filters, xtask: env::current_exe()? };
+    if list_only {
+        return list(&options);
+    }
 
-    heading("Serf, which Thane is tested beside");
-    let peers = if without_peers {
-        println!("    --without-peers: the tests beside Serf will not run");
-        Peers::NotWanted
-    } else if serf::find_or_install()?.is_some() {
-        Peers::Run
-    } else {
-        Peers::Missing
-    };
-
-    heading("programs that others wrote for Serf and Consul");
-    let missing = clients::install()?;
-
-    tally.check("format", cargo().args(["fmt", "--all", "--check"]))?;
-    let lint = ["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"];
-    tally.check("lints", cargo().args(lint))?;
-    tally.tests(peers, &missing)?;
-    tally.story();
-    let mut documentation = cargo();
-    documentation.args(["doc", "--workspace", "--no-deps"]).env("RUSTDOCFLAGS", "-D warnings");
-    tally.check("documentation", &mut documentation)?;
-    tally.complaints("tidy", tidy::check)?;
-    tally.complaints("topics of Serf's behaviour", compat::check_topics)?;
-    Ok(tally.close(peers))
+    let runner = Runner::new()?;
+    check_source(&options, &runner);
+    if options.peers == Peers::Run {
+        println!("\n==> Serf");
+        if serf::find_or_install()?.is_none() {
+            let problem = "`serf` is missing; install it, or skip its tests with --without-peers";
+            runner.record_check("serf", Ok(vec![problem.to_owned()]));
+            options.peers = Peers::Skip;
+        }
+    }
+    build_and_test(&options, &runner);
+    Ok(runner.finish())
 }
 
-impl Tally {
-    /// Runs one check and counts it.
-    fn check(&mut self, name: &str, command: &mut Command) -> Result<()> {
-        heading(name);
-        let started = Instant::now();
-        let passed = succeeds(command)?;
-        println!("    {} after {:.0?}", if passed { "passed" } else { "FAILED" }, started.elapsed());
-        self.count(name, passed);
-        Ok(())
+fn list(options: &Options) -> Result<Outcome> {
+    let binaries = binaries::build()?;
+    for test in plan::tests(&binaries).filter(|test| options.selects(&test.full_name())) {
+        println!("{:<26} {}", test.tier().command(), test.full_name());
     }
+    Ok(Outcome::Held)
+}
 
-    /// Runs one check of our own, which says what is wrong in lines, and counts it.
-    fn complaints(&mut self, name: &str, check: fn() -> Result<Vec<String>>) -> Result<()> {
-        heading(name);
-        let complaints = check()?;
-        self.count(name, complaints.is_empty());
-        for complaint in complaints {
-            println!("    {complaint}");
-        }
-        Ok(())
+/// Runs the checks that need no build.
+fn check_source(options: &Options, runner: &Runner) {
+    println!("==> checking the source");
+    if options.selects("format") {
+        let problem = || vec!["the source is not formatted; run `cargo fmt --all`".to_owned()];
+        let is_formatted = succeeds(cargo().args(["fmt", "--all", "--check"]));
+        runner.record_check("format", is_formatted.map(|yes| if yes { Vec::new() } else { problem() }));
     }
-
-    /// Tells the story of three containers, where there is an engine for it.
-    fn story(&mut self) {
-        let name = "three containers, one stopped, started again and moved";
-        heading(name);
-        let started = Instant::now();
-        match story::tell(&story::built_by_tests()) {
-            Ok(Told::Whole) => {
-                println!("    passed after {:.0?}", started.elapsed());
-                self.count(name, true);
-            }
-            Ok(Told::Not(reason)) => {
-                println!("    {reason}");
-                self.skipped += 1;
-                self.remarks.push(format!("NOT RUN: {name}: {reason}"));
-            }
-            Err(failure) => {
-                println!("    FAILED: {failure:#}");
-                self.count(name, false);
-            }
-        }
-    }
-
-    fn count(&mut self, name: &str, passed: bool) {
-        if passed {
-            self.passed += 1;
-        } else {
-            self.failed += 1;
-            self.remarks.push(format!("FAILED: {name}"));
-        }
-    }
-
-    /// Runs all tests, doc tests included, and counts them one by one.
-    fn tests(&mut self, peers: Peers, missing: &[Missing]) -> Result<()> {
-        heading("tests");
-        let started = Instant::now();
-        let mut command = cargo();
-        command.args(["test", "--workspace", "--no-fail-fast"]);
-        if peers != Peers::Run {
-            command.env(WITHOUT_PEERS, "1");
-        }
-        if !missing.is_empty() {
-            let names: Vec<&str> = missing.iter().map(|one| one.client).collect();
-            command.env(WITHOUT_CLIENTS, names.join(","));
-        }
-        println!("    {}", line_of(&command));
-        // One pipe for both, since cargo tells on one which test binary it is whose results are on the other.
-        let (output, input) = io::pipe().context("cannot make a pipe")?;
-        command.stdout(input.try_clone().context("cannot share a pipe")?).stderr(input);
-        let mut child = command.spawn().context("cannot start cargo")?;
-        drop(command);
-        let mut counted = Counted::default();
-        for line in BufReader::new(output).lines() {
-            let line = line.context("cannot read the output of the tests")?;
-            println!("{line}");
-            counted.add(&line);
-        }
-        let succeeded = child.wait()?.success();
-        println!("    {} after {:.0?}", if succeeded { "passed" } else { "FAILED" }, started.elapsed());
-
-        let unlucky = counted.try_again()?;
-        let not_run = if peers == Peers::Run { Vec::new() } else { peer_tests()? };
-        self.remarks.extend(unlucky.iter().map(|name| {
-            format!("PASSED ONLY WHEN RUN AGAIN, alone, which is a fault of the test or worse: {name}")
-        }));
-        self.passed += counted.passed.saturating_sub(not_run.len() + missing.len());
-        self.failed += counted.failed;
-        self.skipped += counted.ignored + not_run.len() + missing.len();
-        self.remarks.extend(missing.iter().map(|one| {
-            format!("NOT RUN, for the client `{}` could not be installed: {}", one.client, one.test)
-        }));
-        self.remarks.extend(counted.failures.iter().map(|failure| format!("FAILED: test {}", failure.test)));
-        for target in &counted.cut_short {
-            self.count(&format!("the tests of `{target}`, which ended before they were over"), false);
-        }
-        if !succeeded && counted.failed == 0 && counted.cut_short.is_empty() && unlucky.is_empty() {
-            self.count("building or running the tests", false);
-        }
-        if !not_run.is_empty() {
-            self.remarks.push(format!("NOT RUN, for they need `serf`: {}", not_run.join(", ")));
-        }
-        Ok(())
-    }
-
-    fn close(self, peers: Peers) -> Outcome {
-        heading("result");
-        for remark in &self.remarks {
-            println!("    {remark}");
-        }
-        let held = self.failed == 0 && peers != Peers::Missing;
-        if peers == Peers::Missing {
-            println!("    FAILED: `serf` is missing; install it, or accept that with --without-peers");
-        }
-        println!("{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped);
-        Outcome::held_if(held)
+    if options.selects("tidy") {
+        runner.record_check("tidy", tidy::check());
     }
 }
 
-fn heading(text: &str) {
-    println!("\n==> {text}");
-}
-
-/// The names of the tests beside Serf.
-fn peer_tests() -> Result<Vec<String>> {
-    let listing = output_of(cargo().arg("test").args(PEER_TESTS).args(["--", "--list"]))?;
-    Ok(listing.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
-}
-
-/// What cargo says when a test binary failed, before the arguments that run it.
-const RERUN: &str = "error: test failed, to rerun pass `";
-
-/// The results that the test binaries print.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Counted {
-    passed: usize,
-    failed: usize,
-    ignored: usize,
-    failures: Vec<Failure>,
-    /// Test binaries that ended before their tests were over, as a crash of the whole process ends them.
-    cut_short: Vec<String>,
-}
-
-/// A test that failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Failure {
-    test: String,
-    /// The arguments with which cargo runs the binary that has it, once cargo has told them.
-    target: Vec<String>,
-}
-
-impl Failure {
-    /// The arguments of `cargo test` that run it alone. Those that cargo proposes name a package, for which cargo would resolve other features
-    /// than for the workspace, and build all of it anew.
-    fn alone(&self) -> Vec<&str> {
-        let target = self.target.iter().skip(2).map(String::as_str);
-        ["test", "--workspace"].into_iter().chain(target).chain(["--", "--exact", &self.test]).collect()
-    }
-
-    /// Whether real time may be to blame.
-    fn may_be_bad_luck(&self) -> bool {
-        let of = |package: &str| self.target.starts_with(&["-p".to_owned(), package.to_owned()]);
-        IN_REAL_TIME.into_iter().any(of)
-    }
-}
-
-impl Counted {
-    /// Takes one line of output into account.
-    fn add(&mut self, line: &str) {
-        if let Some(name) = line.strip_prefix("test ").and_then(|rest| rest.strip_suffix(" ... FAILED")) {
-            self.failures.push(Failure { test: name.to_owned(), target: Vec::new() });
+fn build_and_test(options: &Options, runner: &Runner) {
+    thread::scope(|scope| {
+        // Installing mostly waits for the network, so it overlaps with the build.
+        let installer = scope.spawn(|| install(options, runner));
+        println!("\n==> building the tests");
+        let binaries = match binaries::build() {
+            Ok(binaries) => binaries,
+            Err(error) => return runner.record_check("build", Err(error)),
+        };
+        if options.selects("compat topics") {
+            runner.record_check("compat topics", compat::check_topics(&binaries));
         }
-        if let Some(target) = line.strip_prefix(RERUN).and_then(|rest| rest.strip_suffix('`')) {
-            let mut is_explained = false;
-            for failure in self.failures.iter_mut().filter(|failure| failure.target.is_empty()) {
-                failure.target = target.split(' ').map(str::to_owned).collect();
-                is_explained = true;
-            }
-            if !is_explained {
-                self.cut_short.push(target.to_owned());
+        let selected = plan::tests(&binaries).filter(|test| options.selects(&test.full_name()));
+        let (tests, left_out): (Vec<_>, Vec<_>) = selected.partition(|test| test.tier() <= options.tier);
+        runner.expect(tests.iter().map(Test::full_name));
+        runner.note(plan::describe_left_out(&left_out));
+        if options.tier == Tier::Quick {
+            let checks = CARGO_CHECKS.map(|(name, _)| name).join(", ");
+            runner.note([format!("Also left to `{}`: {checks}, {CONTAINERS}", Tier::All.command())]);
+        }
+
+        println!("\n==> running {} tests", tests.len());
+        let in_lane = |lane| tests.iter().filter(move |test| test.lane(options.tier) == lane);
+        let jobs = |lane| in_lane(lane).map(|test| test_job(options, test, test.binary)).collect();
+        runner.show_progress(|| {
+            thread::scope(|scope| {
+                scope.spawn(|| {
+                    runner.run_all(jobs(Lane::RealTime), options.jobs);
+                    installer.join().expect("the installer does not panic");
+                    runner.run_all(client_jobs(options, in_lane(Lane::Clients)), options.cores + 1);
+                });
+                scope.spawn(|| runner.run_all(jobs(Lane::Deterministic), options.cores));
+                run_cargo_commands(options, runner, &in_lane(Lane::Optimized).collect::<Vec<_>>());
+            });
+            runner.retry_failures();
+        });
+    });
+}
+
+/// Installs the clients and creates the containers' base image. A failure here only means that their tests are skipped.
+fn install(options: &Options, runner: &Runner) {
+    if options.tier == Tier::Quick {
+        return;
+    }
+    // One after the other, because both may need the package manager's lock.
+    if options.filters.is_empty() || options.filters.iter().any(|filter| filter.contains("clients")) {
+        runner.run(options.xtask("installing clients", Kind::Setup, &[&"clients"]));
+    }
+    if options.selects(CONTAINERS) {
+        runner.run(options.xtask("creating the base image", Kind::Setup, &[&"story", &"--prepare"]));
+    }
+}
+
+/// The job that runs one test with this binary.
+fn test_job(options: &Options, test: &Test<'_>, binary: &TestBinary) -> Job {
+    let mut command = binary.command();
+    command.args(["--exact", test.name, "--include-ignored"]).env(EXAMPLES_BUILT, "1");
+    if options.peers == Peers::Skip {
+        command.env(WITHOUT_PEERS, "1");
+    }
+    let mut job = Job::new(&test.full_name(), Kind::Test, command);
+    job.may_retry = test.depends_on_timing();
+    job.is_background = matches!(test.lane(options.tier), Lane::Deterministic | Lane::Optimized);
+    if options.peers == Peers::Skip && test.needs_serf() {
+        job.skip_reason = Some("needs `serf`".to_owned());
+    }
+    job
+}
+
+/// The jobs that need third-party software: the container scenario and the client tests.
+fn client_jobs<'a>(options: &Options, tests: impl Iterator<Item = &'a Test<'a>>) -> Vec<Job> {
+    let mut jobs = Vec::new();
+    if options.tier == Tier::All && options.selects(CONTAINERS) {
+        jobs.push(options.xtask(
+            CONTAINERS,
+            Kind::Check,
+            &[&"story", &"--program", &story::built_by_tests()],
+        ));
+    }
+    let missing = clients::missing();
+    let names: Vec<_> = missing.iter().map(|missing| missing.client).collect();
+    for test in tests {
+        let mut job = test_job(options, test, test.binary);
+        job.command.env(WITHOUT_CLIENTS, names.join(","));
+        if let Some(missing) = missing.iter().find(|missing| missing.test == test.name) {
+            job.skip_reason = Some(format!("the client `{}` could not be installed", missing.client));
+        }
+        jobs.push(job);
+    }
+    jobs
+}
+
+/// Runs the Cargo commands in turn, and starts the tests of each optimized binary as soon as it is built.
+fn run_cargo_commands(options: &Options, runner: &Runner, optimized: &[&Test<'_>]) {
+    if options.selects("doc tests") {
+        let mut job = cargo_job("doc tests", Kind::DocTests, "test --workspace --doc --no-fail-fast");
+        // Some examples start real nodes.
+        (job.is_background, job.may_retry) = (false, true);
+        runner.run(job);
+    }
+    thread::scope(|scope| {
+        for (name, selection) in OPTIMIZED_TARGETS {
+            let tests: Vec<_> = optimized.iter().filter(|test| test.binary.name() == name).collect();
+            if !tests.is_empty()
+                && let Some(binary) = build_optimized(runner, name, selection)
+            {
+                let jobs = tests.iter().map(|test| test_job(options, test, &binary)).collect();
+                scope.spawn(|| runner.run_all(jobs, options.cores));
             }
         }
-        let Some(result) = line.strip_prefix("test result: ") else { return };
-        for part in result.split([';', '.']) {
-            let Some((number, what)) = part.trim().split_once(' ') else { continue };
-            let Ok(number) = number.parse::<usize>() else { continue };
-            match what {
-                "passed" => self.passed += number,
-                "failed" => self.failed += number,
-                "ignored" => self.ignored += number,
-                _ => {}
+        for (name, arguments) in CARGO_CHECKS {
+            if options.tier == Tier::All && options.selects(name) {
+                let mut job = cargo_job(name, Kind::Check, arguments);
+                job.command.env("RUSTDOCFLAGS", "-D warnings");
+                runner.run(job);
             }
         }
-    }
-
-    /// Runs those that real time may have failed once more, each alone. Counts as passed those that pass then; their names.
-    fn try_again(&mut self) -> Result<Vec<String>> {
-        let (unlucky, sure): (Vec<Failure>, Vec<Failure>) =
-            std::mem::take(&mut self.failures).into_iter().partition(Failure::may_be_bad_luck);
-        self.failures = sure;
-        if unlucky.len() > UNLUCKY {
-            self.failures.extend(unlucky);
-            return Ok(Vec::new());
-        }
-        let mut passed = Vec::new();
-        for failure in unlucky {
-            heading(&format!("once more, alone: {}", failure.test));
-            let mut command = cargo();
-            command.args(failure.alone());
-            if succeeds(&mut command)? {
-                self.failed -= 1;
-                self.passed += 1;
-                passed.push(failure.test);
-            } else {
-                self.failures.push(failure);
-            }
-        }
-        Ok(passed)
-    }
+    });
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Builds one test binary with optimizations. If that fails, the summary reports its tests as never run.
+fn build_optimized(runner: &Runner, name: &str, selection: &str) -> Option<TestBinary> {
+    let arguments = format!("test --no-run --message-format=json-render-diagnostics {OPTIMIZED} {selection}");
+    let finished = runner.run(cargo_job(&format!("optimized build of {name}"), Kind::Check, &arguments));
+    let binaries = (finished.verdict == Verdict::Passed).then(|| binaries::artifacts(&finished.output))?;
+    binaries.into_iter().find(|binary| binary.name() == name)
+}
 
-    #[test]
-    fn results_of_several_binaries_add_up() {
-        let mut counted = Counted::default();
-        for line in [
-            "running 3 tests",
-            "test a::b ... ok",
-            "test a::c ... FAILED",
-            "test result: FAILED. 1 passed; 1 failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.21s",
-            "test result: ok. 40 passed; 0 failed; 2 ignored; 0 measured; 0 filtered out; finished in 1.00s",
-        ] {
-            counted.add(line);
-        }
-        let failures = vec![failure("a::c", &[])];
-        assert_eq!(counted, Counted { passed: 41, failed: 1, ignored: 3, failures, ..Counted::default() });
-    }
-
-    #[test]
-    fn a_failure_belongs_to_the_binary_that_cargo_names_after_it() {
-        let mut counted = Counted::default();
-        for line in [
-            "test a::b ... FAILED",
-            "test result: FAILED. 0 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.21s",
-            "error: test failed, to rerun pass `-p thane-agent --test peers`",
-            "test c ... FAILED",
-            "error: test failed, to rerun pass `-p thane-core --lib`",
-            "error: test failed, to rerun pass `-p thane --test nodes`",
-            "test d ... FAILED",
-        ] {
-            counted.add(line);
-        }
-        let expected = [
-            failure("a::b", &["-p", "thane-agent", "--test", "peers"]),
-            failure("c", &["-p", "thane-core", "--lib"]),
-            failure("d", &[]),
-        ];
-        assert_eq!(counted.failures, expected);
-        assert_eq!(counted.cut_short, ["-p thane --test nodes"], "it names no test that failed");
-        let alone = ["test", "--workspace", "--test", "peers", "--", "--exact", "a::b"];
-        assert_eq!(expected[0].alone(), alone);
-        assert_eq!(expected.map(|failure| failure.may_be_bad_luck()), [true, false, false]);
-    }
-
-    #[test]
-    fn many_failures_are_nobodys_bad_luck() {
-        let failures = vec![failure("a", &["-p", "thane"]); UNLUCKY + 1];
-        let mut counted =
-            Counted { failed: failures.len(), failures: failures.clone(), ..Counted::default() };
-        assert_eq!(counted.try_again().expect("nothing is run"), Vec::<String>::new());
-        assert_eq!(counted.failures, failures);
-    }
-
-    fn failure(test: &str, target: &[&str]) -> Failure {
-        Failure { test: test.to_owned(), target: target.iter().map(|&part| part.to_owned()).collect() }
-    }
+fn cargo_job(name: &str, kind: Kind, arguments: &str) -> Job {
+    let mut command = cargo();
+    command.args(arguments.split(' '));
+    Job { is_background: true, ..Job::new(name, kind, command) }
 }

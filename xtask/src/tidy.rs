@@ -1,12 +1,13 @@
 //! `cargo xtask tidy`: what reviewers tire of, read from the source itself.
 
 mod crates;
+mod features;
 mod links;
 mod modules;
 mod pages;
 mod text;
 
-use crate::{Outcome, arguments::Arguments};
+use crate::{Outcome, arguments::Arguments, compat};
 use anyhow::{Context as _, Result};
 use std::{
     fs,
@@ -52,6 +53,8 @@ pub(crate) fn check() -> Result<Vec<String>> {
         }
     }
     let mut complaints = crates::check()?;
+    complaints.extend(features::check(&sources)?);
+    complaints.extend(compat::check_topics_in_source()?);
     for source in &sources {
         complaints.extend(text::check(source));
     }

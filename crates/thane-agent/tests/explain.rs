@@ -48,8 +48,7 @@ impl Cluster {
 
 /// A loopback address that no other run of this test uses.
 fn address(number: usize) -> String {
-    let id = std::process::id();
-    format!("127.{}.{}.{number}", 64 + id % 191, id / 191 % 256)
+    support::loopback::own_host(number as u8)
 }
 
 fn ask(number: usize, arguments: &[&str]) -> Answer {

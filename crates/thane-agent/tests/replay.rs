@@ -35,8 +35,7 @@ impl Drop for Directory {
 
 /// A loopback address that no other run of this test uses.
 fn address(number: usize) -> String {
-    let id = std::process::id();
-    format!("127.{}.{}.{number}", 64 + id % 191, id / 191 % 256)
+    support::loopback::own_host(number as u8)
 }
 
 fn run(arguments: &[&str]) -> Answer {

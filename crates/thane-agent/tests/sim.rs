@@ -308,6 +308,7 @@ fn the_rules_that_end_gossip_stand_side_by_side() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn papers_are_listed_and_run() {
     assert!(sim(&["paper"]).stdout.contains("demers  "), "it is listed");
     let answer = sim(&["paper", "demers"]);

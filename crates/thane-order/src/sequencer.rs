@@ -318,6 +318,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(debug_assertions, ignore = "long")]
     fn what_it_remembers_is_bounded_and_fits_one_call() {
         let mut sequencer = Sequencer::default();
         for entry in 0..SESSIONS_MAX as u64 + 10 {

@@ -316,6 +316,7 @@ fn simulate_all<T: Send>(
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn whatever_fails_there_is_one_order_and_nothing_acknowledged_is_lost() {
     let (acknowledged, operations) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let seeds = seeds(200);
@@ -337,7 +338,17 @@ fn whatever_fails_there_is_one_order_and_nothing_acknowledged_is_lost() {
     );
 }
 
+/// The quick tier's sample of the sweep above.
 #[test]
+fn a_few_fresh_seeds_keep_one_order() {
+    for seed in seeds(4).take(4) {
+        let run = simulate(seed, Bug::None);
+        assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn voters_that_have_all_lost_their_disks_do_not_begin_anew_by_themselves() {
     let lose_all = |seed, bug| simulate_with(seed, bug, all_disks_lost);
     for seed in seeds(5) {
@@ -349,6 +360,7 @@ fn voters_that_have_all_lost_their_disks_do_not_begin_anew_by_themselves() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_leader_that_was_cut_off_under_load_leads_again() {
     for seed in seeds(3) {
         let run = simulate_with(seed, Bug::None, leaders_cut_off);
@@ -359,6 +371,7 @@ fn a_leader_that_was_cut_off_under_load_leads_again() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn planted_bugs_are_caught() {
     for (bug, trace) in [
         (Bug::NoFlush, "is lost"),

@@ -216,6 +216,3 @@ impl Rumour {
         (None, sent)
     }
 }
-
-#[cfg(test)]
-mod tests;

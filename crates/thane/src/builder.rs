@@ -228,7 +228,7 @@ impl Builder {
     /// without a dot (`localhost`), and the system's hosts file and search domains do not count for the others.
     ///
     /// Default: none, which leaves host names to the system's resolver, and asks the servers in `/etc/resolv.conf` for
-    /// services.
+    /// services. Without the `dns` feature, [`Builder::start`] rejects a list that is not empty.
     pub fn dns_servers<I, Kind>(mut self, servers: I) -> Self
     where
         I: PeerAddresses<Kind>,

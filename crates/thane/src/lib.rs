@@ -79,6 +79,12 @@
 //!
 //! A bug of ours never takes the process down: the node stops, says why in one error line, and [`Node::stopped`] returns
 //! [`Stopped::Failed`].
+//!
+//! # Cargo features
+//!
+//! `dns` (default) compiles in a DNS client, which resolves SRV records and serves [`Builder::dns_servers`]. Disable it with
+//! `default-features = false` to drop the `domain` crate and its dependencies. The API stays the same, and the operating
+//! system still resolves host names. Joining a service name or configuring DNS servers then returns an error.
 
 mod addr;
 pub mod addresses;

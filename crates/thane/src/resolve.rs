@@ -5,21 +5,26 @@
 //! Host names are resolved by the operating system, which also knows the hosts file. Services, which it cannot
 //! resolve, are queried at its DNS servers. If DNS servers are configured for the node, these are queried for both,
 //! except for names without a dot.
+//!
+//! Without the `dns` feature there is no DNS client: the operating system still resolves host names, but service names
+//! and configured DNS servers are rejected.
 
+#[cfg(feature = "dns")]
 mod dns;
 mod literal;
 mod problem;
+#[cfg(feature = "dns")]
 mod servers;
 mod system;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 pub(crate) use self::problem::Problem;
+#[cfg(feature = "dns")]
 use self::servers::Servers;
-pub(crate) use self::servers::{SERVERS_MAX, parse_server};
 
 /// Marks a name as a service's: for those that have SRV records though none of their labels begins with an underscore, such
 /// as Consul's. Other programs that gossip have the same word (Thanos, Loki).
@@ -30,7 +35,12 @@ const ADDRESSES_MAX: usize = 64;
 /// dead, and that for each of its search domains.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);
 /// A little before that, hosts of a service that have not been found are done without, if others have.
+#[cfg(feature = "dns")]
 const TARGETS_TIME_MAX: Duration = Duration::from_millis(29_500);
+/// Maximum number of configured DNS servers.
+pub(crate) const SERVERS_MAX: usize = 8;
+/// The default port of a DNS server.
+const DNS_PORT: u16 = 53;
 
 /// The location of a member, as the user wrote it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,13 +77,10 @@ impl Resolver {
 
     /// The addresses of a place, at least one.
     pub(crate) async fn addresses(&self, place: &Place) -> Result<Vec<SocketAddr>, Problem> {
-        let until = Instant::now() + TARGETS_TIME_MAX;
         let found = async {
             match place {
                 Place::Host { host, port } => self.host(host, *port).await,
-                Place::Service { name, port } => {
-                    dns::service(&self.service_servers().await, name, *port, until).await
-                }
+                Place::Service { name, port } => self.service(name, *port).await,
             }
         };
         let mut addrs = timeout(LOOKUP_TIME_MAX, found).await.unwrap_or_else(|_elapsed| {
@@ -96,17 +103,58 @@ impl Resolver {
         if self.servers.is_empty() || !host.contains('.') {
             return system(host, port).await;
         }
-        let ips = dns::host(&Servers::named(self.servers.clone()), host).await?;
+        let ips = self.query_host(host).await?;
         Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
     }
+}
 
-    async fn service_servers(&self) -> Servers {
-        if self.servers.is_empty() {
+#[cfg(feature = "dns")]
+impl Resolver {
+    /// Queries the configured servers for a host's addresses.
+    async fn query_host(&self, host: &str) -> Result<Vec<IpAddr>, Problem> {
+        dns::host(&Servers::named(self.servers.clone()), host).await
+    }
+
+    /// Queries the configured servers, or the system's, for a service's SRV records.
+    async fn service(&self, name: &str, port: Option<u16>) -> Result<Vec<SocketAddr>, Problem> {
+        let until = tokio::time::Instant::now() + TARGETS_TIME_MAX;
+        let servers = if self.servers.is_empty() {
             Servers::of_the_system().await
         } else {
             Servers::named(self.servers.clone())
-        }
+        };
+        dns::service(&servers, name, port, until).await
     }
+}
+
+#[cfg(not(feature = "dns"))]
+#[expect(clippy::unused_async, reason = "the signatures must match those with the feature")]
+impl Resolver {
+    async fn query_host(&self, host: &str) -> Result<Vec<IpAddr>, Problem> {
+        Err(Problem::NoDnsClient { name: host.to_owned() })
+    }
+
+    async fn service(&self, name: &str, _port: Option<u16>) -> Result<Vec<SocketAddr>, Problem> {
+        Err(Problem::NoDnsClient { name: name.to_owned() })
+    }
+}
+
+/// Reads `ADDR`, `ADDR:PORT`, `[v6]` or `[v6]:PORT`. `:PORT` is this machine.
+pub(crate) fn parse_server(text: &str) -> Result<SocketAddr, String> {
+    if !cfg!(feature = "dns") {
+        return Err("custom DNS servers require the `dns` feature of the `thane` crate; enable it".to_owned());
+    }
+    let text = text.trim();
+    if let Ok(addr) = text.parse::<SocketAddr>() {
+        return Ok(addr);
+    }
+    if let Some(Ok(port)) = text.strip_prefix(':').map(str::parse) {
+        return Ok(SocketAddr::from(([127, 0, 0, 1], port)));
+    }
+    let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
+    bare.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, DNS_PORT)).map_err(|_no_ip| {
+        "it must be an IP address, with a port if that is not 53, such as 127.0.0.1:8600".to_owned()
+    })
 }
 
 /// Asks the operating system, which has a hosts file, search domains and more.

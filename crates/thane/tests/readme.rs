@@ -28,11 +28,11 @@ struct Sample(Child);
 
 impl Sample {
     fn start() -> Self {
-        // For the workspace, as the tests are built. With the features of this package alone, the core would be built anew.
-        let mut command = Command::new(env!("CARGO"));
-        assert!(
-            command.args(["build", "--quiet", "--workspace", "--example=readme"]).status().unwrap().success()
-        );
+        // `cargo xtask test` has built it, and may hold Cargo's lock on the target directory for minutes.
+        if std::env::var_os("THANE_EXAMPLES_BUILT").is_none() {
+            let build = ["build", "--quiet", "--workspace", "--example=readme"];
+            assert!(Command::new(env!("CARGO")).args(build).status().unwrap().success());
+        }
         let mut command =
             Command::new(Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples/readme"));
         Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())

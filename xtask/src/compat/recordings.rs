@@ -6,8 +6,8 @@
 //! compat: <name of the set> | cases=<in the recording> same=<replayed and equal> listed=<differ on purpose>
 //! ```
 
-use super::{binaries::TestBinary, scan};
-use crate::process::line_of;
+use super::scan;
+use crate::{binaries::TestBinary, process::line_of};
 use anyhow::{Context as _, Result};
 use std::{
     collections::BTreeMap,
@@ -40,7 +40,7 @@ pub(super) fn replay(binaries: &[TestBinary]) -> Result<Replayed> {
     for (at, tests) in chosen(binaries, &mut complaints)? {
         let binary = &binaries[at];
         let mut command = binary.command();
-        command.arg("--exact").args(&tests).arg("--nocapture");
+        command.arg("--exact").args(&tests).args(["--include-ignored", "--nocapture"]);
         let output = command.output().with_context(|| format!("cannot start `{}`", line_of(&command)))?;
         let errors = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
@@ -184,6 +184,7 @@ mod tests {
             folder: "/r".into(),
             root: root.into(),
             executable: PathBuf::new(),
+            ignored: Vec::new(),
             tests: tests.iter().map(|&test| test.to_owned()).collect(),
         };
         let binaries = [

@@ -12,7 +12,6 @@
 //! A test is named `PACKAGE/TARGET::PATH`: the target is `lib`, a program or an integration test, the path is what
 //! `cargo test -- --list` prints. A difference is quoted from `COMPATIBILITY.md`, word for word.
 
-use super::binaries::TestBinary;
 use anyhow::{Context as _, Result, bail};
 use std::{collections::BTreeSet, fs};
 use toml::de::{DeTable, DeValue};
@@ -42,14 +41,11 @@ pub(super) struct Topic {
 }
 
 /// Reads all topics and compares them with the tests and with the differences that there are.
-pub(super) fn check(binaries: &[TestBinary]) -> Result<(Vec<Area>, Vec<String>)> {
-    let names =
-        |binary: &TestBinary| binary.tests.iter().map(|test| binary.full_name(test)).collect::<Vec<_>>();
-    let tests: BTreeSet<String> = binaries.iter().flat_map(names).collect();
+pub(super) fn check(is_test: impl Fn(&str) -> bool) -> Result<(Vec<Area>, Vec<String>)> {
     let differences =
         fs::read_to_string(DIFFERENCES).with_context(|| format!("cannot read {DIFFERENCES}"))?;
     let mut areas = read()?;
-    let complaints = areas.iter_mut().flat_map(|area| complaints(area, &tests, &differences)).collect();
+    let complaints = areas.iter_mut().flat_map(|area| complaints(area, &is_test, &differences)).collect();
     Ok((areas, complaints))
 }
 
@@ -119,7 +115,7 @@ fn strings(value: DeValue<'_>) -> Result<Vec<String>> {
 }
 
 /// What is wrong with the topics of an area. Marks those with which nothing is.
-fn complaints(area: &mut Area, tests: &BTreeSet<String>, differences: &str) -> Vec<String> {
+fn complaints(area: &mut Area, is_test: impl Fn(&str) -> bool, differences: &str) -> Vec<String> {
     let mut complaints = Vec::new();
     let mut names = BTreeSet::new();
     for topic in &mut area.topics {
@@ -130,7 +126,7 @@ fn complaints(area: &mut Area, tests: &BTreeSet<String>, differences: &str) -> V
         if topic.tests.is_empty() && topic.differs.is_empty() {
             wrong.push("has neither a test nor a difference".to_owned());
         }
-        let unknown = topic.tests.iter().filter(|test| !tests.contains(*test));
+        let unknown = topic.tests.iter().filter(|test| !is_test(test));
         wrong.extend(unknown.map(|test| format!("there is no test `{test}`")));
         let unsaid = topic.differs.iter().filter(|words| words.is_empty() || !differences.contains(*words));
         wrong.extend(unsaid.map(|words| format!("{DIFFERENCES} does not say `{words}`")));
@@ -185,11 +181,10 @@ differs = ["says other words"]
 
     #[test]
     fn tests_and_words_that_do_not_exist_are_complained_of() {
-        let tests = BTreeSet::from(["thane/lib::a".to_owned()]);
         let differences = "| Serf is silent | Thane says other words | nobody |";
         let check = |text: &str| {
             let mut area = Area { name: "area".to_owned(), topics: parse(text).unwrap() };
-            let complaints = complaints(&mut area, &tests, differences);
+            let complaints = complaints(&mut area, |test| test == "thane/lib::a", differences);
             let covered = area.topics.iter().filter(|topic| topic.is_covered).count();
             assert_eq!(covered + complaints.len(), 2, "{complaints:?}");
             complaints

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, fs};
 
 /// Each of our crates, and those of ours that its own code may know. A crate that is not here is complained of, so
 /// that a new one is placed on purpose.
-const MAY_KNOW: [(&str, &[&str]); 13] = [
+const MAY_KNOW: &[(&str, &[&str])] = &[
     ("thane-wire", &[]),
     ("thane-config", &[]),
     ("thane-core", &["thane-wire"]),
@@ -48,20 +48,28 @@ const MAY_KNOW: [(&str, &[&str]); 13] = [
             "thane-wire",
         ],
     ),
-    ("xtask", &["thane", "thane-agent", "thane-core", "thane-sim", "thane-wire"]),
+    ("thane-bench", &["thane", "thane-core", "thane-sim", "thane-storage", "thane-wire"]),
+    ("thane-bench-launcher", &[]),
+    (FEATURES, &[]),
+    // It is compiled before the first check runs, so it must not wait for Thane to compile.
+    ("xtask", &[]),
+    ("xtask-lab", &["thane", "thane-agent", "thane-core", "thane-sim", "thane-wire", "xtask"]),
 ];
 
+/// The crate that unifies the features of dependencies.
+pub(super) const FEATURES: &str = "thane-features";
+
 /// Tests may also know these.
-const FOR_TESTS: [&str; 2] = ["thane-sim", "thane-order"];
+const FOR_TESTS: [&str; 3] = ["thane-sim", "thane-order", FEATURES];
 
 /// The list of direct dependencies, so that a new one is a line in review.
 const LIST: &str = "xtask/dependencies.txt";
 
 /// One line of a crate's manifest.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Edge {
-    from: String,
-    to: String,
+pub(super) struct Edge {
+    pub(super) from: String,
+    pub(super) to: String,
     /// `normal`, `build` or `dev`.
     kind: String,
 }
@@ -79,7 +87,7 @@ pub(super) fn bless() -> Result<()> {
     fs::write(LIST, list(&edges()?)).with_context(|| format!("cannot write {LIST}"))
 }
 
-fn edges() -> Result<BTreeSet<Edge>> {
+pub(super) fn edges() -> Result<BTreeSet<Edge>> {
     let metadata = output_of(cargo().args(["metadata", "--no-deps", "--format-version=1"]))?;
     let metadata: Value = serde_json::from_str(&metadata).context("cargo metadata is not JSON")?;
     let text = |value: &Value, key: &str| value[key].as_str().map(str::to_owned);
@@ -96,7 +104,7 @@ fn edges() -> Result<BTreeSet<Edge>> {
 }
 
 fn is_ours(name: &str) -> bool {
-    name == "xtask" || name == "thane" || name.starts_with("thane-")
+    matches!(name.split('-').next(), Some("thane" | "xtask"))
 }
 
 /// Why this edge must not be.
@@ -114,10 +122,13 @@ fn forbidden(edge: &Edge) -> Option<String> {
 fn list(edges: &BTreeSet<Edge>) -> String {
     let heading =
         "# The crates that each crate of ours uses directly. `cargo xtask tidy --bless` writes this list.\n";
-    let lines = edges.iter().filter(|edge| !is_ours(&edge.to)).map(|Edge { from, to, kind }| {
-        let note = if kind == "normal" { String::new() } else { format!(" ({kind})") };
-        format!("{from}: {to}{note}\n")
-    });
+    // The features crate only repeats dependencies that other crates have, directly or not.
+    let lines = edges.iter().filter(|edge| !is_ours(&edge.to) && edge.from != FEATURES).map(
+        |Edge { from, to, kind }| {
+            let note = if kind == "normal" { String::new() } else { format!(" ({kind})") };
+            format!("{from}: {to}{note}\n")
+        },
+    );
     [heading.to_owned()].into_iter().chain(lines).collect()
 }
 
@@ -152,6 +163,9 @@ mod tests {
             (edge("thane-agent", "thane-core", "normal"), false),
             (edge("thane", "thane-sim", "normal"), false),
             (edge("thane", "thane-sim", "dev"), true),
+            (edge("thane-wire", FEATURES, "dev"), true),
+            (edge("thane-agent", FEATURES, "normal"), false),
+            (edge("xtask", "thane-core", "normal"), false),
             (edge("thane-core", "bytes", "normal"), true),
             (edge("thane-new", "bytes", "normal"), false),
         ] {

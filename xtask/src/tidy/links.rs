@@ -15,7 +15,20 @@ pub(super) fn check(sources: &[Source]) -> Vec<String> {
     complaints
 }
 
-fn is_markdown(path: &Path) -> bool {
+/// The files that a page links to, relative to the repository's root.
+pub(super) fn linked_files(page: &Source) -> impl Iterator<Item = PathBuf> {
+    links_in(&page.text).into_iter().map(|(_, target)| file_of(page, target))
+}
+
+/// The file that a link in `source` points to.
+fn file_of(source: &Source, target: &str) -> PathBuf {
+    match target.split('#').next().unwrap_or_default() {
+        "" => source.path.clone(),
+        file => normal(&source.path.with_file_name(file)),
+    }
+}
+
+pub(super) fn is_markdown(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "md")
 }
 
@@ -47,9 +60,8 @@ fn follow(source: &Source, target: &str, sources: &[Source]) -> Result<(), &'sta
     if target.contains("://") || target.starts_with("mailto:") {
         return Ok(());
     }
-    let (file, heading) = target.split_once('#').unwrap_or((target, ""));
-    let folder = source.path.parent().unwrap_or(Path::new(""));
-    let path = if file.is_empty() { source.path.clone() } else { normal(&folder.join(file)) };
+    let (_, heading) = target.split_once('#').unwrap_or_default();
+    let path = file_of(source, target);
     if !path.as_os_str().is_empty() && !path.exists() && !sources.iter().any(|source| source.path == path) {
         return Err("leads to no file");
     }

@@ -1,23 +1,24 @@
 //! The manual's pages: lines that read well in a diff, and none that nobody finds.
 
-use super::Source;
-use std::path::Path;
+use super::{Source, links};
+use std::{collections::BTreeSet, path::Path};
 
 /// Longest line of prose, in characters. Tables and code may need more.
 const PROSE_LINE_MAX: usize = 140;
 
-/// Where a reader begins.
-const FIRST_PAGE: &str = "README.md";
+/// The indexes. One of them must link to each page under `docs`.
+const INDEXES: [&str; 2] = ["README.md", "docs/SUMMARY.md"];
 
 pub(super) fn check(sources: &[Source]) -> Vec<String> {
-    let pages =
-        || sources.iter().filter(|source| source.path.extension().is_some_and(|ending| ending == "md"));
-    let mut complaints: Vec<String> = pages().flat_map(long_lines).collect();
-    let first_page = sources.iter().find(|source| source.path == Path::new(FIRST_PAGE));
-    for page in pages().filter(|page| page.path.parent() == Some(Path::new("docs"))) {
-        let path = page.path.display();
-        if first_page.is_some_and(|first| !first.text.contains(&format!("({path})"))) {
-            complaints.push(format!("{path}: {FIRST_PAGE} has no link to this page"));
+    let pages = || sources.iter().filter(|source| links::is_markdown(&source.path));
+    let is_index = |page: &Source| INDEXES.iter().any(|index| page.path == Path::new(index));
+    let linked: BTreeSet<_> = pages().filter(|page| is_index(page)).flat_map(links::linked_files).collect();
+    let mut complaints: Vec<_> = pages().flat_map(long_lines).collect();
+    for page in pages().filter(|page| page.path.starts_with("docs")) {
+        if !is_index(page) && !linked.contains(&page.path) {
+            let [readme, summary] = INDEXES;
+            complaints
+                .push(format!("{}: neither {readme} nor {summary} links to this page", page.path.display()));
         }
     }
     complaints
@@ -25,7 +26,7 @@ pub(super) fn check(sources: &[Source]) -> Vec<String> {
 
 fn long_lines(page: &Source) -> Vec<String> {
     let is_long = |line: &str| !line.trim_start().starts_with('|') && line.chars().count() > PROSE_LINE_MAX;
-    let long = super::links::prose(&page.text).filter(|(_, line)| is_long(line));
+    let long = links::prose(&page.text).filter(|(_, line)| is_long(line));
     long.map(|(number, _)| {
         format!("{}:{number}: more than {PROSE_LINE_MAX} characters; wrap the line", page.path.display())
     })
@@ -44,13 +45,17 @@ mod tests {
             page("README.md", "[one](docs/one.md)\n".to_owned()),
             page("docs/one.md", format!("short\n{long}\n| {long} |\n```\n{long}\n```\n")),
             page("docs/two.md", String::new()),
+            page("docs/SUMMARY.md", "- [Three](./how-to/three.md#top)\n".to_owned()),
+            page("docs/how-to/three.md", "[four](four.md)\n".to_owned()),
+            page("docs/how-to/four.md", String::new()),
             page("docs/data.json", long),
         ];
         assert_eq!(
             check(&sources),
             [
                 "docs/one.md:2: more than 140 characters; wrap the line",
-                "docs/two.md: README.md has no link to this page"
+                "docs/two.md: neither README.md nor docs/SUMMARY.md links to this page",
+                "docs/how-to/four.md: neither README.md nor docs/SUMMARY.md links to this page",
             ]
         );
     }

@@ -33,6 +33,12 @@ const NOT_DETERMINISTIC: [&str; 8] = [
     "std::fs",
 ];
 
+/// The attribute that moves a test from the quick tier to `cargo xtask test --all`.
+const LONG: &str = r#"#[cfg_attr(debug_assertions, ignore = "long")]"#;
+
+/// The only tests that may be ignored outright. `cargo xtask clients --all` runs them.
+const CLIENT_TESTS: &str = "crates/thane-agent/tests/clients";
+
 /// Where every crate must come from.
 const REGISTRY: &str = "source = \"registry+https://github.com/rust-lang/crates.io-index\"";
 
@@ -57,6 +63,13 @@ pub(super) fn check(source: &Source) -> Vec<String> {
         }
         if cargo_config && line.trim_start().starts_with("[source") {
             complain(number, "sources of crates belong into the user's own configuration".to_owned());
+        }
+        if source.path.starts_with(CLIENT_TESTS) {
+            if line.trim() == LONG {
+                complain(number, "client tests are not in the quick tier; remove this marker".to_owned());
+            }
+        } else if source.path.starts_with("crates") && line.trim_start().starts_with("#[ignore") {
+            complain(number, format!("tests are not ignored; fix this one, or mark it with `{LONG}`"));
         }
         if deterministic && !is_comment(line) && !is_test(&source.path) {
             for name in NOT_DETERMINISTIC.iter().filter(|name| line.contains(**name)) {
@@ -102,6 +115,13 @@ mod tests {
         let text = "// The tokio driver gives the time.\nlet now = Instant::now();\n";
         assert_eq!(complaints("crates/thane-core/src/node.rs", text).len(), 1);
         assert_eq!(complaints("crates/thane/src/driver.rs", text).len(), 0);
+    }
+
+    #[test]
+    fn only_client_tests_are_ignored_and_only_other_tests_are_long() {
+        let (ours, client) = ("crates/thane/tests/a.rs", &format!("{CLIENT_TESTS}/a.rs"));
+        assert_eq!([ours, client].map(|path| complaints(path, "    #[ignore]\n").len()), [1, 0]);
+        assert_eq!([ours, client].map(|path| complaints(path, LONG).len()), [0, 1]);
     }
 
     #[test]

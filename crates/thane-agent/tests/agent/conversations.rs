@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use thane_wire::rpc::{Request, RequestDecoder};
 
 use crate::harness::{Agent, Client, DEADLINE, hex, unhex};
+use crate::loopback::short_host;
 
 const K1: &str = "ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=";
 const K2: &str = "WbL6oaTPom+7RG7Q/INbJWKy09OLar/Hf2SuOAdoQE4=";
@@ -38,16 +38,9 @@ struct Pair {
     beta_address: String,
 }
 
-/// `127.A.B.C` with single digits, which no other test uses.
-fn short_address() -> String {
-    static USED: AtomicUsize = AtomicUsize::new(0);
-    let number = std::process::id() as usize * 16 + USED.fetch_add(1, Ordering::Relaxed);
-    format!("127.{}.{}.{}", 2 + number % 8, 1 + number / 8 % 9, 1 + number / 72 % 9)
-}
-
 impl Pair {
     fn start(alpha: &[&str], beta: &[&str]) -> Self {
-        let host = short_address();
+        let host = short_host();
         let (alpha_bind, beta_bind) = (format!("-bind={host}:7946"), format!("-bind={host}:7947"));
         let alpha = Agent::start(&[&["-node=alpha", &alpha_bind][..], alpha].concat());
         let join = format!("-join={host}:7946");
@@ -220,7 +213,7 @@ fn an_agent_with_a_token_lets_in_who_has_it() {
     let folder = Folder::new("conversation-auth");
     let file = folder.0.join("auth.json");
     std::fs::write(&file, json!({"rpc_auth": "sesame"}).to_string()).unwrap();
-    let bind = format!("-bind={}:7946", short_address());
+    let bind = format!("-bind={}:7946", short_host());
     let alpha = Agent::start(&["-node=alpha", &bind, &format!("-config-file={}", file.display())]);
     let same = [
         "auth_empty",

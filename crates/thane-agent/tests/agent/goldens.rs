@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -324,13 +324,12 @@ struct Host {
 
 impl Host {
     fn new(name: &str, own: Option<OwnHost>, listed: &'static [&'static str]) -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let (process, number) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let process = std::process::id();
         let directory = std::env::temp_dir().join(format!("thane-golden-{process}-{name}"));
         fs::create_dir_all(directory.join("d")).unwrap();
         let address = match own {
             Some(_own) => "127.0.0.1".to_owned(),
-            None => format!("127.{}.{}.{}", 100 + process % 100, process / 100 % 250, 1 + number % 250),
+            None => crate::loopback::fresh_host(),
         };
         Self { directory, address, own, listed }
     }

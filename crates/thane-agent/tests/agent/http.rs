@@ -15,8 +15,7 @@ use crate::harness::{Agent, DEADLINE};
 
 /// An address that no other process of the tests uses.
 fn own_address(last: u8) -> String {
-    let id = std::process::id();
-    format!("127.{}.{}.{last}:8500", 64 + id % 191, 50 + id / 191 % 50)
+    format!("{}:8500", crate::loopback::own_host(last))
 }
 
 /// An agent that serves HTTP.

@@ -7,6 +7,8 @@
 #![allow(clippy::unwrap_used, reason = "a failed step is a failed test")]
 
 mod harness;
+#[path = "../../../thane/tests/nodes/loopback.rs"]
+mod loopback;
 
 mod addresses;
 mod bursts;

@@ -1,5 +1,5 @@
 //! Programs that others wrote for Serf's agent and for Consul's, unmodified, against Thane's. `cargo xtask clients` puts them into the
-//! target folder, and `cargo xtask test` does so first.
+//! target folder, and `cargo xtask test --all` does so first.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a failed step is a failed test")]
@@ -21,8 +21,10 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 
 use served::{Agent, Site};
+use support::loopback::Block;
 use support::manual::blocks;
 use support::{Reaped, program, thane, wait_for};
 
@@ -58,8 +60,8 @@ const BETA_RPC: u16 = 7374;
 
 impl Cluster {
     fn start(last: u8) -> Self {
-        let id = std::process::id();
-        let host = format!("127.{}.{}.{last}", 64 + id % 191, 201 + id / 191 % 50);
+        static BLOCK: LazyLock<Block> = LazyLock::new(Block::take);
+        let (id, host) = (std::process::id(), BLOCK.address(last).to_string());
         let folder = std::env::temp_dir().join(format!("thane-clients-{id}-{last}"));
         std::fs::create_dir_all(&folder).unwrap();
         let config = folder.join("alpha.json");

@@ -2,8 +2,7 @@
 
 /// A loopback address of this process, by its last number.
 pub(crate) fn own_host(last: u8) -> String {
-    let id = std::process::id();
-    format!("127.{}.{}.{last}", 64 + id % 191, 100 + id / 191 % 100)
+    super::loopback::own_host(last)
 }
 
 /// The code blocks of a page in this language, without their indentation.

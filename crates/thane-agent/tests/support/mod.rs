@@ -4,12 +4,14 @@
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 pub(crate) mod fake_agent;
+#[path = "../../../thane/tests/nodes/loopback.rs"]
+pub(crate) mod loopback;
 pub(crate) mod manual;
 pub(crate) mod terminal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -123,16 +125,7 @@ pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
 
 /// `count` ports of four digits, free for UDP and TCP. Columns are then as wide as in the recordings.
 pub(crate) fn short_ports(count: usize) -> Vec<u16> {
-    let first = 2000 + (std::process::id() % 5000) as u16;
-    let candidates = (first..9999).chain(2000..first).filter(|port| ![7373, 7946].contains(port));
-    let bind = |port| {
-        Some((TcpListener::bind(("127.0.0.1", port)).ok()?, UdpSocket::bind(("127.0.0.1", port)).ok()?))
-    };
-    // Held together until all are found, so that none is found twice.
-    let held: Vec<_> =
-        candidates.filter_map(|port| bind(port).map(|sockets| (port, sockets))).take(count).collect();
-    assert_eq!(held.len(), count, "too few free ports below 10000");
-    held.into_iter().map(|(port, _sockets)| port).collect()
+    (0..count).map(|_| loopback::short_port()).collect()
 }
 
 /// Waits until `found` has something, and fails with the last reason why not after a minute.

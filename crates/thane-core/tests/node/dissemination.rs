@@ -318,6 +318,7 @@ fn a_zero_interval_turns_an_activity_off() {
 
 /// Serf: `serf.go`, checkQueueDepth; recorded limits of `getQueueMax`.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_queue_is_cut_to_its_limit() {
     let all: serde_json::Value = serde_json::from_str(include_str!("../vectors/serf/small.json")).unwrap();
     let rows = all["queue_limit"].as_array().unwrap();

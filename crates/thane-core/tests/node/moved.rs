@@ -33,6 +33,7 @@ fn nobody_stopped(net: &Net) -> bool {
 
 /// With the library's settings, by which time alone never frees the name of a dead member.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_recreated_at_another_address_is_back_within_seconds() {
     for count in [2, 3, 5, 30] {
         for (what, dead_ms, is_silent) in [

@@ -339,6 +339,7 @@ fn config(encrypted: bool) -> Config {
 proptest! {
     // `PROPTEST_CASES` asks for more than the 256 of every day.
     #[test]
+    #[cfg_attr(debug_assertions, ignore = "long")]
     fn no_sequence_of_inputs_breaks_a_node(
         steps in prop::collection::vec(step(), 1..80),
         encrypted in any::<bool>(),

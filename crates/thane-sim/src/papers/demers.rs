@@ -220,6 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(debug_assertions, ignore = "long")]
     fn all_rows_come_out_as_published() {
         let seeds: Vec<u64> = crate::sweep::seeds(1, RUNS);
         for Table { title, variant, rows } in &TABLES {

@@ -495,41 +495,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_that_crash_are_removed_and_nobody_else() {
-        for (_, _, detector) in RULES {
-            for scenario in [Scenario::Crash, Scenario::Vanish] {
-                let removal = removal(scenario, detector, 40, 17, Until::TheEnd);
-                assert!(removal.is_exact(), "{scenario:?}: {removal:?}");
-                assert_eq!((removal.stays, removal.returns), (1.0, 0), "{scenario:?}: {removal:?}");
-            }
-        }
-    }
-
-    /// The paper's finding, for memberlist and for Rapid.
-    #[test]
-    fn those_that_answer_now_and_then_are_removed_by_the_steady_rules_alone() {
-        for scenario in [Scenario::FlipFlop, Scenario::LossIn, Scenario::LossOut, Scenario::LossBoth] {
-            let steady = removal(scenario, Detector::steady(), 60, 1, Until::TheEnd);
-            assert!(steady.is_exact(), "{scenario:?}: {steady:?}");
-            assert!(steady.stays > 0.9, "{scenario:?}: {steady:?}");
-            let serf = removal(scenario, Detector::lifeguard(), 60, 1, Until::TheEnd);
-            assert!(serf.stays < 0.5, "{scenario:?}: {serf:?}");
-        }
-    }
-
-    #[test]
     fn a_start_through_one_seed_is_complete() {
         let (took, sizes) = bootstrap(Detector::thane(), 40, 3);
         assert!(took.is_some_and(|seconds| seconds <= 2.0), "{took:?}");
         assert_eq!(sizes, 1, "all know all before anybody is asked");
-    }
-
-    /// Gossip alone misses some; nobody waits for an ordinary exchange of state, which takes up to two minutes at this size. It takes 4 s.
-    #[test]
-    fn many_that_start_at_once_soon_know_all() {
-        for seed in 1..=3 {
-            let (took, _) = bootstrap(Detector::thane(), 200, seed);
-            assert!(took.is_some_and(|seconds| seconds < 15.0), "seed {seed}: {took:?}");
-        }
     }
 }

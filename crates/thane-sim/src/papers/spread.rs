@@ -200,6 +200,7 @@ mod tests {
 
     /// 100 members, nothing lost: the reference's figures, within what 20 runs can say.
     #[test]
+    #[cfg_attr(debug_assertions, ignore = "long")]
     fn an_event_spreads_as_fast_as_serfs_rules_say() {
         let reference = &REFERENCE[1];
         let spreads: Vec<Spread> =

@@ -27,7 +27,7 @@ use crate::world::{Crash, HostId, Observer, ProcessId, World};
 /// The paper's protocol period T'.
 const PERIOD: Duration = Duration::from_secs(2);
 /// e/(e-1): periods until the first detection, in a large group.
-const FIRST_DETECTION: f64 = 1.581_976_706_869_326_4;
+pub const FIRST_DETECTION: f64 = 1.581_976_706_869_326_4;
 /// Sizes of group that are run; the paper's were 6 to 56.
 const SIZES: [usize; 5] = [6, 13, 28, 42, 56];
 /// Figure 4: the processes that join, and for how long they are watched.
@@ -143,7 +143,7 @@ fn start(world: &mut World<Watch>, hosts: &[HostId]) {
 }
 
 /// Periods until a crashed member is pinged for the first time.
-fn first_detection(members: usize, seed: u64) -> f64 {
+pub fn first_detection(members: usize, seed: u64) -> f64 {
     let (mut world, hosts) = group(seed, members, 1, 0.0);
     start(&mut world, &hosts);
     let mut chance = SimRng::new(seed, "crash", 0);
@@ -180,7 +180,7 @@ fn quiet(members: usize, seed: u64) -> (f64, u64) {
 }
 
 /// Probes and those that failed, in a group of 30 whose packets arrive with probability `delivery`.
-fn false_positives(delivery: f64, relays: usize, seed: u64) -> (u64, u64) {
+pub fn false_positives(delivery: f64, relays: usize, seed: u64) -> (u64, u64) {
     let (mut world, hosts) = group(seed, 30, relays, 0.0);
     start(&mut world, &hosts);
     let probes = |world: &World<Watch>| {
@@ -203,7 +203,7 @@ pub fn false_positive_expected(delivery: f64, relays: i32) -> f64 {
 }
 
 /// Figure 4: members that were never declared failed, and the smallest view at the end.
-fn lossy_group(loss: f64, relays: usize, seed: u64) -> (f64, f64) {
+pub fn lossy_group(loss: f64, relays: usize, seed: u64) -> (f64, f64) {
     let (members, watched) = FIGURE_4;
     let (mut world, hosts) = group(seed, members, relays, loss);
     let first = world.addr(hosts[0]);
@@ -352,19 +352,6 @@ fn figure_4_table(repeats: usize, sizes: &[(f64, f64)]) -> PaperTable {
 mod tests {
     use super::*;
 
-    /// Section 3.1: e/(e-1) periods in large groups, a little less in small ones, and no trend beyond.
-    #[test]
-    fn a_crash_is_first_found_when_the_analysis_says() {
-        assert!((periods_expected(100_000) - FIRST_DETECTION).abs() < 1e-4);
-        let seeds = seeds(1, 200);
-        for size in [6, 28] {
-            let found = for_each(&seeds, 2, |seed| first_detection(size, *seed), |_| {});
-            let (ours, expected) = (mean(&found).unwrap(), periods_expected(size));
-            // One period is about the standard deviation; this is three standard errors.
-            assert!((ours - expected).abs() < 0.21, "{size} members: {ours} periods, expected {expected}");
-        }
-    }
-
     /// Figure 2: two messages a period, whatever the size; section 4.3: at most 2n-1 periods between two pings of one member.
     #[test]
     fn the_load_does_not_depend_on_the_size_and_nobody_is_forgotten() {
@@ -372,33 +359,6 @@ mod tests {
             let (load, gap) = quiet(size, 1);
             assert!((load - 2.0).abs() < 0.02, "{size} members: {load} messages a period");
             assert!((size as u64..2 * size as u64).contains(&gap), "{size} members: {gap} periods");
-        }
-    }
-
-    /// Section 3.2, PM(F): the table's values, and what is measured at a packet delivery of 0.95.
-    #[test]
-    fn false_positives_are_as_many_as_the_formula_says() {
-        for (delivery, relays, value) in [(0.95, 1, 2.86e-2), (0.95, 3, 9.84e-4), (0.99, 1, 1.24e-3)] {
-            let ours = false_positive_expected(delivery, relays);
-            assert!((ours / value - 1.0).abs() < 0.01, "{delivery} {relays}: {ours}");
-        }
-        let runs = for_each(&seeds(2, 2), 2, |seed| false_positives(0.95, 1, *seed), |_| {});
-        let (all, failed) = runs.iter().fold((0, 0), |sum, run| (sum.0 + run.0, sum.1 + run.1));
-        let share = false_positive_expected(0.95, 1) / FIRST_DETECTION;
-        let (expected, deviation) = (share * all as f64, (share * (1.0 - share) * all as f64).sqrt());
-        assert!(all > 11_000);
-        assert!(
-            (failed as f64 - expected).abs() < 4.0 * deviation,
-            "{failed} of {all} probes, expected {expected}"
-        );
-    }
-
-    /// Figure 4: with dissemination by infection and suspicion, 12 of 17 stayed stable at 10 % loss.
-    #[test]
-    fn a_group_under_loss_stays_at_least_as_stable_as_published() {
-        let runs = for_each(&seeds(3, 4), 2, |seed| lossy_group(0.1, 1, *seed), |_| {});
-        for (stable, smallest) in runs {
-            assert!(stable >= 12.0 && smallest >= 12.0, "{stable} stable, {smallest} in the smallest view");
         }
     }
 }

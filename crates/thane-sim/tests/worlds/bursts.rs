@@ -92,6 +92,7 @@ fn check(world: &World<Heard>, hosts: &[HostId], senders: usize, count: usize, w
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn every_user_event_that_is_taken_is_heard_by_all() {
     let lossy = Quality { loss: Loss::Uniform(0.02), ..Quality::good() };
     let good = vec![

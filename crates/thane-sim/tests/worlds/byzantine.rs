@@ -84,6 +84,7 @@ fn lied_to(seed: u64, encrypted: bool, has_key: bool, lie: Lie) -> World<Diary> 
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn forged_accusations_are_refuted_and_nobody_is_lost() {
     for seed in 0..5 {
         let world = lied_to(seed, seed % 2 == 0, true, Lie::Forged);
@@ -97,6 +98,7 @@ fn forged_accusations_are_refuted_and_nobody_is_lost() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_name_that_was_taken_is_voted_about_and_the_cluster_gets_over_it() {
     for seed in 0..5 {
         let world = lied_to(40 + seed, seed % 2 == 0, true, Lie::Impersonating);
@@ -118,6 +120,7 @@ fn without_the_key_nothing_is_believed() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn malformed_messages_are_dropped_and_counted() {
     for seed in 0..5 {
         let world = lied_to(10 + seed, seed % 2 == 0, true, Lie::Malformed);
@@ -138,6 +141,7 @@ fn what_was_said_before_moves_nobody() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_same_seed_tells_the_same_lies() {
     let run = |seed| lied_to(seed, false, true, Lie::Forged).trace_hash();
     assert_eq!(run(30), run(30));

@@ -245,6 +245,7 @@ fn believes(name: &'static str, change: impl Fn(&mut thane_core::Member) + Clone
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn views_that_are_wrong_in_the_end_are_caught() {
     let of = |text: String, part: &str| assert!(text.contains(part), "{text:?} does not say {part:?}");
     of(believes("n2", |member| member.status = Status::Failed), "n1 about n2, which runs: failed / alive");
@@ -271,6 +272,7 @@ fn views_that_are_wrong_in_the_end_are_caught() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_crash_that_is_taken_for_a_leave_is_caught() {
     // n3 is made to have crashed: that all call it left is then wrong.
     let text = broken(|_, _, seen| {

@@ -125,6 +125,7 @@ fn a_killed_process_is_known_to_all(nodes: usize, seeds: u64) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_killed_process_is_known_to_few_in_a_quarter_of_serfs_time() {
     for (nodes, seeds) in [(2, 60), (3, 60), (5, 60), (10, 300)] {
         a_killed_process_is_known_to_all(nodes, seeds);
@@ -132,12 +133,14 @@ fn a_killed_process_is_known_to_few_in_a_quarter_of_serfs_time() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_killed_process_is_known_to_many_in_a_quarter_of_serfs_time() {
     a_killed_process_is_known_to_all(50, 32);
     a_killed_process_is_known_to_all(100, 12);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_machine_that_dies_silently_is_found_as_by_serf() {
     let (_, serf) = medians(10, 60, Crash::Machine, |_| Detector::lifeguard());
     let (_, thane) = medians(10, 60, Crash::Machine, |_| Detector::thane());
@@ -145,6 +148,7 @@ fn a_machine_that_dies_silently_is_found_as_by_serf() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_eager_find_a_silent_machine_in_half_of_serfs_time() {
     for nodes in [5, 10] {
         let (_, serf) = medians(nodes, 40, Crash::Machine, |_| Detector::lifeguard());
@@ -195,6 +199,7 @@ fn false_alarms(seed: u64, loss: f64, rules: Detector) -> (usize, usize) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn paused_and_starved_members_are_failed_no_more_often_than_by_serfs_rules() {
     let mut sums = [(0, 0); 2];
     for loss in [0.0, 0.05, 0.2] {

@@ -20,6 +20,7 @@ fn running(shape: Shape) -> Fleet {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn all_promises_hold_under_each_fault() {
     for seed in 0..2 * Fault::ALL.len() as u64 {
         if let Err(violation) = drill(seed, Shape { cells: 6, members: 15 }, Fault::of_seed(seed)) {
@@ -29,11 +30,13 @@ fn all_promises_hold_under_each_fault() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_fleet_is_one_again_after_three_days_in_two_parts() {
     assert_eq!(drill(1, Shape { cells: 3, members: 3 }, Fault::FleetDivided(3 * 24 * 60 * MINUTE)), Ok(()));
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn members_that_start_within_a_minute_are_whole_half_a_minute_later() {
     let mut fleet = Fleet::new(3, Shape { cells: 20, members: 20 }, |_, _| ());
     fleet.start_cold(MINUTE);
@@ -41,6 +44,7 @@ fn members_that_start_within_a_minute_are_whole_half_a_minute_later() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn an_event_of_the_moment_in_which_most_end_reaches_all_survivors_within_30_seconds() {
     let mut fleet = running(Shape { cells: 8, members: 100 });
     fleet.crash_share(0.8, Crash::Process);
@@ -52,6 +56,7 @@ fn an_event_of_the_moment_in_which_most_end_reaches_all_survivors_within_30_seco
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn more_cells_than_streams_are_all_asked() {
     let mut fleet = running(Shape { cells: cells::STREAMS_MAX + 60, members: 1 });
     let search = fleet.search(HostId::numbered(0), "n698").unwrap();
@@ -60,6 +65,7 @@ fn more_cells_than_streams_are_all_asked() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_cell_that_has_ended_is_named_and_silent_after_an_hour() {
     let mut fleet = running(Shape { cells: 3, members: 2 });
     for host in fleet.hosts_of(2) {
@@ -85,6 +91,7 @@ fn a_contact_that_restarts_alone_does_not_swallow_an_event() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn churn_in_a_cell_costs_others_a_few_summaries_a_minute() {
     let mut fleet = running(SMALL);
     let observer = fleet.hosts_of(0)[5];
@@ -154,6 +161,7 @@ fn use_with(bug: Bug) -> Result<(), Violation> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn planted_bugs_break_their_promises() {
     for (bug, promise) in [
         (Bug::ExecutesTwice, Promise::DeliversOnce),

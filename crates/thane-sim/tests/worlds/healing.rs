@@ -30,6 +30,7 @@ fn all_heal(divisions: &[Division]) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn clusters_heal_whatever_the_partition_lasted() {
     let seconds = Duration::from_secs;
     all_heal(&[
@@ -47,6 +48,7 @@ fn clusters_heal_whatever_the_partition_lasted() {
 
 /// Others each time.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn drawn_partitions_heal() {
     let base = RandomState::new().build_hasher().finish() >> 24;
     println!("base {base}");

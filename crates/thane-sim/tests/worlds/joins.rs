@@ -10,6 +10,7 @@ fn knows_all(world: &World, host: HostId, size: usize) -> bool {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn members_that_start_together_know_each_other_after_a_moment() {
     for (size, seeds) in [(3, 30), (5, 30), (20, 10), (50, 10), (100, 3)] {
         for seed in 0..seeds {

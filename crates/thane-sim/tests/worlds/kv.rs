@@ -295,8 +295,17 @@ fn seeds(most: u64) -> std::ops::Range<u64> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn members_end_with_what_the_whole_history_says() {
     for seed in seeds(60) {
+        trouble(seed, 120, None).judge();
+    }
+}
+
+/// The quick tier's sample of the sweep above.
+#[test]
+fn a_few_histories_end_the_same_on_every_member() {
+    for seed in 0..3 {
         trouble(seed, 120, None).judge();
     }
 }
@@ -419,6 +428,7 @@ fn set_back_under_load(seed: u64) -> Vec<String> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn no_acknowledged_write_is_lost_when_a_machine_goes_back() {
     for seed in seeds(40) {
         let wrong = set_back_under_load(seed);
@@ -469,6 +479,7 @@ fn what_was_deleted_and_is_forgotten_is_found() {
 
 /// A month is nothing to a member that was away: there is nothing that expires.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn who_was_away_for_a_month_brings_nothing_back() {
     let mut cluster: Cluster = Cluster::new(2, Quality::good(), &[true, false, true]);
     for key in ["old", "new"] {
@@ -485,6 +496,7 @@ fn who_was_away_for_a_month_brings_nothing_back() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn counters_sets_and_maps_have_what_both_halves_did() {
     for seed in seeds(20) {
         let mut cluster: Cluster = Cluster::new(seed, lossy(), &[true, false, true, false]);
@@ -589,6 +601,7 @@ fn no_clock_ends_the_leases_of_others_or_keeps_its_own() {
 
 /// Two halves write a lot while they are apart. They compare, and have the same.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn two_halves_with_ten_thousand_keys_each_become_one() {
     let mut cluster: Cluster = Cluster::new(4, Quality::good(), &[false; 4]);
     cluster.cut(&[0, 1]);
@@ -612,6 +625,7 @@ fn two_halves_with_ten_thousand_keys_each_become_one() {
 
 /// A few keys with many elements name more writes than fit one message.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_few_sets_with_thousands_of_elements_reach_who_comes_later() {
     let mut cluster = Cluster::new(5, Quality::good(), &[false; 2]);
     cluster.crash(1, Crash::Process);
@@ -638,6 +652,7 @@ fn a_few_sets_with_thousands_of_elements_reach_who_comes_later() {
 
 /// A thousand members, half of them Serf's. The others have a store all the same.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_store_works_across_members_that_do_not_have_it() {
     let mut world: World = World::new(5, Quality::good());
     let add = |at: usize| {

@@ -105,6 +105,7 @@ fn false_alarms_are_found_where_they_must_be() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn events_queries_churn_and_restarts_are_followed() {
     let report = run("nodes=20, events=2, queries=0.5, tag_updates=0.5, duration=30s", 7);
     assert!((50..75).contains(&report.events.len()), "{}", report.events.len());
@@ -149,6 +150,7 @@ fn members_may_differ_in_their_settings() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_same_seed_gives_the_same_run_on_any_number_of_threads() {
     let setup = Setup::parse("nodes=15, loss=5%, events=1, fault=crash 2 at 5s, duration=30s").unwrap();
     let several =
@@ -257,6 +259,7 @@ fn a_member_that_returns_joins_whoever_is_there() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn news_of_those_that_were_cut_off_is_late_and_not_wrong() {
     // For so long that the others declare it failed about when it is over: some before, some after.
     for fault in ["mute", "deaf"] {
@@ -307,6 +310,7 @@ fn slow_and_blocked_members_are_suspected_and_are_not_wronged() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn who_has_the_key_is_believed_for_a_while_and_who_has_not_is_refused() {
     let lied = |without: &str| {
         let report = run(
@@ -345,6 +349,7 @@ fn liars_take_no_number_of_a_member() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn no_scenario_of_the_gallery_breaks_a_rule() {
     for named in lab::GALLERY {
         let report = run(&format!("{}, nodes=16, rules=true", named.name), 23);
@@ -612,6 +617,7 @@ fn the_page_needs_nothing_from_outside_and_has_what_was_measured() {
 
 /// Each rule that a topic can have brings messages to all in the end, at its own price.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn rules_that_end_gossip_are_compared_by_what_they_cost() {
     let gossip = |stop: &str| {
         let report = run(&format!("gossip, nodes=60, loss=10%, duration=20s, stop={stop}"), 3);

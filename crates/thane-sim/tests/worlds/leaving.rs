@@ -87,6 +87,7 @@ fn leaves(members: usize, loss: f64, count: u64) -> Seen {
 /// among eight 2 to 16 failed, 7.7 on average with a standard deviation of 3.3, and 0 to 3 unheard. The limits are far above all that luck
 /// does, and far below what the rule prevents.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_leave_is_seen_as_a_leave_with_few_retransmissions_and_loss() {
     for (members, loss, count, at_most) in [(4, 0.0, 300, 12), (4, 0.05, 300, 12), (8, 0.0, 150, 60)] {
         let seen = leaves(members, loss, count);

@@ -102,6 +102,7 @@ fn recreate(seed: u64, bug: Option<fn() -> Box<dyn Saboteur>>) -> Result<Duratio
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn who_is_made_anew_elsewhere_is_found_by_all_within_seconds() {
     let results: Vec<Result<Duration, String>> =
         some_seeds(200).into_iter().map(|seed| recreate(seed, None)).collect();
@@ -152,6 +153,7 @@ fn a_member_that_does_not_free_its_name_is_found_out() {
 
 /// Two living hosts of one name: one stays, the other stops, and nobody else is disturbed.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn of_two_namesakes_one_stays() {
     for seed in some_seeds(150) {
         let (mut world, hosts) = cluster(seed);

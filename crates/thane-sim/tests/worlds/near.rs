@@ -20,6 +20,7 @@ fn measured(report: &Report, key: &str) -> f64 {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn news_cross_between_regions_in_few_copies_and_are_everywhere_as_soon() {
     let text = "nodes=100, matrix=azure, regions=5, age=5m, events=2, duration=20s";
     for seed in SEEDS {
@@ -36,6 +37,7 @@ fn news_cross_between_regions_in_few_copies_and_are_everywhere_as_soon() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn where_all_are_equally_far_nothing_changes() {
     for text in [
         "nodes=50, events=1, duration=90s, fault=crash 2 at 70s",
@@ -62,6 +64,7 @@ fn with_a_lonely_member() -> Topology {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_lonely_member_hears_as_soon_as_before() {
     for seed in SEEDS {
         let [without, with] = [false, true].map(|near_first| {

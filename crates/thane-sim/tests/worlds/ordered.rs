@@ -150,6 +150,7 @@ impl Cluster {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn all_members_are_told_what_was_decided_in_one_order() {
     for seed in 0..24 {
         let mut rng: SimRng = SimRng::new(seed, "ordered", 0);

@@ -100,6 +100,7 @@ impl Divided {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_605_two_nodes_and_small_clusters_find_each_other_after_three_days() {
     for (seed, size, at, pace) in [(1, 2, 1, 1), (2, 3, 1, 10), (3, 5, 3, 10)] {
         let mut cluster = Divided::new(seed, size, at, pace);
@@ -109,6 +110,7 @@ fn sf_605_two_nodes_and_small_clusters_find_each_other_after_three_days() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_605_fifty_nodes_find_each_other_after_three_days() {
     for (seed, at) in [(4, 25), (5, 1)] {
         let mut cluster = Divided::new(seed, 50, at, 100);
@@ -119,6 +121,7 @@ fn sf_605_fifty_nodes_find_each_other_after_three_days() {
 
 /// Through whom they joined once is long gone, and so are some others.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_605_no_seed_needs_to_be_alive() {
     for (seed, size, at) in [(7, 4, 2), (8, 20, 8)] {
         let mut cluster = Divided::new(seed, size, at, 30);
@@ -132,6 +135,7 @@ fn sf_605_no_seed_needs_to_be_alive() {
 
 /// One side was started anew and knows nobody: the other side finds each of them, be it the small side or the large one.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_605_one_side_that_remembers_is_enough() {
     for (seed, at, fresh) in [(9, 2, 0..2), (10, 2, 2..8), (11, 7, 0..7)] {
         let mut cluster = Divided::new(seed, 8, at, 30);
@@ -146,6 +150,7 @@ fn sf_605_one_side_that_remembers_is_enough() {
 
 /// Longer than a month, after which the lost are asked rarer, but not given up.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_605_forty_days_are_not_too_long() {
     let mut cluster = Divided::new(12, 4, 2, 100);
     cluster.divide(40 * 24 * HOUR);

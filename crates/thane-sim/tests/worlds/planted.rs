@@ -250,6 +250,7 @@ fn a_departed_member_that_comes_back_by_hearsay_is_found() {
 
 /// It goes on believing the worst of another, whatever that one says.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_node_that_never_believes_a_refutation_is_found() {
     let text = broken_by(&Meddles(
         |_, now, node| {
@@ -372,6 +373,7 @@ fn a_key_that_stays_in_one_ring_is_found() {
 
 /// A queue without a limit: a node that floods itself.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_queue_that_grows_without_limit_is_found() {
     #[derive(Debug, Clone)]
     struct Unlimited;

@@ -364,22 +364,26 @@ fn holds(story: Story, seeds: std::ops::Range<u64>) {
 const CRASHES: Story = Story { joins: false, partitions: false, others: false, as_serf: false };
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_448_bursts_of_events_survive_crashes_without_loss_or_repetition() {
     holds(CRASHES, 1..21);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_465_joins_without_replay_and_partitions_cost_no_member_an_event() {
     holds(Story { joins: true, partitions: true, ..CRASHES }, 101..121);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_692_who_returns_takes_what_it_missed_and_who_knows_nothing_takes_no_history() {
     holds(Story { joins: true, others: true, ..CRASHES }, 201..221);
 }
 
 /// The checker is worth something: it catches what a snapshot with the newest time alone does.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_snapshot_that_knows_only_the_newest_time_is_caught() {
     let wrong = faults_of(Story { as_serf: true, ..CRASHES }, 1..16);
     assert!(wrong.iter().any(|fault| fault.contains("never delivered")), "{wrong:?}");

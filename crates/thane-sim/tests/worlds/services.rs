@@ -334,9 +334,18 @@ fn seeds(most: u64) -> std::ops::Range<u64> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn what_an_owner_says_is_the_same_everywhere_in_the_end() {
     for seed in seeds(40) {
         eprintln!("seed {seed}");
+        trouble(seed, 120, |_| {}).settle(SETTLED_MAX);
+    }
+}
+
+/// The quick tier's sample of the sweep above.
+#[test]
+fn a_few_histories_end_the_same_on_every_member() {
+    for seed in 0..3 {
         trouble(seed, 120, |_| {}).settle(SETTLED_MAX);
     }
 }
@@ -385,6 +394,7 @@ fn everybody_hears_of_a_change_within_a_moment() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn who_comes_and_who_comes_back_is_complete_at_once() {
     for seed in seeds(5) {
         let mut cluster =
@@ -504,6 +514,7 @@ fn flap(plant: fn(&mut Services)) -> u64 {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_check_that_flaps_floods_nobody() {
     // For each of 10 members and 100 seconds.
     let most = 2500 * 10 * 100;
@@ -579,6 +590,7 @@ fn a_cluster_without_records_says_nothing() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_large_cluster_at_rest_sends_next_to_nothing() {
     let mut cluster = Cluster::new(1, Quality::good(), &[false; 200]);
     for at in 0..200 {

@@ -51,6 +51,7 @@ fn large_failure() -> Box<thane_sim::Failure> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_planted_bug_in_a_large_mix_shrinks_to_a_few_hosts_and_steps() {
     let shrunk = shrink(large_failure(), &prepare);
     println!("{shrunk}");
@@ -74,6 +75,7 @@ fn a_planted_bug_in_a_large_mix_shrinks_to_a_few_hosts_and_steps() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_sweep_tells_of_a_failure_before_it_shrinks_it() {
     let runs = AtomicUsize::new(0);
     let told = Mutex::new(Vec::new());
@@ -96,6 +98,7 @@ fn a_sweep_tells_of_a_failure_before_it_shrinks_it() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_same_failure_always_shrinks_to_the_same_one() {
     let failure = large_failure();
     assert_eq!(shrink(failure.clone(), &prepare), shrink(failure, &prepare));

@@ -20,6 +20,7 @@ fn fails(world: &World, host: HostId, other: HostId) -> bool {
 
 /// Complaints say nothing to Serf's members, so only those that follow the rule need to find the member out, and nobody's list may suffer.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn half_of_a_cluster_fails_an_unsteady_member_and_all_agree_once_it_is_well() {
     for (seed, number) in [(1, MEMBERS - 1), (2, MEMBERS - 2), (3, MEMBERS - 1)] {
         let mut world = World::new(seed, Quality::good());
@@ -57,6 +58,7 @@ fn half_of_a_cluster_fails_an_unsteady_member_and_all_agree_once_it_is_well() {
 
 /// Fixed seeds, of clusters that are large enough for anybody to complain.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_standard_mix_of_faults_keeps_every_rule_by_other_rules_too() {
     let large = (1..).map(Scenario::draw).filter(|scenario| scenario.parameters.hosts >= 14);
     for (number, mut scenario) in large.take(16).enumerate() {

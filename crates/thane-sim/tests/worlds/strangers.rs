@@ -97,6 +97,7 @@ fn reuse(seed: u64, bug: Option<JoinsWhoeverIsThere>) -> Option<String> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn clusters_stay_apart_when_an_address_passes_from_one_to_the_other() {
     for seed in some_seeds(60) {
         assert_eq!(reuse(seed, None), None, "seed {seed}");

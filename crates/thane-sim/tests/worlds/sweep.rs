@@ -21,6 +21,7 @@ fn fresh() -> u64 {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_standard_mix_of_faults_keeps_every_rule() {
     if let Some(seed) = number("THANE_SIM_SEED") {
         let scenario = Scenario::draw(seed);
@@ -31,8 +32,17 @@ fn the_standard_mix_of_faults_keeps_every_rule() {
         }
         return;
     }
+    keeps_every_rule(number("THANE_SIM_SEEDS").unwrap_or(400) as usize);
+}
+
+/// The quick tier's sample of the sweep above.
+#[test]
+fn a_few_fresh_seeds_keep_every_rule() {
+    keeps_every_rule(4);
+}
+
+fn keeps_every_rule(count: usize) {
     let base = number("THANE_SIM_BASE").unwrap_or_else(fresh);
-    let count = number("THANE_SIM_SEEDS").unwrap_or(400) as usize;
     println!("base {base}: thane sim sweep -seeds {count} -base {base}");
     let summary = sweep(&seeds(base, count), 2, |news| {
         if let News::Failed(failure) = news {
@@ -62,6 +72,7 @@ fn each_fault_fired(summary: &Summary) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_scenario_repeats_bit_for_bit() {
     for seed in seeds(1, 3) {
         let scenario = Scenario::draw(seed);

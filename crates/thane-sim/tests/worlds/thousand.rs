@@ -49,6 +49,7 @@ fn bootstrap(seed: u64) -> (u64, Duration) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_thousand_nodes_join_through_one_seed_and_the_run_repeats_bit_for_bit() {
     let (first, second) = std::thread::scope(|scope| {
         let other = scope.spawn(|| bootstrap(1));

@@ -16,6 +16,7 @@ use thane_sim::{Crash, DiskFault, HostId, Quality, SimRng, World};
 use self::cluster::{Cluster, Reader, TOPIC, ids, lossy, payloads, read_all, rest_of};
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn every_order_holds_where_packets_are_lost_and_members_crash() {
     for seed in 0..12 {
         for (order, token) in [(Order::None, "hash"), (Order::Sender, "ed25519"), (Order::Causal, "hmac")] {
@@ -46,6 +47,7 @@ fn every_order_holds_where_packets_are_lost_and_members_crash() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn topics_go_on_while_a_disk_is_full_and_are_kept_again_afterwards() {
     for seed in 0..10 {
         let equip = |world: &mut World, host: HostId| world.add_disk(host, false);
@@ -112,6 +114,7 @@ fn who_comes_later_gets_what_is_kept_and_long_messages_are_fetched_once() {
 
 /// Without an order nothing shows that a message is missing, but that others have it.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn who_was_cut_off_catches_up_while_others_go_on_publishing() {
     for seed in 0..5 {
         let mut cluster = Cluster::new(seed, Quality::good(), 6);

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+#[cfg(feature = "dns")]
 use super::dns::Kind;
 
 /// Why a name could not be looked up. The first words are those of Go's resolver, which Serf's users know.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum Problem {
     /// The text is no valid name.
+    #[cfg(feature = "dns")]
     #[error("lookup {name}: this is no DNS name: {reason}")]
     NoName { name: String, reason: String },
     /// Numbers that some programs take for an address, each for another one.
@@ -26,24 +28,35 @@ pub(crate) enum Problem {
     #[error("lookup {name}{}: no such host; check the spelling, or ask a DNS server that knows this name", on(.server.as_ref()))]
     NoHost { name: String, server: Option<SocketAddr> },
     /// The name exists, without the requested record.
+    #[cfg(feature = "dns")]
     #[error("lookup {name} on {server}: the name has no {kind} record; {}", kind.remedy())]
     NoRecord { name: String, server: SocketAddr, kind: Kind },
     /// Its owner has marked the service as not offered.
+    #[cfg(feature = "dns")]
     #[error("lookup {name} on {server}: its SRV record says that this service is offered nowhere")]
     NotOffered { name: String, server: SocketAddr },
     /// SRV records, and no host of theirs has an address.
+    #[cfg(feature = "dns")]
     #[error("lookup {name} on {server}: none of the hosts in its SRV records has an address: {first_reason}")]
     NoTarget { name: String, server: SocketAddr, first_reason: String },
     /// The server has refused the query, or failed.
+    #[cfg(feature = "dns")]
     #[error(
         "lookup {name} on {server}: the DNS server answers {answer} for {kind} records; it may not serve this name: ask another one"
     )]
     Refused { name: String, server: SocketAddr, kind: Kind, answer: String },
     /// The server does not answer, or its answer is malformed.
+    #[cfg(feature = "dns")]
     #[error(
         "lookup {name} on {server}: no usable answer for {kind} records: {reason}; is a DNS server there, reachable by UDP and TCP?"
     )]
     Unanswered { name: String, server: SocketAddr, kind: Kind, reason: String },
+    /// The name can only be resolved by the DNS client, which was not compiled in.
+    #[cfg(not(feature = "dns"))]
+    #[error(
+        "lookup {name}: this requires the `dns` feature of the `thane` crate; enable it, or use a host name"
+    )]
+    NoDnsClient { name: String },
     /// None of this machine's DNS servers answers.
     #[error("lookup {name}: the DNS servers of this machine do not answer (see /etc/resolv.conf)")]
     SystemSilent { name: String },
@@ -89,6 +102,7 @@ impl Problem {
     }
 
     /// Whether another server may know better.
+    #[cfg(feature = "dns")]
     pub(super) fn is_the_servers(&self) -> bool {
         matches!(self, Self::Refused { .. } | Self::Unanswered { .. })
     }

@@ -1,6 +1,6 @@
 //! Which DNS servers are asked, and under which full names.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -11,10 +11,6 @@ use super::system;
 
 /// The system's list of DNS servers.
 const SYSTEM_CONFIGURATION: &str = "/etc/resolv.conf";
-/// The port of DNS.
-const DNS_PORT: u16 = 53;
-/// Most servers that may be named.
-pub(crate) const SERVERS_MAX: usize = 8;
 /// Most servers and search domains that are taken from the system's configuration. (glibc: 3 servers. Kubernetes: 32 domains.)
 const SYSTEM_SERVERS_MAX: usize = 3;
 const SUFFIXES_MAX: usize = 32;
@@ -110,45 +106,9 @@ fn configured(text: &str) -> ResolvConf {
     conf
 }
 
-/// Reads `ADDR`, `ADDR:PORT`, `[v6]` or `[v6]:PORT`. `:PORT` is this machine.
-pub(crate) fn parse_server(text: &str) -> Result<SocketAddr, String> {
-    let text = text.trim();
-    if let Ok(addr) = text.parse::<SocketAddr>() {
-        return Ok(addr);
-    }
-    if let Some(Ok(port)) = text.strip_prefix(':').map(str::parse) {
-        return Ok(SocketAddr::from(([127, 0, 0, 1], port)));
-    }
-    let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    bare.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, DNS_PORT)).map_err(|_no_ip| {
-        "it must be an IP address, with a port if that is not 53, such as 127.0.0.1:8600".to_owned()
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn servers_are_addresses_with_or_without_a_port() {
-        for (text, expected) in [
-            ("127.0.0.1", Ok("127.0.0.1:53")),
-            ("127.0.0.1:8600", Ok("127.0.0.1:8600")),
-            ("::1", Ok("[::1]:53")),
-            ("[::1]", Ok("[::1]:53")),
-            ("[::1]:8600", Ok("[::1]:8600")),
-            (" 127.0.0.1 ", Ok("127.0.0.1:53")),
-            (":8600", Ok("127.0.0.1:8600")),
-            ("127.070.0.1", Err(())),
-            ("127.1:53", Err(())),
-            ("dns.example", Err(())),
-            ("127.0.0.1:", Err(())),
-            ("", Err(())),
-        ] {
-            let found = parse_server(text).map(|addr| addr.to_string()).map_err(drop);
-            assert_eq!(found, expected.map(str::to_owned), "{text:?}");
-        }
-    }
 
     #[test]
     fn who_kept_us_waiting_is_asked_last() {

@@ -6,13 +6,12 @@
 //! late answer is stored for the next look-up.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, watch};
 
 use super::{ADDRESSES_MAX, Problem};
 
@@ -107,13 +106,14 @@ fn ask(host: &str) -> Found {
 }
 
 /// Does something that may hang in a thread of its own.
+#[cfg(feature = "dns")]
 pub(super) async fn in_a_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> io::Result<T> {
-    let (tell, told) = oneshot::channel();
+) -> std::io::Result<T> {
+    let (tell, told) = tokio::sync::oneshot::channel();
     // If the caller has stopped waiting, the answer is dropped.
     thread::Builder::new().name("lookup".to_owned()).spawn(move || drop(tell.send(work())))?;
-    told.await.map_err(io::Error::other)
+    told.await.map_err(std::io::Error::other)
 }
 
 fn lock() -> MutexGuard<'static, BTreeMap<String, Answer>> {

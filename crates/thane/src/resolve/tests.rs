@@ -27,3 +27,39 @@ fn the_systems_reasons_become_go_s_and_say_what_to_do() {
         assert_eq!(problem.to_string(), expected);
     }
 }
+
+#[cfg(feature = "dns")]
+#[test]
+fn servers_are_addresses_with_or_without_a_port() {
+    for (text, expected) in [
+        ("127.0.0.1", Ok("127.0.0.1:53")),
+        ("127.0.0.1:8600", Ok("127.0.0.1:8600")),
+        ("::1", Ok("[::1]:53")),
+        ("[::1]", Ok("[::1]:53")),
+        ("[::1]:8600", Ok("[::1]:8600")),
+        (" 127.0.0.1 ", Ok("127.0.0.1:53")),
+        (":8600", Ok("127.0.0.1:8600")),
+        ("127.070.0.1", Err(())),
+        ("127.1:53", Err(())),
+        ("dns.example", Err(())),
+        ("127.0.0.1:", Err(())),
+        ("", Err(())),
+    ] {
+        let found = parse_server(text).map(|addr| addr.to_string()).map_err(drop);
+        assert_eq!(found, expected.map(str::to_owned), "{text:?}");
+    }
+}
+
+#[cfg(not(feature = "dns"))]
+#[tokio::test]
+async fn without_the_dns_feature_a_node_joins_by_host_name_and_rejects_the_rest() {
+    let builder = |name: &str| crate::Node::builder().name(name).bind("127.0.0.1:0");
+    let (a, b) = (builder("a").start().await.unwrap(), builder("b").start().await.unwrap());
+    let joined = b.join([format!("localhost:{}", a.local_addr().port())]).await.unwrap();
+    assert_eq!(joined.contacted, 1);
+
+    let service = b.join(["_serf._tcp.example.com"]).await.unwrap_err().to_string();
+    assert!(service.contains("`dns` feature"), "{service}");
+    let servers = builder("c").dns_servers(["127.0.0.1:8600"]).start().await.unwrap_err().to_string();
+    assert!(servers.contains("`dns` feature"), "{servers}");
+}

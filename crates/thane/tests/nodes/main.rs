@@ -4,19 +4,22 @@
 mod clusters;
 mod delegate;
 mod directory;
+#[cfg(feature = "dns")]
 mod dns;
+#[cfg(feature = "dns")]
 mod dns_server;
 mod hostile;
 mod joined;
 mod keys;
 mod layers;
 mod lifecycle;
+mod loopback;
 mod measurements;
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", feature = "dns"))]
 mod own_network;
 mod queries;
 mod recordings;
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", feature = "dns"))]
 mod resolving;
 mod runtimes;
 mod services;
@@ -24,7 +27,6 @@ mod snapshots;
 mod typed_errors;
 
 use std::future::Future;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use thane::{Builder, Config, Event, Events, Node, Profile, Status};
@@ -49,9 +51,7 @@ fn hasten(config: &mut Config) {
 
 /// A free port of an IP that no other test uses, so that a node gets it again when it comes back.
 fn own_address() -> String {
-    static COUNT: AtomicU32 = AtomicU32::new(1);
-    let (process, number) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-    format!("127.{}.{}.{}:0", 60 + process / 250 % 40, process % 250, number % 250 + 1)
+    format!("{}:0", loopback::fresh_host())
 }
 
 async fn start(name: &str) -> Node {

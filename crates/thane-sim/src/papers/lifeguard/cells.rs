@@ -16,7 +16,7 @@ const BLOCKS_MS: [u64; 6] = [128, 512, 2048, 8192, 16_384, 32_768];
 /// Table III: with how much between, in milliseconds.
 const BETWEEN_MS: [u64; 8] = [1, 4, 16, 64, 256, 1024, 4096, 16_384];
 /// The paper's repeats of each cell.
-pub(super) const REPEATS: usize = 10;
+pub const REPEATS: usize = 10;
 
 /// The sampled numbers of members, each with the number of cells that it stands for.
 const MEMBERS_SAMPLED: [(u64, u32); 3] = [(4, 3), (16, 3), (28, 3)];

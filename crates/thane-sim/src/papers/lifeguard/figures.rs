@@ -57,7 +57,7 @@ pub(super) const PUBLISHED: [Published; 5] = [
 ];
 
 /// Figure 2, read off the plot: false positives of SWIM and of Lifeguard in the 480 runs with so many anomalous members.
-pub(super) const BY_MEMBERS: [(usize, f64, f64); 9] = [
+pub const BY_MEMBERS: [(usize, f64, f64); 9] = [
     (1, 900.0, 18.0),
     (4, 6000.0, 145.0),
     (8, 11_000.0, 110.0),

@@ -13,6 +13,7 @@ use super::cluster::{Cluster, Reader, TOPIC, ids, lossy, payloads, read_all, res
 
 /// Members read on where they were, across crashes of their own, however slow their disks are: each message once.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_place_in_a_topic_outlives_the_process_that_told_it() {
     for seed in 0..20 {
         for (order, token) in [(Order::None, "hash"), (Order::Sender, "ed25519"), (Order::Causal, "hash")] {
@@ -55,6 +56,7 @@ fn a_place_in_a_topic_outlives_the_process_that_told_it() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_reader_gets_all_of_a_burst_or_is_told_how_much_it_missed() {
     for (seed, count, is_slow) in [(0, 20_000, false), (1, 20_000, false), (2, 20_000, true)] {
         let mut cluster = Cluster::new(seed, Quality::good(), 3);
@@ -146,6 +148,7 @@ fn resume(cluster: &mut Cluster, at: usize, from: &mut PortableCursor) -> (Vec<D
 
 /// A subscriber moves from member to member, across a partition and back. What it lacks may have come to the next member long before, or come late.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_subscriber_that_changes_members_reads_each_message_once() {
     for seed in 0..5 {
         for order in [Order::None, Order::Sender, Order::Causal] {

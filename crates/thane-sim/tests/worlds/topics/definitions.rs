@@ -120,6 +120,7 @@ fn changed_by_newcomer(cluster: &mut Cluster) -> Vec<String> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_topic_that_a_newcomer_makes_takes_nothing_from_the_cluster() {
     for seed in 0..20 {
         let mut cluster = with_newcomer(seed, &[]);

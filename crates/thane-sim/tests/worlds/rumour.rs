@@ -1,8 +1,9 @@
-use thane_core::topics::stop::named;
+//! The rules that end gossip, compared with their known figures.
 
-use super::*;
-use crate::Estimate;
-use crate::sweep::seeds;
+use thane_core::topics::stop::{Rule, named};
+use thane_sim::Estimate;
+use thane_sim::rumour::{Cluster, Figures, Run, SERF, measure, spread};
+use thane_sim::sweep::seeds;
 
 /// Runs of each rule, here and where the known figures come from.
 const RUNS: usize = 300;
@@ -17,6 +18,7 @@ fn measured(name: &str, loss: f64) -> Figures {
 
 /// The share that gossip misses, in percent with its own standard error, and the copies that a member sends.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_rules_miss_and_cost_what_is_known_of_them() {
     for (name, loss, missed, missed_error, copies) in [
         ("serf", 0.0, 0.0, 0.0, 18.0),
@@ -46,12 +48,14 @@ fn the_rules_miss_and_cost_what_is_known_of_them() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_message_is_asked_for_again_when_it_was_lost() {
     assert!(measured("push-pull", 0.0).requests.agrees_with(1.0, 0.05));
     assert!(measured("push-pull", 0.25).requests.agrees_with(1.8, 0.05));
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn comparing_reaches_the_rest() {
     for (name, loss, at_least, at_most) in [
         ("saturation", 0.0, 0, 5),

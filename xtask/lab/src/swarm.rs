@@ -1,12 +1,7 @@
 //! `cargo xtask swarm`: do many agents on one machine find each other, and stay together?
 
-use crate::{
-    Outcome,
-    arguments::Arguments,
-    fleet::Fleet,
-    process::{cargo, find, succeeds},
-};
-use anyhow::{Context as _, Result, bail};
+use crate::{Outcome, arguments::Arguments, fleet::Fleet, process::find};
+use anyhow::{Context as _, Result};
 use std::{
     path::PathBuf,
     thread,
@@ -48,13 +43,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 
 /// Builds the release program.
 pub(crate) fn build_release() -> Result<PathBuf> {
-    println!("==> building the release program");
-    if !succeeds(cargo().args(["build", "--release", "--package", "thane-agent"]))? {
-        bail!("the release build failed");
-    }
-    let folder =
-        std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| crate::root().join("target"), PathBuf::from);
-    Ok(folder.join("release/thane"))
+    crate::process::build_agent("release")
 }
 
 /// Waits until all know all, with a line of progress now and then.

@@ -23,13 +23,6 @@ fn main() -> ExitCode {
         million::hold(folder.as_ref());
         return ExitCode::SUCCESS;
     }
-    // Tests of all targets build this too, and run it without `--bench`. Words name the benchmarks that are wanted.
-    let names: Vec<&String> = words.iter().filter(|word: &&String| !word.starts_with('-')).collect();
-    if !words.iter().any(|word: &String| word == "--bench")
-        || !(names.is_empty() || names.iter().any(|name: &&String| "kv".contains(name.as_str())))
-    {
-        return ExitCode::SUCCESS;
-    }
     alone::measure();
     million::measure();
     between::measure();

@@ -9,35 +9,42 @@ use std::{
 };
 
 /// One program that Cargo built from tests.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct TestBinary {
-    pub(super) package: String,
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TestBinary {
+    pub(crate) package: String,
     /// `lib`, the program's name, or that of the file or folder in `tests`.
-    pub(super) target: String,
+    pub(crate) target: String,
     /// Where the package lies; the tests expect to run there.
-    pub(super) folder: PathBuf,
+    pub(crate) folder: PathBuf,
     /// The file that the compiler was given.
-    pub(super) root: PathBuf,
-    pub(super) executable: PathBuf,
+    pub(crate) root: PathBuf,
+    pub(crate) executable: PathBuf,
     /// The tests in it, as `--list` names them.
-    pub(super) tests: Vec<String>,
+    pub(crate) tests: Vec<String>,
+    /// The subset of `tests` that is marked `#[ignore]`.
+    pub(crate) ignored: Vec<String>,
 }
 
 impl TestBinary {
-    /// How a topic names a test of this binary.
-    pub(super) fn full_name(&self, test: &str) -> String {
-        format!("{}/{}::{test}", self.package, self.target)
+    /// `PACKAGE/TARGET`.
+    pub(crate) fn name(&self) -> String {
+        format!("{}/{}", self.package, self.target)
+    }
+
+    /// The name of one of its tests across the workspace: `PACKAGE/TARGET::TEST`.
+    pub(crate) fn full_name(&self, test: &str) -> String {
+        format!("{}::{test}", self.name())
     }
 
     /// A command that runs the binary where its tests expect it.
-    pub(super) fn command(&self) -> Command {
+    pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.executable);
         command.current_dir(&self.folder).env("CARGO_MANIFEST_DIR", &self.folder);
         command
     }
 
     /// The beginning of the names of the tests in this source file, if it belongs to the binary: `a::b::` or nothing.
-    pub(super) fn module_of(&self, file: &Path) -> Option<String> {
+    pub(crate) fn module_of(&self, file: &Path) -> Option<String> {
         if file == self.root {
             return Some(String::new());
         }
@@ -53,7 +60,7 @@ impl TestBinary {
 }
 
 /// Builds all tests and lists them.
-pub(super) fn build() -> Result<Vec<TestBinary>> {
+pub(crate) fn build() -> Result<Vec<TestBinary>> {
     let mut command = cargo();
     // What the compiler says, and how far it is, goes to the person who waits.
     command.args(["test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"]);
@@ -62,12 +69,18 @@ pub(super) fn build() -> Result<Vec<TestBinary>> {
         bail!("`{}` failed: the tests do not build", line_of(&command));
     }
     let messages = String::from_utf8(output.stdout).context("cargo did not print text")?;
-    let mut binaries = messages.lines().filter_map(artifact).collect::<Vec<_>>();
+    let mut binaries = artifacts(&messages);
     binaries.sort_by(|a, b| (&a.package, &a.target).cmp(&(&b.package, &b.target)));
     for binary in &mut binaries {
         binary.tests = listed(&output_of(binary.command().arg("--list"))?);
+        binary.ignored = listed(&output_of(binary.command().args(["--list", "--ignored"]))?);
     }
     Ok(binaries)
+}
+
+/// The test binaries in Cargo's JSON messages. Their tests are not listed yet.
+pub(crate) fn artifacts(messages: &str) -> Vec<TestBinary> {
+    messages.lines().filter_map(artifact).collect()
 }
 
 /// The test binary of which one line of Cargo's output tells, if it does.
@@ -84,6 +97,7 @@ fn artifact(line: &str) -> Option<TestBinary> {
         root: target["src_path"].as_str()?.into(),
         executable: executable.into(),
         tests: Vec::new(),
+        ignored: Vec::new(),
     })
 }
 
@@ -102,8 +116,7 @@ mod tests {
             target: "lib".to_owned(),
             folder: "/r/crates/thane".into(),
             root: root.into(),
-            executable: PathBuf::new(),
-            tests: Vec::new(),
+            ..TestBinary::default()
         }
     }
 

@@ -9,10 +9,6 @@ const BATCH_MIN: Duration = Duration::from_micros(250);
 const ROUNDS: usize = 101;
 
 /// The only place that reads the clock.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the code under test takes time as an input; this measures that code"
-)]
 pub(crate) fn clock() -> Instant {
     Instant::now()
 }

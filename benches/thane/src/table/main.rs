@@ -23,11 +23,6 @@ mod timing;
 const MEMBERS: [usize; 3] = [10, 1_000, 100_000];
 
 fn main() {
-    // Words name the benchmarks that are wanted.
-    let names: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    if !names.is_empty() && !names.iter().any(|name| "table".contains(name.as_str())) {
-        return;
-    }
     let mut noise = None;
     allocation_counter::opt_out(|| {
         let (rows, rounds) = messages::measure();

@@ -1,0 +1,75 @@
+//! The results of the Lifeguard paper.
+
+use std::time::Duration;
+
+use thane_sim::papers::Options;
+use thane_sim::papers::lifeguard::{BY_MEMBERS, Collected, Fault, Grid, REPEATS, ROWS, collect};
+
+/// Interval cells of the sample with so many anomalous members that have nearly all false positives.
+fn cells(members: usize) -> Vec<(Fault, u32)> {
+    let ms = Duration::from_millis;
+    let mut cells = Vec::new();
+    for (block, between, weight) in [
+        (2048, 1, 1),
+        (8192, 1, 1),
+        (8192, 4, 1),
+        (16_384, 1, 1),
+        (16_384, 4, 1),
+        (16_384, 64, 3),
+        (32_768, 4, 2),
+        (32_768, 64, 3),
+    ] {
+        cells.push((Fault { members, block: ms(block), between: Some(ms(between)) }, weight));
+    }
+    cells
+}
+
+/// False positives in all 48 Interval cells with these members: the others have next to none.
+fn in_all_cells(it: &Collected) -> f64 {
+    it.interval.iter().map(|run| f64::from(run.weight) * run.outcome.false_positives as f64).sum()
+}
+
+/// Section 5, Table V and Figure 2: the plain rules come out as published, or nothing here counts.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
+fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely() {
+    let options = Options { repeats: 1, full: false, threads: 2, base: 1 };
+    let block = Duration::from_millis(16_384);
+    let threshold = vec![Fault { members: 32, block, between: None }];
+    let grid = Grid { interval: cells(8), threshold };
+    let collected = collect(&[ROWS[0], ROWS[4]], &grid, &options, &|_, _| {});
+    let (swim, lifeguard) = (&collected[0], &collected[1]);
+    for (name, it, published) in [("SWIM", swim, 12.44), ("Lifeguard", lifeguard, 12.45)] {
+        let median = it.first(0.5).unwrap();
+        assert!(
+            (published - 0.5..published + 0.5).contains(&median),
+            "{name}: median first detection {median} s"
+        );
+    }
+    let (_, all_swim, all_lifeguard) = BY_MEMBERS[2];
+    let expected = all_swim / REPEATS as f64;
+    let ours = in_all_cells(swim);
+    assert!(
+        (expected / 1.5..expected * 1.5).contains(&ours),
+        "SWIM: {ours} false positives, published {expected}"
+    );
+    let share = in_all_cells(lifeguard) / ours;
+    assert!(
+        share < 0.05,
+        "Lifeguard: {share} of SWIM's false positives, published {}",
+        all_lifeguard / all_swim
+    );
+
+    let grid = Grid { interval: cells(32).split_off(4), ..grid };
+    let collected = collect(&[ROWS[5], ROWS[6]], &grid, &options, &|_, _| {});
+    for (name, it, median, latest) in
+        [("Thane", &collected[0], 12.44 + 0.5, 20.0), ("eager", &collected[1], 2.5, 6.0)]
+    {
+        assert!(in_all_cells(it) < 0.5, "{name}: {} false positives", in_all_cells(it));
+        let (first, last) = (it.first(0.5).unwrap(), it.first(1.0).unwrap());
+        assert!(first < median && last < latest, "{name}: first detection {first} s, at most {last} s");
+        // Now and then somebody misses the news, and has it from the next exchange of state: of 128 members each begins one in 90 s.
+        let (most, last) = (it.back(0.9).unwrap(), it.back(1.0).unwrap());
+        assert!(most < 1.0 && last < 180.0, "{name}: 9 of 10 back after {most} s, the last after {last} s");
+    }
+}

@@ -1,0 +1,32 @@
+//! Benchmarks and fault injection with real agents. `cargo xtask` starts this binary, and `cargo xtask help` describes it.
+
+#![allow(clippy::print_stdout, reason = "a chore talks to the person who runs it")]
+
+mod bench;
+mod calibrate;
+mod chaos;
+mod costs;
+mod fleet;
+mod herd;
+mod memory;
+mod order;
+mod swarm;
+
+use anyhow::{Result, bail};
+use std::process::ExitCode;
+use xtask::{Outcome, arguments, clients, process, serf};
+
+fn main() -> ExitCode {
+    xtask::main(run)
+}
+
+fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
+    match arguments.chore().unwrap_or_default().as_str() {
+        "swarm" => swarm::run(arguments),
+        "memory" => memory::run(arguments),
+        "bench" => bench::run(arguments),
+        "chaos" => chaos::run(arguments),
+        "calibrate" => calibrate::run(arguments),
+        unknown => bail!("there is no chore `{unknown}`; see `cargo xtask help`"),
+    }
+}

@@ -1,0 +1,177 @@
+//! Assigns each test to a tier and a lane.
+//!
+//! The input is what the test binaries list, and every test gets exactly one tier, so a new test cannot be forgotten.
+
+use crate::binaries::TestBinary;
+use std::collections::BTreeMap;
+
+/// The test binaries that `--all` rebuilds with optimizations, and the Cargo arguments that select them.
+pub(super) const OPTIMIZED_TARGETS: [(&str, &str); 2] = [
+    ("thane-order/lib", "--package=thane-order --lib"),
+    ("thane-sim/worlds", "--package=thane-sim --test=worlds"),
+];
+
+/// Prefixes of the test binaries that use no sockets and no real clock.
+const DETERMINISTIC: [&str; 4] = ["thane-wire/", "thane-core/", "thane-sim/", "thane-order/lib"];
+
+/// Prefixes of the other test binaries in which a stalled machine cannot explain a failure.
+const NEVER_RETRIED: [&str; 4] = ["fuzz/", "lab/", "thane-storage/", "xtask/"];
+
+const PEERS: &str = "thane-agent/peers";
+const CLIENTS: &str = "thane-agent/clients";
+
+/// The cheapest command that runs a test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tier {
+    Quick,
+    All,
+    /// Client tests that need large downloads or take minutes. CI does not run them.
+    AllClients,
+}
+
+impl Tier {
+    pub(super) fn command(self) -> &'static str {
+        match self {
+            Self::Quick => "cargo xtask test",
+            Self::All => "cargo xtask test --all",
+            Self::AllClients => "cargo xtask clients --all",
+        }
+    }
+}
+
+/// The queue that a test waits in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lane {
+    RealTime,
+    Deterministic,
+    /// Deterministic, and run with an optimized binary.
+    Optimized,
+    /// Real time, once the third-party clients are installed.
+    Clients,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Test<'a> {
+    pub(super) binary: &'a TestBinary,
+    pub(super) name: &'a str,
+}
+
+/// All tests. Small binaries come first, because they tend to hold the longest scenarios.
+pub(super) fn tests(binaries: &[TestBinary]) -> impl Iterator<Item = Test<'_>> {
+    let mut binaries: Vec<_> = binaries.iter().collect();
+    binaries.sort_by_key(|binary| binary.tests.len());
+    binaries.into_iter().flat_map(|binary| binary.tests.iter().map(move |name| Test { binary, name }))
+}
+
+impl Test<'_> {
+    pub(super) fn full_name(&self) -> String {
+        self.binary.full_name(self.name)
+    }
+
+    pub(super) fn tier(&self) -> Tier {
+        let is_ignored = self.binary.ignored.iter().any(|name| name == self.name);
+        match (self.binary.name() == CLIENTS, is_ignored) {
+            (false, false) => Tier::Quick,
+            (false, true) | (true, false) => Tier::All,
+            (true, true) => Tier::AllClients,
+        }
+    }
+
+    /// The test's lane in a run of this tier.
+    pub(super) fn lane(&self, tier: Tier) -> Lane {
+        let binary = self.binary.name();
+        if binary == CLIENTS {
+            Lane::Clients
+        } else if tier == Tier::All && OPTIMIZED_TARGETS.iter().any(|(name, _)| *name == binary) {
+            Lane::Optimized
+        } else if self.is_in(&DETERMINISTIC) {
+            Lane::Deterministic
+        } else {
+            Lane::RealTime
+        }
+    }
+
+    /// Whether a machine that stalls for a few seconds can make the test fail.
+    pub(super) fn depends_on_timing(&self) -> bool {
+        !self.is_in(&DETERMINISTIC) && !self.is_in(&NEVER_RETRIED)
+    }
+
+    pub(super) fn needs_serf(&self) -> bool {
+        self.binary.name() == PEERS
+    }
+
+    fn is_in(&self, prefixes: &[&str]) -> bool {
+        let binary = self.binary.name();
+        prefixes.iter().any(|prefix| binary.starts_with(prefix))
+    }
+}
+
+/// One line for each tier that has tests in `left_out`, with their number in each binary.
+pub(super) fn describe_left_out(left_out: &[Test<'_>]) -> Vec<String> {
+    let mut tiers = BTreeMap::<_, BTreeMap<_, usize>>::new();
+    for test in left_out {
+        *tiers.entry(test.tier()).or_default().entry(test.binary.name()).or_default() += 1;
+    }
+    let describe = |(tier, counts): (Tier, BTreeMap<String, usize>)| {
+        let parts: Vec<_> = counts.iter().map(|(binary, count)| format!("{count} in {binary}")).collect();
+        format!("Tests left to `{}` (see --list): {}", tier.command(), parts.join(", "))
+    };
+    tiers.into_iter().rev().map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn binary(name: &str) -> TestBinary {
+        let (package, target) = name.split_once('/').unwrap();
+        TestBinary {
+            package: package.to_owned(),
+            target: target.to_owned(),
+            tests: vec!["plain".to_owned(), "ignored".to_owned()],
+            ignored: vec!["ignored".to_owned()],
+            ..TestBinary::default()
+        }
+    }
+
+    #[test]
+    fn ci_runs_every_ignored_test_outside_the_clients() {
+        for (name, tiers) in [
+            ("thane-sim/worlds", [Tier::Quick, Tier::All]),
+            ("thane-new/lib", [Tier::Quick, Tier::All]),
+            (PEERS, [Tier::Quick, Tier::All]),
+            (CLIENTS, [Tier::All, Tier::AllClients]),
+        ] {
+            assert_eq!(tests(&[binary(name)]).map(|test| test.tier()).collect::<Vec<_>>(), tiers, "{name}");
+        }
+    }
+
+    #[test]
+    fn tests_with_random_seeds_are_never_retried() {
+        for (name, lanes, is_retried) in [
+            ("thane-core/node", [Lane::Deterministic, Lane::Deterministic], false),
+            ("thane-sim/worlds", [Lane::Deterministic, Lane::Optimized], false),
+            ("thane-order/lib", [Lane::Deterministic, Lane::Optimized], false),
+            ("fuzz/corpus", [Lane::RealTime, Lane::RealTime], false),
+            ("thane-order/cluster", [Lane::RealTime, Lane::RealTime], true),
+            (CLIENTS, [Lane::Clients, Lane::Clients], true),
+        ] {
+            let test = Test { binary: &binary(name), name: "plain" };
+            assert_eq!([Tier::Quick, Tier::All].map(|tier| test.lane(tier)), lanes, "{name}");
+            assert_eq!(test.depends_on_timing(), is_retried, "{name}");
+        }
+    }
+
+    #[test]
+    fn tests_that_are_left_out_are_counted_by_tier_and_binary() {
+        let binaries = [binary("thane-sim/worlds"), binary(CLIENTS)];
+        let left_out: Vec<_> = tests(&binaries).filter(|test| test.tier() > Tier::Quick).collect();
+        assert_eq!(
+            describe_left_out(&left_out),
+            [
+                "Tests left to `cargo xtask clients --all` (see --list): 1 in thane-agent/clients",
+                "Tests left to `cargo xtask test --all` (see --list): 1 in thane-agent/clients, 1 in thane-sim/worlds",
+            ]
+        );
+    }
+}
