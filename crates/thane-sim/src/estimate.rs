@@ -22,8 +22,7 @@ impl Estimate {
     }
 
     /// Whether a figure that others published can be the same number: it is within three standard errors, but for what they rounded.
-    #[cfg(test)]
-    pub(crate) fn agrees_with(self, published: f64, rounded_by: f64) -> bool {
+    pub fn agrees_with(self, published: f64, rounded_by: f64) -> bool {
         (self.mean - published).abs() <= 3.0 * self.error + rounded_by
     }
 }

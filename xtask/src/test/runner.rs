@@ -9,7 +9,8 @@ use anyhow::{Context as _, Result};
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
-    fs, mem,
+    fs::{self, File},
+    mem,
     path::{Path, PathBuf},
     sync::{
         Mutex, MutexGuard, PoisonError,
@@ -33,6 +34,8 @@ pub(super) struct Runner {
     /// Holds the durations, and the logs of running and failed jobs.
     directory: PathBuf,
     state: Mutex<State>,
+    /// Keeps a second run from deleting the logs of this one.
+    _lock: File,
 }
 
 #[derive(Debug, Default)]
@@ -53,12 +56,18 @@ impl Runner {
     }
 
     fn in_directory(directory: PathBuf) -> Result<Self> {
+        fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
+        let lock = File::create(directory.join("lock")).context("cannot create the lock file")?;
+        if lock.try_lock().is_err() {
+            println!("waiting for another `cargo xtask test` that uses {}", directory.display());
+            lock.lock().context("cannot lock the lock file")?;
+        }
         let logs = directory.join("logs");
         // The previous run's logs, if there are any.
         _ = fs::remove_dir_all(&logs);
         fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
         let state = State { durations: read_durations(&directory.join(DURATIONS)), ..State::default() };
-        Ok(Self { started: Instant::now(), directory, state: Mutex::new(state) })
+        Ok(Self { started: Instant::now(), directory, state: Mutex::new(state), _lock: lock })
     }
 
     /// Registers the tests of this run. The run fails unless each of them reports a result.

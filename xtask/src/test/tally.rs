@@ -43,7 +43,7 @@ impl Tally {
         match (job.kind, finished.verdict.clone()) {
             (Kind::Setup, _) => {}
             (Kind::DocTests, Verdict::Passed) => {
-                self.passed += job::passed_counts(&finished.output).sum::<usize>()
+                self.passed += job::passed_counts(&finished.output).sum::<usize>();
             }
             (_, Verdict::Passed) => self.passed += 1,
             (_, Verdict::Skipped(reason)) => self.skipped.entry(reason).or_default().push(name),

@@ -11,11 +11,17 @@ const LEAVES_MAX: usize = 5;
 fn the_exit_code_tells_a_leave_from_an_end_without_one() {
     with_cluster(Profile::Local, |cluster| {
         for kind in BOTH {
-            let interrupted = cluster.agent(kind).start();
+            // Serf prints its banner just before it handles signals. A command takes longer than that gap.
+            let start = || {
+                let agent = cluster.agent(kind).start();
+                agent.own_cli(&["members"]).succeeded();
+                agent
+            };
+            let interrupted = start();
             interrupted.signal("INT");
             assert_eq!(interrupted.wait_for_end(), Some(0));
 
-            let terminated = cluster.agent(kind).start();
+            let terminated = start();
             terminated.signal("TERM");
             assert_eq!(terminated.wait_for_end(), Some(1));
 

@@ -37,7 +37,9 @@ async fn a_service_is_found_everywhere_until_its_member_is_gone() {
         .await;
     };
     let passing = Health::Passing;
-    has(a, &[("b", 1, passing)]).await;
+    for node in [a, c] {
+        has(node, &[("b", 1, passing)]).await;
+    }
     let mut watch = a.services().catalog().watch(Subject::service("Web"));
     c.services().register(web("late", 2), &[]).await.unwrap();
     assert_eq!(found(&c.services()).len(), 2, "it is in the own catalog at once");

@@ -147,7 +147,8 @@ impl Collected {
         quantile(&self.all(|outcome| &outcome.full), share)
     }
 
-    fn back(&self, share: f64) -> Option<f64> {
+    /// A quantile of [`Outcome::back`] over all runs, in seconds.
+    pub fn back(&self, share: f64) -> Option<f64> {
         quantile(&self.all(|outcome| &outcome.back), share)
     }
 
