@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::handlers::Scratch;
@@ -188,14 +189,21 @@ fn nothing_that_was_acknowledged_is_lost_when_an_agent_is_killed() {
             assert!((*written..=*written + 1).contains(&found), "round {round}: {found} of {written}");
             *written = found;
         }
+        let has_written = [const { AtomicBool::new(false) }; WRITERS];
         std::thread::scope(|scope| {
             for (writer, written) in written.iter_mut().enumerate() {
-                let address: &str = &address;
+                let (address, has_written) = (&address, &has_written[writer]);
                 scope.spawn(move || {
                     while writes(address, &format!("{writer}/{written:06}")) {
                         *written += 1;
+                        has_written.store(true, Ordering::Relaxed);
                     }
                 });
+            }
+            // On a busy machine, starting a command takes longer than the pause below.
+            let start = Instant::now();
+            while !has_written.iter().all(|done| done.load(Ordering::Relaxed)) && start.elapsed() < DEADLINE {
+                std::thread::sleep(Duration::from_millis(1));
             }
             std::thread::sleep(Duration::from_millis(10 + round * 7 % 50));
             agent.kill();
