@@ -80,7 +80,9 @@ pub fn agent_error(message: &str) -> Error {
 
 /// Classifies a voter's refusal that has no kind. [`ErrorKind::Disabled`] means that the voter does not know the request.
 pub fn voter_refusal(message: &str) -> Error {
-    let kind = if message.ends_with("the authority has no answer to this") || message == UNKNOWN.to_string() {
+    let kind = if message.ends_with("the authority has no answer to this")
+        || message.ends_with(&UNKNOWN.to_string())
+    {
         ErrorKind::Disabled
     } else if message.ends_with(" is no voter") {
         ErrorKind::NotFound

@@ -179,7 +179,7 @@ codes! {
     InvalidPattern = "invalid-pattern", Invalid;
     /// A cursor into a topic cannot be parsed.
     InvalidCursor = "invalid-cursor", Invalid;
-    /// A gossip key is not valid base64.
+    /// A gossip key is not valid base64, or has an invalid length.
     InvalidGossipKey = "invalid-gossip-key", Invalid;
     /// Some members did not respond to a keyring operation. The others have carried it out.
     KeyringIncomplete = "keyring-incomplete", Conflict;

@@ -2,6 +2,7 @@
 
 mod json;
 
+use thane::consistent::limits::{KEY_BYTES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
 use thane::consistent::{ConsistentError, Pair, SessionId, Step};
 use thane::{Error, ErrorKind, Node};
 use thane_wire::rpc::{ConsistentEdit, ConsistentKey, ReadConsistentKeys, WriteConsistentKeys};
@@ -76,6 +77,12 @@ impl Operation for WriteConsistentKeys {
     const VIEW: View = View::ConsistentKeys;
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        if self.edits.len() > STEPS_MAX {
+            let count = self.edits.len();
+            return Err(Error::invalid(format!(
+                "the transaction has {count} edits, and the maximum is {STEPS_MAX}"
+            )));
+        }
         let steps = self.edits.into_iter().map(step).collect::<Result<_, _>>()?;
         Ok(transact(cx.node(), steps).await?.iter().map(key).collect())
     }
@@ -86,6 +93,9 @@ pub(super) async fn transact(node: &Node, steps: Vec<Step>) -> Result<Vec<Pair>,
 }
 
 fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit) -> Result<Step, Error> {
+    if action != "delete" {
+        check_size(&key, &value)?;
+    }
     let (key, value) = (key.into(), value.into());
     match action.as_str() {
         "put" => Ok(Step::Put { key, value, flags: 0, expects }),
@@ -96,6 +106,23 @@ fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit)
             "consistent keys know no edit {other:?}: put, delete, acquire and release are"
         ))),
     }
+}
+
+/// The voters enforce these limits too, but their refusal does not say which one was exceeded.
+pub(super) fn check_size(key: &str, value: &[u8]) -> Result<(), Error> {
+    if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
+        return Err(Error::invalid(format!(
+            "a key has {} bytes, but must have 1 to {KEY_BYTES_MAX}",
+            key.len()
+        )));
+    }
+    if value.len() > VALUE_BYTES_MAX {
+        let size = value.len();
+        return Err(Error::invalid(format!(
+            "the value of {key:?} has {size} bytes, and the maximum is {VALUE_BYTES_MAX}"
+        )));
+    }
+    Ok(())
 }
 
 pub(crate) fn session_id(text: &str) -> Result<SessionId, Error> {

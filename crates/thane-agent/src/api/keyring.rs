@@ -65,15 +65,20 @@ impl Operation for KeyRequest<'_> {
     async fn run(self, cx: Context<'_>) -> Result<KeyOutcome, Error> {
         info!(target: "agent", "{}", self.log_line());
         let node = cx.node();
-        let report = match self.command()? {
+        let command = self.command()?;
+        let has_valid_length = command.is_ok();
+        let report = match command {
             Err(_length) => refuse_for_all(node, self).await,
             Ok(command) if node.cells().own().is_some() => node.cells().keys(&command).await?,
             Ok(command) => node.keys(command, 0).await?,
         };
-        let error = report.result().err().map(|message| match report.errors {
-            0 => Error::coded(ErrorCode::KeyringIncomplete, message),
-            _ => Error::conflict(message),
-        });
+        let error = match report.result() {
+            Ok(()) => None,
+            Err(message) if !node.stats().await.encrypted => Some(Error::disabled(message)),
+            Err(message) if !has_valid_length => Some(Error::coded(ErrorCode::InvalidGossipKey, message)),
+            Err(message) if report.errors == 0 => Some(Error::coded(ErrorCode::KeyringIncomplete, message)),
+            Err(message) => Some(Error::conflict(message)),
+        };
         Ok(KeyOutcome { reply: to_reply(report, self), error })
     }
 }

@@ -5,15 +5,16 @@ mod json;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane::Error;
+use thane::consistent::limits::{LEASE_MS_MAX, NAME_BYTES_MAX};
 use thane::consistent::{
     Check, ConsistentStore, OnEnd, Pair, Scope, Session, SessionId, Step, Why, lock_key,
 };
+use thane::{Error, ErrorCode, ErrorKind};
 use thane_wire::rpc::{ChangeSession, ListSessions, LockEntry, LockTaken, SessionEntry, TakeLock};
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::json::{AcquiredLock, LockDocument, OpenedSession, SessionDocument};
-use super::consistent::{session_id, transact};
+use super::consistent::{check_size, session_id, transact};
 use super::{Consistency, Context, Operation, View, doubtful_if_stopped};
 
 /// Maximum time that one request waits for a lock.
@@ -37,7 +38,12 @@ impl Operation for OpenSession {
     async fn run(self, cx: Context<'_>) -> Result<SessionId, Error> {
         let (Self { name, lease_ms }, member) = (self, cx.node().name().to_owned());
         let session = Session { name, member, lease_ms, on_end: OnEnd::Delete, ..Session::default() };
-        cx.node().consistent_kv().await?.open_session(session).await.map_err(doubtful_if_stopped)
+        cx.node().consistent_kv().await?.open_session(session).await.map_err(|error| match error.refusal() {
+            Some(Why::Invalid) => Error::invalid(format!(
+                "invalid session: the name may have up to {NAME_BYTES_MAX} bytes and no control characters, and the lease up to {LEASE_MS_MAX} ms"
+            )),
+            _ => doubtful_if_stopped(error),
+        })
     }
 }
 
@@ -137,6 +143,7 @@ impl Operation for TakeLock {
     async fn run(self, cx: Context<'_>) -> Result<LockTaken, Error> {
         let Self { name, session, value, wait_ns } = self;
         let (session, key) = (session_id(&session)?, lock_key(&name));
+        check_size(&key, &value)?;
         let kv = cx.node().consistent_kv().await?;
         let until = Instant::now() + Duration::from_nanos(wait_ns).min(WAIT_MAX);
         let mut changes = kv.changes(Scope::Key(key.to_string()));
@@ -149,6 +156,12 @@ impl Operation for TakeLock {
                 }
                 Err(error) if matches!(error.refusal(), Some(Why::Held | Why::Delayed)) => {
                     if timeout_at(until, changes.next()).await.is_err() {
+                        if kv.read(|store| store.session(session).is_none()) {
+                            return Err(Error::coded(
+                                ErrorCode::UnknownSession,
+                                Why::NoSession(session).to_string(),
+                            ));
+                        }
                         let holder = kv.get(&key).map(|pair| pair.value.to_vec()).unwrap_or_default();
                         return Ok(LockTaken { fence: 0, holder });
                     }
@@ -179,7 +192,7 @@ impl Operation for ReleaseLock<'_> {
         ];
         match transact(cx.node(), steps).await {
             Ok(_) => Ok(()),
-            Err(error) if error.kind() == thane::ErrorKind::NotFound => {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
                 Err(Error::conflict(Why::NotHeld.to_string()))
             }
             Err(error) => Err(error),

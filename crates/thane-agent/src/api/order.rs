@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thane::topics::authority::{Answer, Card, Change, Question, Voter, VoterStatus, service};
-use thane::{Error, Node};
+use thane::{Error, ErrorCode, ErrorKind, Node};
 use thane_wire::rpc::{ChangeOrder, OrderStatus, OrderVoter};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -141,7 +141,12 @@ impl Operation for ChangeVoters {
         for group in 0..card.groups {
             match &self.0 {
                 Change::Lead(member) => lead(node, &card, group, member).await?,
-                change => ask(node, group, change).await?,
+                change @ Change::Add(member) => {
+                    if let Err(error) = ask(node, group, change).await {
+                        return Err(explain_failed_add(node, member, error).await);
+                    }
+                }
+                change @ Change::Remove(_) => ask(node, group, change).await?,
             }
         }
         Ok(())
@@ -165,6 +170,17 @@ impl Operation for ChangeOrder {
             }
         };
         ChangeVoters(change).run(cx).await
+    }
+}
+
+/// The leader cannot tell a member that does not respond from a name that does not exist.
+async fn explain_failed_add(node: &Node, name: &str, error: Error) -> Error {
+    if error.kind() == ErrorKind::Unreachable
+        && node.members().await.iter().all(|member| *member.name != *name)
+    {
+        Error::coded(ErrorCode::UnknownMember, error.message())
+    } else {
+        error
     }
 }
 
@@ -193,7 +209,7 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
             tokio::time::sleep(LOOK).await;
         };
         let Some(leader) = voters.iter().find(|it| it.state == "leads").map(|it| it.member.as_str()) else {
-            return Err(Error::unavailable(format!(
+            return Err(Error::in_doubt(format!(
                 "{member} does not lead, and nobody else does; see 'thane order status'"
             )));
         };

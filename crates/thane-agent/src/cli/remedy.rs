@@ -39,8 +39,10 @@ fn for_kind(kind: ErrorKind) -> (Exit, Option<&'static str>) {
         | ErrorKind::Disabled
         | ErrorKind::Overloaded
         | ErrorKind::Internal => (Exit::Failure, None),
+        // This must not recommend running the command again: its earlier requests, or those to other cells, may have
+        // succeeded.
         ErrorKind::Unavailable | ErrorKind::Unreachable => {
-            (Exit::Failure, Some("It is safe to try again. If the error persists, run 'thane doctor'."))
+            (Exit::Failure, Some("If this error persists, run 'thane doctor'."))
         }
         ErrorKind::InDoubt => {
             (Exit::Failure, Some("The request may have taken effect. Check the result before you repeat it."))
@@ -100,7 +102,7 @@ mod tests {
             Some("'thane members' lists the names.")
         );
         let stopped = Error::coded(ErrorCode::Stopped, "stopped");
-        assert!(hint(stopped.clone()).unwrap().starts_with("It is safe to try again"));
+        assert!(hint(stopped.clone()).unwrap().contains("thane doctor"));
         assert!(hint(stopped.with_kind(ErrorKind::InDoubt)).unwrap().contains("may have taken effect"));
     }
 

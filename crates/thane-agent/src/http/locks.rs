@@ -86,9 +86,11 @@ pub(super) async fn acquire(mut caller: Caller, Path(name): Path<String>, reques
     }
     let (value, wait_ns) = (request.payload()?, wait.as_nanos() as u64);
     match caller.call(TakeLock { name: name.clone(), session: session.to_owned(), value, wait_ns }).await? {
-        LockTaken { fence: 0, .. } => {
-            Err(Error::coded(ErrorCode::LockHeld, format!("Another session holds the lock '{name}'.")).into())
-        }
+        LockTaken { fence: 0, .. } => Err(Error::coded(
+            ErrorCode::LockHeld,
+            format!("The lock '{name}' is held by another session, or is in its lock delay."),
+        )
+        .into()),
         LockTaken { fence, .. } => document(&AcquiredLock { name: &name, session, fence }),
     }
 }

@@ -236,7 +236,8 @@ impl<M: Member> RaftGroup<M> {
         if self.network.call(name, successor, &VoterRequest::TimeoutNow, RPC_TIMEOUT).await
             != Ok(VoterResponse::Yes)
         {
-            return Err(Error::unreachable(format!("{name} does not answer")));
+            // A successor that is only paused still acts on the request when it resumes.
+            return Err(Error::in_doubt(format!("{name} does not answer")));
         }
         self.transfers_leadership.store(true, Ordering::Relaxed);
         self.raft.runtime_config().heartbeat(false);

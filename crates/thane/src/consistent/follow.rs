@@ -4,8 +4,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::Error;
 use thane_core::consistent::{ConsistentStore, limits};
+use thane_core::{Error, ErrorKind};
+use thane_wire::legacy_errors::voter_refusal;
 use tokio::sync::watch;
 
 use super::{ConsistentError, PATIENCE, Replica};
@@ -79,9 +80,9 @@ impl Node {
         }
         let problem = state.borrow().clone().err().unwrap_or_default();
         let problem = self.missing_authority().await.unwrap_or(problem);
-        Err(self
-            .layer_error(Error::unavailable(format!("there are no consistent keys yet: {problem}")))
-            .into())
+        let is_voter_too_old = voter_refusal(&problem).kind() == ErrorKind::Disabled;
+        let kind = if is_voter_too_old { ErrorKind::Disabled } else { ErrorKind::Unavailable };
+        Err(self.layer_error(Error::new(kind, format!("there are no consistent keys yet: {problem}"))).into())
     }
 
     /// Begins to follow the voters, unless this node does so already.

@@ -142,7 +142,7 @@ impl Topic {
                 Err(mpsc::error::TrySendError::Closed(_)) => false,
             };
             if !is_sent {
-                let error = CommandError::NotYet { what: "messages", retry_after: PAUSE };
+                let error = self.node.not_queued(&queue, "messages");
                 return Some(Err(self.failed_after(first.as_ref(), error)));
             }
             match outcome.await {
@@ -244,11 +244,18 @@ impl Node {
     /// # Errors
     /// When it was not decided, or nobody knows. The text says which.
     pub(crate) async fn decide(&self, command: Bytes) -> Result<u64, CommandError> {
+        if command.len() > MESSAGE_BYTES_MAX {
+            let size = command.len();
+            return Err(self.layer_error(Error::invalid(format!(
+                "the transaction has {size} bytes, and the maximum is {MESSAGE_BYTES_MAX}; split it"
+            ))));
+        }
         let (reply, outcome) = oneshot::channel();
         let (topic, payloads, since) = (KEYS.into(), vec![command], Instant::now());
         let waiting = Waiting { topic, key: None, payloads, since, reply };
-        if !matches!(self.within(PATIENCE, self.order_queue().send(waiting)).await, Some(Ok(()))) {
-            return Err(CommandError::NotYet { what: "commands", retry_after: PAUSE });
+        let queue = self.order_queue();
+        if !matches!(self.within(PATIENCE, queue.send(waiting)).await, Some(Ok(()))) {
+            return Err(self.not_queued(&queue, "commands"));
         }
         outcome.await.map_err(|_dropped| CommandError::Stopped)?.map(|published| published.first)
     }
@@ -262,6 +269,15 @@ impl Node {
             other => Err(CommandError::Layer(format!(
                 "the voters answered {other:?}: a bug in thane, please report it"
             ))),
+        }
+    }
+
+    /// The error for a call that did not get into the queue, which is either full or gone with the node.
+    fn not_queued(&self, queue: &mpsc::Sender<Waiting>, what: &'static str) -> CommandError {
+        if queue.is_closed() || self.inner.stopped.borrow().is_some() {
+            CommandError::Stopped
+        } else {
+            CommandError::NotYet { what, retry_after: PAUSE }
         }
     }
 

@@ -69,11 +69,13 @@ pub(crate) struct ConsistentEditDocument {
 impl ConsistentEditDocument {
     pub(crate) fn edit(self) -> Result<ConsistentEdit, Error> {
         let Self { key, action, value, base64, session, cas } = self;
-        // The voters would ignore the condition, and the client would believe that it had been checked.
-        if cas.is_some() && !session.is_empty() {
-            return Err(Error::invalid(
-                "an edit has both \"cas\" and \"session\"; \"cas\" is for put and delete only",
-            ));
+        // The voters would ignore the surplus field, and the client would believe that it guards the write.
+        let uses_session = matches!(action.as_str(), "acquire" | "release");
+        if uses_session && cas.is_some() {
+            return Err(Error::invalid(format!("the action {action:?} does not take \"cas\"")));
+        }
+        if !uses_session && !session.is_empty() {
+            return Err(Error::invalid(format!("the action {action:?} does not take \"session\"")));
         }
         let value = base64.map_or_else(|| Ok(value.into_bytes()), |text| decoded(&text))?;
         Ok(ConsistentEdit { key, action, value, session, expects: cas.as_deref().map(version).transpose()? })

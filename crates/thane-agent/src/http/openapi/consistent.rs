@@ -96,7 +96,9 @@ fn sessions(api: &mut Document) {
         .errors("in-doubt");
     api.get(session, "Get a session").with(reads).returns(named("LockSession")).errors("not-found");
     api.put(session, "Renew a session's lease").with(no_content).errors("not-found in-doubt");
-    api.delete(session, "End a session, and free its locks").with(no_content).errors("not-found in-doubt");
+    api.delete(session, "End a session, and delete the keys that it holds")
+        .with(no_content)
+        .errors("not-found in-doubt");
 }
 
 fn locks(api: &mut Document) {

@@ -37,7 +37,7 @@ fn takes_key(operation: &mut Operation) {
 }
 
 fn keyring_change(operation: &mut Operation) {
-    operation.with(takes_key).requires_body().errors("conflict");
+    operation.with(takes_key).requires_body().errors("conflict disabled");
 }
 
 fn schemas(api: &mut Document) {

@@ -55,12 +55,16 @@ fn errors_name_their_kind_and_their_code() {
         ("POST", "events/deploy", &"x".repeat(2000), (400, "invalid", "event-too-large")),
         ("POST", "keyring", "???", (400, "invalid", "invalid-gossip-key")),
         ("POST", "join", r#"{"addresses": ["127.0.0.1:1"]}"#, (502, "unreachable", "join-failed")),
+        ("POST", "keyring", "cg8StVXbQJ0gPvMd9o7yrg==", (501, "disabled", "")),
+        ("PUT", "consistent/%ff", "", (400, "invalid", "")),
         ("GET", "cells", "", (501, "disabled", "")),
         ("GET", "shared/a", "", (501, "disabled", "")),
         ("GET", "coordinates/nobody", "", (404, "not-found", "")),
     ] {
         assert_eq!(alpha.ask(method, path, body).error(), expected, "{method} {path}");
     }
+    let encrypted = Served::start(35, &["-node=beta", "-encrypt=cg8StVXbQJ0gPvMd9o7yrg=="]);
+    assert_eq!(encrypted.ask("POST", "keyring", "YQ==").error(), (400, "invalid", "invalid-gossip-key"));
     assert_eq!(alpha.get("coordinates/alpha")["vec"].as_array().map(Vec::len), Some(8));
 }
 
@@ -77,6 +81,7 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
     a.until_ok("POST", "topics/ledger/messages");
     a.until_ok("PUT", "consistent/limit");
     assert_eq!(a.ask("DELETE", "order/voters/nobody", "").error(), (404, "not-found", ""));
+    assert_eq!(a.ask("PUT", "order/voters/nobody", "").error(), (404, "not-found", "unknown-member"));
     assert_eq!(a.ask("PUT", "order/voters/b", "").error(), (409, "conflict", ""));
 
     let messages = json!([{"text": "valid"}, {"text": "x".repeat((1 << 20) + 1)}]).to_string();
@@ -120,7 +125,7 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
         read.args(["kv", "-consistent", "get", "limit"]).env("SERF_RPC_ADDR", a.agent.address("RPC addr"));
     let output = read.output().unwrap();
     assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("It is safe to try again"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("run 'thane doctor'"), "{output:?}");
 }
 
 #[test]

@@ -60,6 +60,8 @@ fn consistent_keys_are_written_conditionally_and_in_transactions() {
         json!([{"key": "db/bytes", "base64": "/w==", "version": version}])
     );
     assert_eq!(a.get("consistent")[1]["value"], "x");
+    let large = json!(vec![json!({"key": "large", "action": "put", "value": "x".repeat(400_000)}); 3]);
+    assert_eq!(a.ask("POST", "consistent", &large.to_string()).error(), (400, "invalid", ""));
     a.change("DELETE", "consistent/other", "");
     assert_eq!(a.get("consistent").as_array().unwrap().len(), 1);
 }
@@ -115,6 +117,9 @@ fn a_session_that_is_not_renewed_loses_its_lock() {
         a.ask("PUT", &format!("sessions/{lapsing}"), "").error(),
         (404, "not-found", "unknown-session")
     );
+    let waiter = a.open_session("lease=2s");
+    let waited = a.ask("PUT", &format!("locks/job?session={waiter}&wait=8s"), "");
+    assert_eq!(waited.error(), (404, "not-found", "unknown-session"));
 }
 
 #[test]
@@ -129,6 +134,21 @@ fn invalid_requests_for_locks_are_rejected_before_the_voters_are_asked() {
         ("PUT", "locks/job", "", "'session' is required"),
         ("PUT", &format!("locks/job?session={session}&wait=1m"), "", "the maximum is 30s"),
         ("POST", "consistent", r#"[{"key": "a", "action": "count"}]"#, "no edit \"count\""),
+        (
+            "POST",
+            "consistent",
+            r#"[{"key": "a", "action": "put", "session": "s"}]"#,
+            "does not take \"session\"",
+        ),
+        ("POST", "consistent", r#"[{"key": "a", "action": "acquire", "cas": "0"}]"#, "does not take \"cas\""),
+        ("POST", "consistent", r#"[{"key": "", "action": "put"}]"#, "must have 1 to 1024"),
+        (
+            "POST",
+            "consistent",
+            &json!(vec![json!({"key": "a", "action": "put"}); 65]).to_string(),
+            "65 edits",
+        ),
+        ("PUT", "consistent/a", &"x".repeat(600_000), "has 600000 bytes"),
     ] {
         let answer = alone.ask(method, path, body);
         assert!(answer.status == 400 && answer.body.contains(message), "{method} {path}: {answer:?}");
