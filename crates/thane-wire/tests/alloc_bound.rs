@@ -1,10 +1,9 @@
 //! Hostile bytes never cost more memory than `limits` states. This is a program of its own because it replaces the
-//! allocator to count what is held, and one test because a second would be counted too.
+//! allocator to count what is held.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use bytes::Bytes;
-use peak_alloc::PeakAlloc;
 use thane_wire::gossip::{Message, NodeState, kind};
 use thane_wire::limits::{
     PACKET_MEMORY_FIXED, PACKET_MEMORY_PER_BYTE, STREAM_EXPANDED_BYTES_MAX, STREAM_MEMORY_EXPANSION,
@@ -14,17 +13,10 @@ use thane_wire::packet::Checksum;
 use thane_wire::stream::{self, Role, StreamDecoder};
 use thane_wire::{Codec, CodecConfig, Key, Keyring};
 
-#[global_allocator]
-static ALLOCATOR: PeakAlloc = PeakAlloc;
-
-/// Most bytes held at once while `work` runs, beyond what was held before.
+/// Maximum number of bytes that `work` holds at one time. Only this thread counts, because the test harness allocates on
+/// its own thread whenever it is scheduled.
 fn peak<T>(work: impl FnOnce() -> T) -> usize {
-    ALLOCATOR.reset_peak_usage();
-    let before = ALLOCATOR.current_usage();
-    let result = work();
-    let peak = ALLOCATOR.peak_usage() - before;
-    drop(result);
-    peak
+    allocation_counter::measure(|| drop(work())).bytes_max as usize
 }
 
 fn plain() -> Codec {
