@@ -97,6 +97,7 @@ mod entry;
 mod event;
 mod filter;
 mod formulas;
+mod freshness;
 mod identity;
 mod input;
 mod interner;
@@ -144,6 +145,7 @@ pub use event::{
     AnswerWay, Cause, Change, Comparison, DroppedPacket, Event, Evidence, LastAnswer, Path, ProbeFailure,
     Relay, TcpProbe, UserEvent,
 };
+pub use freshness::Freshness;
 pub use input::{Answer, Input};
 pub use interner::Interner;
 pub use measure::{Measure, Measurement, Measurements};

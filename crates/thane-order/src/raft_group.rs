@@ -6,6 +6,7 @@ mod consistent_keys;
 mod election;
 mod membership;
 mod proposals;
+mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -152,6 +153,7 @@ impl<M: Member> RaftGroup<M> {
         tasks.spawn(Arc::clone(&raft_group).order(waiting));
         tasks.spawn(Arc::clone(&raft_group).run_elections());
         tasks.spawn(Arc::clone(&raft_group).maintain());
+        tasks.spawn(Arc::clone(&raft_group).keep_replica());
         tasks.spawn(Arc::clone(&raft_group).keep_sessions());
         Ok(raft_group)
     }

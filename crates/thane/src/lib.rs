@@ -136,11 +136,11 @@ pub use thane_core::Layer;
 pub use thane_core::{
     AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CoalesceConfig, CommandError, Comparison, Config,
     ConfigError, Coordinate, Counters, Delegate, Detector, DroppedPacket, Error, ErrorCode, ErrorKind,
-    Evidence, ExchangeError, JoinFailure, Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring, LastAnswer,
-    Level, LifeState, Measure, Measurement, Measurements, Member, MemberEventKind, NAME_BYTES_MAX,
-    NETWORKS_MAX, NETWORKS_TAG, Network, Notice, Path, Pattern, PatternError, Periods, ProbeFailure, Prune,
-    Relay, Replay, State, Stats, Status, StopReason, Subsystem, Tags, TcpProbe, Time, USER_EVENT_BYTES_MAX,
-    UnknownDetector, UserEvent, Versions, Veto, announced_tags, shared_network,
+    Evidence, ExchangeError, Freshness, JoinFailure, Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring,
+    LastAnswer, Level, LifeState, Measure, Measurement, Measurements, Member, MemberEventKind,
+    NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, Notice, Path, Pattern, PatternError, Periods,
+    ProbeFailure, Prune, Relay, Replay, State, Stats, Status, StopReason, Subsystem, Tags, TcpProbe, Time,
+    USER_EVENT_BYTES_MAX, UnknownDetector, UserEvent, Versions, Veto, announced_tags, shared_network,
 };
 
 /// Causes of events in words.

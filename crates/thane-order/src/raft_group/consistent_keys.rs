@@ -6,22 +6,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane::consistent::{Command, ConsistentStore, Position, Session, SessionId};
+use thane::consistent::{Command, Position};
 use thane::topics::authority::{Answer, KEYS_TOPIC, Question, service};
 use tokio::time::{Instant, timeout};
 
 use super::{Metrics, RPC_TIMEOUT, RaftGroup};
-use crate::leases::Leases;
 use crate::member::{Member, PlantedBug};
 use crate::network::PART_BYTES;
 use crate::types::{COMMANDS, LogCommand, VoterRequest, VoterResponse};
 
-/// How often the leader looks for sessions that are over.
+/// How often a voter checks whether its replica can be served.
 const LOOK: Duration = Duration::from_millis(100);
-/// How often it looks for members that have failed with a session, in multiples of [`LOOK`].
-const LOOKS_FOR_MEMBERS: u64 = 5;
-/// The check of a session that stands for the health of its member, as in Consul.
-const MEMBER_CHECK: &str = "serfHealth";
 /// A restarted voter has applications wait so long for what others have decided meanwhile. Then they read what its disk has.
 const CATCH_UP: Duration = Duration::from_secs(5);
 /// A member that follows waits so long for a command.
@@ -105,55 +100,20 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Decides commands of the leader itself.
-    async fn decide(&self, commands: Vec<Command>, above: u64) -> bool {
+    pub(super) async fn decide(&self, commands: Vec<Command>, above: u64) -> bool {
         let own = commands.iter().map(Command::encode).collect();
         let time = self.member.clock();
         self.write(LogCommand::Decide { time, proposals: Vec::new(), own, above }).await.is_ok()
     }
 
-    /// Ends sessions and lock delays that are over, and gives this member's applications their replica.
-    pub(super) async fn keep_sessions(self: Arc<Self>) {
-        let mut leases = Leases::default();
+    /// Gives this member's applications their replica.
+    pub(super) async fn keep_replica(self: Arc<Self>) {
         let (begun, mut is_provided) = (Instant::now(), false);
-        for look in 0_u64.. {
+        loop {
             tokio::time::sleep(LOOK).await;
-            let metrics = self.metrics();
-            self.provide(&metrics, begun, &mut is_provided).await;
+            self.provide(&self.metrics(), begun, &mut is_provided).await;
             lock(&self.keys.snapshot).take_if(|(.., used)| used.elapsed() > SNAPSHOT_KEPT);
-            let is_used = self.shared.replica.revision() > 0;
-            if !is_used || self.cannot_lead().is_some() || self.cannot_decide().is_some() {
-                // A successor begins to measure anew, and so does a leader after an outage, in which nobody could renew a session.
-                leases = Leases::default();
-                continue;
-            }
-            let mut due = self.shared.replica.read(|store| leases.due(store, Instant::now()));
-            if self.member.has_bug(PlantedBug::EndsSessionsByClock) {
-                let now = self.member.clock();
-                due = self.shared.replica.read(|store| {
-                    let is_over = |it: &Session| now.saturating_sub(it.since) > it.lease_ms;
-                    store.sessions().filter(|(_, it)| is_over(it)).map(|(id, _)| Command::End(id)).collect()
-                });
-            }
-            if look % LOOKS_FOR_MEMBERS == 0 {
-                due.extend(self.sessions_of_lost_members().await.into_iter().map(Command::End));
-            }
-            if !due.is_empty() {
-                // If it fails, the next round tries again.
-                _ = self.decide(due, 0).await;
-            }
         }
-    }
-
-    async fn sessions_of_lost_members(&self) -> Vec<SessionId> {
-        let bound = self.shared.replica.read(|store: &ConsistentStore| {
-            let sessions = store.sessions().filter(|(_, it)| it.checks.iter().any(|it| it == MEMBER_CHECK));
-            sessions.map(|(id, it)| (id, it.member.clone())).collect::<Vec<_>>()
-        });
-        if bound.is_empty() {
-            return Vec::new();
-        }
-        let lost = self.member.lost(bound.iter().map(|(_, member)| member.clone()).collect()).await;
-        bound.into_iter().filter(|(_, member)| lost.contains(member)).map(|(id, _)| id).collect()
     }
 
     /// Has this member's applications read its replica, as long as this voter belongs to the group.

@@ -1,0 +1,54 @@
+//! How current a member's copy of replicated data is.
+
+use std::fmt;
+use std::time::Duration;
+
+/// The state of a replicated view, such as the consistent keys or the store.
+///
+/// An empty result from a view that is still loading would look like a fact, so every entrance checks this before it reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Freshness {
+    /// The view has not caught up since the process started. Its contents must not be served.
+    #[default]
+    Loading,
+    /// The view is in contact with its source.
+    Current,
+    /// The view has lost its source, and may be missing changes.
+    Stale {
+        /// The time since the view was last known to be current.
+        age: Duration,
+    },
+}
+
+impl Freshness {
+    /// Returns `"loading"`, `"current"` or `"stale"`, the names used in JSON and in metric labels.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Loading => "loading",
+            Self::Current => "current",
+            Self::Stale { .. } => "stale",
+        }
+    }
+
+    /// Returns whether the view may be read at all.
+    pub const fn is_loaded(self) -> bool {
+        !matches!(self, Self::Loading)
+    }
+
+    /// Returns the age of a stale view, or zero.
+    pub const fn age(self) -> Duration {
+        match self {
+            Self::Stale { age } => age,
+            Self::Loading | Self::Current => Duration::ZERO,
+        }
+    }
+}
+
+impl fmt::Display for Freshness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stale { age } => write!(f, "stale for {} s", age.as_secs()),
+            Self::Loading | Self::Current => f.write_str(self.name()),
+        }
+    }
+}

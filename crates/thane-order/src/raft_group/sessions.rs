@@ -1,0 +1,61 @@
+//! The leader's supervision of sessions and lock delays.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::consistent::{Command, ConsistentStore, Session, SessionId};
+use tokio::time::Instant;
+
+use super::RaftGroup;
+use crate::leases::Leases;
+use crate::member::{Member, PlantedBug};
+
+/// How often the leader looks for sessions that are over.
+const LOOK: Duration = Duration::from_millis(100);
+/// How often it looks for members that have failed with a session, in multiples of [`LOOK`].
+const LOOKS_FOR_MEMBERS: u64 = 5;
+/// The check of a session that stands for the health of its member, as in Consul.
+const MEMBER_CHECK: &str = "serfHealth";
+
+impl<M: Member> RaftGroup<M> {
+    /// Ends sessions and lock delays that are over.
+    pub(super) async fn keep_sessions(self: Arc<Self>) {
+        let mut leases = Leases::default();
+        for look in 0_u64.. {
+            tokio::time::sleep(LOOK).await;
+            let is_used = self.shared.replica.revision() > 0;
+            if !is_used || self.cannot_lead().is_some() || self.cannot_decide().is_some() {
+                // A successor begins to measure anew, and so does a leader after an outage, in which nobody could renew a session.
+                leases = Leases::default();
+                continue;
+            }
+            let mut due = self.shared.replica.read(|store| leases.due(store, Instant::now()));
+            if self.member.has_bug(PlantedBug::EndsSessionsByClock) {
+                let now = self.member.clock();
+                due = self.shared.replica.read(|store| {
+                    let is_over = |it: &Session| now.saturating_sub(it.since) > it.lease_ms;
+                    store.sessions().filter(|(_, it)| is_over(it)).map(|(id, _)| Command::End(id)).collect()
+                });
+            }
+            if look % LOOKS_FOR_MEMBERS == 0 {
+                due.extend(self.sessions_of_lost_members().await.into_iter().map(Command::End));
+            }
+            if !due.is_empty() {
+                // If it fails, the next round tries again.
+                _ = self.decide(due, 0).await;
+            }
+        }
+    }
+
+    async fn sessions_of_lost_members(&self) -> Vec<SessionId> {
+        let bound = self.shared.replica.read(|store: &ConsistentStore| {
+            let sessions = store.sessions().filter(|(_, it)| it.checks.iter().any(|it| it == MEMBER_CHECK));
+            sessions.map(|(id, it)| (id, it.member.clone())).collect::<Vec<_>>()
+        });
+        if bound.is_empty() {
+            return Vec::new();
+        }
+        let lost = self.member.lost(bound.iter().map(|(_, member)| member.clone()).collect()).await;
+        bound.into_iter().filter(|(_, member)| lost.contains(member)).map(|(id, _)| id).collect()
+    }
+}
