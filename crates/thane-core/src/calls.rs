@@ -6,6 +6,7 @@
 //! The application sends [commands](Command), and receives requests and responses as [`Told`].
 
 mod callers;
+mod reconnect;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -15,6 +16,8 @@ use bytes::Bytes;
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Byte, Last, wire};
 
+use self::reconnect::Attempts;
+pub use self::reconnect::Reconnect;
 use crate::command::{self, execute_encoded};
 use crate::config;
 use crate::layer::{Layer, LayerContext, Refused, Talk};
@@ -122,6 +125,7 @@ pub struct Calls {
     /// Lines on which calls wait, and the ping of the last look has no answer yet.
     silent: BTreeSet<StreamId>,
     looks: bool,
+    reconnects: Attempts,
 }
 
 /// A message between members.
@@ -278,6 +282,10 @@ impl Layer for Calls {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        if let Some(reconnect) = Reconnect::decode(command) {
+            self.reconnects.start(cx, &reconnect);
+            return Ok(Bytes::new());
+        }
         execute_encoded::<Command>(self, cx, command)
     }
 

@@ -163,6 +163,11 @@ impl ConsistentStore {
         self.epochs.includes(position, self.revision)
     }
 
+    /// Returns whether this history jumps over the revision. A client that has seen such a revision read it before the voters were restored.
+    pub fn skips(&self, revision: u64) -> bool {
+        self.epochs.skips(revision)
+    }
+
     /// The value of a key, and who holds it as a lock.
     pub fn get(&self, key: &str) -> Option<&Pair> {
         self.pairs.get(key)

@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane::Status;
 use thane::calls::{Call, CallError};
-use thane::consistent::Replica;
 use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus};
 use thane::{CommandError, Node};
 use tokio::sync::mpsc;
@@ -46,8 +45,8 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// The Unix time in milliseconds.
     fn clock(&self) -> u64;
 
-    /// Gives applications of this member the consistent keys, as this voter knows them. `None`: they have to ask another voter.
-    fn provide_replica(&self, replica: Option<Replica>);
+    /// Starts this member's view of the consistent keys, which follows this voter.
+    fn load_consistent_keys(&self);
 
     /// Those of these members that have failed or left.
     fn lost(&self, members: BTreeSet<String>) -> impl Future<Output = BTreeSet<String>> + Send;
@@ -80,6 +79,8 @@ pub(crate) enum PlantedBug {
     EndsSessionsByClock,
     /// Revisions do not rise above the leader's clock after a backup.
     FencesFall,
+    /// A voter sends its snapshot to a member that is ahead of it.
+    RewindsFollowers,
 }
 
 /// The answer to a member if the voter need not be asked: the caller uses another name, or proposals are suspended.
@@ -147,8 +148,8 @@ impl Member for Node {
         u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn provide_replica(&self, replica: Option<Replica>) {
-        Self::provide_replica(self, replica);
+    fn load_consistent_keys(&self) {
+        Self::load_consistent_keys(self);
     }
 
     async fn lost(&self, members: BTreeSet<String>) -> BTreeSet<String> {

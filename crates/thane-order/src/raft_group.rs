@@ -2,10 +2,13 @@
 
 mod access_control;
 mod client_write;
+mod confirmation;
 mod consistent_keys;
 mod election;
+mod followers;
 mod membership;
 mod proposals;
+mod requests;
 mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +28,9 @@ use tokio::time::{Instant, timeout};
 
 use self::access_control::Callers;
 pub(crate) use self::access_control::is_voter_elsewhere;
+use self::confirmation::Confirmations;
 use self::consistent_keys::KeysState;
+use self::followers::Snapshots;
 use crate::disk::{Content, Disk};
 use crate::log::Log;
 use crate::member::{IncomingCall, Member};
@@ -77,6 +82,8 @@ pub(crate) struct RaftGroup<M> {
     transfers_leadership: AtomicBool,
     callers: Callers,
     keys: KeysState,
+    confirmations: Confirmations,
+    snapshots: Snapshots,
     /// The state of a snapshot of which some parts have arrived, with its id.
     incoming_snapshot: Mutex<(String, BytesMut)>,
     /// Raft allows one change of the membership at a time.
@@ -143,6 +150,8 @@ impl<M: Member> RaftGroup<M> {
             transfers_leadership: AtomicBool::new(false),
             callers: Callers::default(),
             keys: KeysState::default(),
+            confirmations: Confirmations::default(),
+            snapshots: Snapshots::default(),
             incoming_snapshot: Mutex::default(),
             membership_lock: tokio::sync::Mutex::default(),
             given_up: watch::Sender::default(),
@@ -153,7 +162,7 @@ impl<M: Member> RaftGroup<M> {
         tasks.spawn(Arc::clone(&raft_group).order(waiting));
         tasks.spawn(Arc::clone(&raft_group).run_elections());
         tasks.spawn(Arc::clone(&raft_group).maintain());
-        tasks.spawn(Arc::clone(&raft_group).keep_replica());
+        tasks.spawn(Arc::clone(&raft_group).maintain_followers());
         tasks.spawn(Arc::clone(&raft_group).keep_sessions());
         Ok(raft_group)
     }

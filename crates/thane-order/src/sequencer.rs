@@ -20,7 +20,7 @@ pub(crate) const SESSIONS_MAX: usize = 2048;
 /// Topics whose next number is remembered. A cluster has at most 1,024 at one time, so most others were deleted.
 pub(crate) const TOPICS_MAX: usize = 8192;
 /// A leader's clock cannot bring revisions beyond this one. Programs in JavaScript lose precision above twice as much.
-const REVISION_JUMP_MAX: u64 = 1 << 52;
+pub(crate) const REVISION_JUMP_MAX: u64 = 1 << 52;
 /// Topics that one proposal may have messages for.
 pub(crate) const PROPOSAL_TOPICS_MAX: usize = 8;
 

@@ -189,7 +189,6 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
     let problem =
         failures.join_next().await.and_then(Result::ok).unwrap_or_else(|| "it has stopped".to_owned());
     tasks.shutdown().await;
-    member.provide_replica(None);
     for raft_group in raft_groups {
         _ = raft_group.raft.shutdown().await;
     }

@@ -2,10 +2,12 @@
 //! not flushed. A checker compares the history with the guarantees of a total order.
 
 mod disks;
+mod freshness;
 mod hosts;
 mod intruder;
 mod keys;
 mod publishers;
+mod views;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -18,8 +20,9 @@ use thane_sim::check::order::{Wanted, one_order};
 
 use self::hosts::{Bug, World};
 use self::intruder::{INTRUDER, INTRUDER_DISK, disk_of, intrude, requests, send};
-use self::keys::{Seen, fence, use_keys};
+use self::keys::{HOMES, Seen, use_keys};
 use self::publishers::{Publisher, publish};
+use self::views::NON_VOTERS;
 use crate::member::PlantedBug;
 use crate::types::{VoterRequest, VoterResponse};
 
@@ -31,7 +34,7 @@ const MEMBERS: [&str; 4] = ["a", "b", "c", "d"];
 const FAULTS: Duration = Duration::from_secs(15);
 const PEACE: Duration = Duration::from_secs(12);
 const PUBLISHERS: u32 = 4;
-const CLIENTS: u32 = 3;
+const CLIENTS: u32 = HOMES.len() as u32;
 /// Without faults, each voter must be able to lead, and to commit, within this time.
 const LEADS_WITHIN: Duration = Duration::from_secs(8);
 
@@ -46,7 +49,7 @@ struct Run {
 async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool) {
     let name = MEMBERS[rng.below(MEMBERS.len())];
     let while_it_lasts = Duration::from_millis(rng.between(50, 3000) as u64);
-    let what = rng.below(17);
+    let what = rng.below(22);
     world.note(&|| format!("fault {what} at {name} for {while_it_lasts:?}"));
     match what {
         0..=2 => {
@@ -112,6 +115,31 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
             };
             tokio::join!(change(world, wanted), fails);
             world.start(&leader);
+        }
+        16 | 17 => {
+            // The members without a vote still reach this voter. Long cuts make its replica stale.
+            if what == 16 {
+                world.cut(&[name], &MEMBERS);
+            }
+            world.cut(&MEMBERS, &[name]);
+            tokio::time::sleep(while_it_lasts * 2).await;
+            world.heal();
+        }
+        18 => {
+            world.cut(&NON_VOTERS, &[name]);
+            tokio::time::sleep(while_it_lasts).await;
+            world.heal();
+        }
+        19 | 20 => {
+            let member = NON_VOTERS[rng.below(NON_VOTERS.len())];
+            if what == 19 {
+                world.crash(member);
+                world.start(member);
+            } else {
+                world.cut_off(Some(member));
+                tokio::time::sleep(while_it_lasts * 2).await;
+                world.cut_off(None);
+            }
         }
         _ => {
             world.lose(rng.unit() * 0.3);
@@ -238,7 +266,7 @@ async fn leaders_cut_off(world: &Arc<World>) -> bool {
 
 async fn run(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> bool) -> Run {
     let world = World::new(seed, bug, &MEMBERS);
-    for it in MEMBERS {
+    for it in MEMBERS.into_iter().chain(NON_VOTERS) {
         world.start(it);
     }
     let publishers: Vec<_> =
@@ -261,6 +289,10 @@ async fn run(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> bool)
     }
     let operations = seen.history.len();
     wrong.extend(seen.wrong());
+    wrong.extend(world.views.wrong());
+    if is_to_recover {
+        wrong.extend(world.views.lagging());
+    }
     let heard = world.told();
     wrong.extend(one_order(&wanted, &heard));
     Run { acknowledged: wanted.iter().filter(|it| it.acknowledged.is_some()).count(), operations, wrong }
@@ -382,6 +414,9 @@ fn planted_bugs_are_caught() {
         (Bug::InVoters(PlantedBug::LeavesChangesHalfDone), "half done"),
         (Bug::InVoters(PlantedBug::ReadsWithoutQuorum), "fit no order"),
         (Bug::InVoters(PlantedBug::EndsSessionsByClock), "has the lock"),
+        (Bug::InVoters(PlantedBug::RewindsFollowers), "went back in time"),
+        (Bug::ServesWhileLoading, "went back in time"),
+        (Bug::IsNeverStale, "claims to be current"),
     ] {
         let seeds = seeds(2000);
         let caught = simulate_all(seeds.clone(), bug, |run| {
@@ -390,32 +425,6 @@ fn planted_bugs_are_caught() {
         println!("{bug:?}: {:?} of {seeds:?}", caught.keys());
         assert!(!caught.is_empty(), "{bug:?} was not caught from seed {} on", seeds.start);
     }
-}
-
-#[test]
-fn fences_rise_after_all_voters_went_back_to_a_backup() {
-    let fences = async |bug| {
-        let (world, _) = three_voters(bug).await;
-        let mut fences = vec![fence(&world, "first").await.expect("the lock is free")];
-        let backups = VOTERS.map(|it| world.disk(it).backup());
-        for name in ["second", "third"] {
-            fences.push(fence(&world, name).await.expect("the lock is free"));
-        }
-        for it in VOTERS {
-            world.crash(it);
-        }
-        for (voter, backup) in VOTERS.iter().zip(backups) {
-            world.disk(voter).restore(backup);
-            world.start(voter);
-        }
-        tokio::time::sleep(PEACE).await;
-        fences.push(fence(&world, "fourth").await.expect("the lock is free"));
-        fences
-    };
-    let rising = in_virtual_time(fences(Bug::None));
-    assert!(rising.is_sorted_by(|a, b| a < b), "{rising:?}");
-    let falling = in_virtual_time(fences(Bug::InVoters(PlantedBug::FencesFall)));
-    assert!(!falling.is_sorted_by(|a, b| a < b), "the planted bug was not caught: {falling:?}");
 }
 
 #[test]
@@ -471,7 +480,7 @@ fn a_voter_that_ended_between_two_writes_of_an_earlier_version_returns() {
 /// Starts three voters that have committed a message. The other members do not run yet.
 async fn three_voters(bug: Bug) -> (Arc<World>, Publisher) {
     let world = World::new(1, bug, &["a", "b", "c", "d", "e"]);
-    for it in VOTERS {
+    for it in VOTERS.into_iter().chain(NON_VOTERS) {
         world.start(it);
     }
     let mut publisher = Publisher::new(&world, "publisher", 0);

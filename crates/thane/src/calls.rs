@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use thane_core::calls::{BODY_BYTES_MAX, WAITING_MAX};
-use thane_core::calls::{Command, Status, Told};
+use thane_core::calls::{Command, Reconnect, Status, Told};
 use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
@@ -284,6 +284,12 @@ impl Node {
             Some((Status::Unreached, _)) => Err(CallError::NotSent(format!("{member} cannot be reached"))),
             Some((Status::Broken, _)) | None => Err(CallError::NoAnswer(member)),
         }
+    }
+
+    /// Starts to rejoin one of these members, at most once per second.
+    pub(crate) async fn reconnect(&self, members: Vec<String>) {
+        // It only fails if the node has stopped, which the caller's next call reports.
+        _ = self.command_layer(thane_core::calls::NUMBER, Reconnect { members }.encode()).await;
     }
 
     /// Answers calls to the service of this number from now on. Whoever did so before gets no more.

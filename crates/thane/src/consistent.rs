@@ -16,18 +16,23 @@
 //! * An [`Election`] chooses one leader, and tells all members who that is.
 //! * [`ConsistentKv`] reads and writes keys with compare-and-set and transactions.
 //!
-//! Writes need a majority of the voters. Each member that uses consistent keys has a replica of them, from which it reads at once, also while it is cut off.
-//! [`ConsistentKv::catch_up`] makes the next read linearizable. For keys that must be writable at any time, take [`kv`](crate::kv).
+//! Writes need a majority of the voters. Each member that uses consistent keys keeps a replica and reads from it, even while it is cut off.
+//! [`ConsistentKv::freshness`] reports whether that replica is current, and [`ConsistentKv::catch_up`] makes the next read linearizable. For keys
+//! that must stay writable in a partition, use [`kv`](crate::kv).
 //!
 //! Voters run the crate `thane-order`. Other members only need [`Builder::topics`](crate::Builder::topics).
 
+mod deletions;
 mod election;
 mod follow;
+mod follower;
 mod kv;
 mod lease;
 mod lock;
 mod replica;
 mod scopes;
+mod unchanged;
+mod view;
 
 use std::time::Duration;
 
@@ -40,10 +45,15 @@ use thiserror::Error;
 
 pub use self::election::{Election, Leader};
 pub(crate) use self::follow::Replicas;
+#[doc(hidden)]
+pub use self::follower::Lane;
 pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
 pub use self::replica::Replica;
 pub use self::scopes::{Changes, Scope};
+pub use self::unchanged::IdenticalCas;
+#[doc(hidden)]
+pub use self::view::{Link, View};
 
 /// How long a read or a write waits for this member's replica.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -59,7 +69,9 @@ pub enum ConsistentError {
     #[error(transparent)]
     Undecided(#[from] CommandError),
     /// It was decided, but this member does not know the outcome: its replica is too far behind.
-    #[error("it was decided, but this member has not heard how; read the key")]
+    #[error(
+        "the request was committed, but its result has not reached this member; read the key to find out"
+    )]
     Unheard,
     /// The lock was not free in time.
     #[error("the lock was not free within {0:?}")]

@@ -643,6 +643,8 @@ impl Node {
     pub(crate) async fn within<T>(&self, patience: Duration, what: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(what);
         tokio::select! {
+            // The timer is a task, which a future that is ready does not need.
+            biased;
             done = &mut what => Some(done),
             _ = self.pause_until(Instant::now() + patience) => None,
         }

@@ -3,8 +3,8 @@
 mod json;
 
 use thane::consistent::limits::{KEY_BYTES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
-use thane::consistent::{ConsistentError, Pair, SessionId, Step};
-use thane::{Error, ErrorKind, Node};
+use thane::consistent::{Pair, SessionId, Step};
+use thane::{Error, Node};
 use thane_wire::rpc::{ConsistentEdit, ConsistentKey, ReadConsistentKeys, WriteConsistentKeys};
 
 pub(crate) use self::json::{ConsistentEditDocument, ConsistentKeyDocument, WrittenKey};
@@ -17,11 +17,7 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// Waits until this agent's replica has every write that was acknowledged before the call.
 pub(super) async fn catch_up(node: &Node) -> Result<(), Error> {
-    node.consistent_kv().await?.catch_up().await.map_err(|error| match error {
-        // A read changes nothing, so it is never in doubt.
-        ConsistentError::Unheard => Error::from(error).with_kind(ErrorKind::Unavailable),
-        error => error.into(),
-    })
+    Ok(node.consistent_kv().await?.catch_up().await?)
 }
 
 /// Reads one key, or one page of the keys with a prefix.

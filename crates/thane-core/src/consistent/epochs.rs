@@ -59,6 +59,10 @@ impl Epochs {
         (self.all[at].0.first..=last).contains(&position.revision)
     }
 
+    pub(super) fn skips(&self, revision: u64) -> bool {
+        self.all.iter().any(|(epoch, before)| *before < revision && revision < epoch.first)
+    }
+
     pub(super) fn to_list(&self) -> Vec<(Epoch, u64)> {
         self.all.iter().copied().collect()
     }

@@ -14,9 +14,10 @@ use serde_json::json;
 use thane::{Member, Status};
 
 use super::blocking;
+use super::consistent::status;
 use super::records::node_id;
 use crate::params::Name;
-use crate::{Api, ApiError, Params};
+use crate::{Api, ApiError, KeysFrom, Params};
 
 pub(crate) fn routes() -> Router<Api> {
     Router::new()
@@ -164,11 +165,18 @@ async fn reload(State(api): State<Api>) -> Result<(), ApiError> {
 }
 
 async fn leader(State(api): State<Api>) -> Result<Response, ApiError> {
-    blocking::json(&api.node().advertise_addr().to_string())
+    match api.settings().keys {
+        KeysFrom::Order => status::leader(api.node()).await,
+        // The store has no leader, and clients wait until this route names one.
+        KeysFrom::Store => blocking::json(&api.node().advertise_addr().to_string()),
+    }
 }
 
 async fn peers(State(api): State<Api>) -> Result<Response, ApiError> {
-    blocking::json(&[api.node().advertise_addr().to_string()])
+    match api.settings().keys {
+        KeysFrom::Order => status::peers(api.node()).await,
+        KeysFrom::Store => blocking::json(&[api.node().advertise_addr().to_string()]),
+    }
 }
 
 /// Keeps the elements of an object by ID that fit the filter of a request.

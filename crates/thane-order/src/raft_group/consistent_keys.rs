@@ -1,30 +1,26 @@
-//! Consistent keys: the duties of the leader, and answers for members that follow this voter.
+//! The leader's duties for the consistent keys: starting an epoch, and committing its own commands.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use thane::consistent::{Command, Position};
-use thane::topics::authority::{Answer, KEYS_TOPIC, Question, service};
-use tokio::time::{Instant, timeout};
+use thane::consistent::Command;
+use thane::topics::authority::Answer;
+use tokio::time::timeout;
 
-use super::{Metrics, RPC_TIMEOUT, RaftGroup};
+use super::{RPC_TIMEOUT, RaftGroup};
 use crate::member::{Member, PlantedBug};
-use crate::network::PART_BYTES;
+use crate::sequencer::REVISION_JUMP_MAX;
 use crate::types::{COMMANDS, LogCommand, VoterRequest, VoterResponse};
 
-/// How often a voter checks whether its replica can be served.
-const LOOK: Duration = Duration::from_millis(100);
-/// A restarted voter has applications wait so long for what others have decided meanwhile. Then they read what its disk has.
-const CATCH_UP: Duration = Duration::from_secs(5);
-/// A member that follows waits so long for a command.
-const FOLLOW_MAX: Duration = Duration::from_secs(20);
-/// How long an encoded snapshot is kept for members that receive it.
-const SNAPSHOT_KEPT: Duration = Duration::from_secs(30);
+/// How far an epoch starts above the last known revision when the clock is no help. It covers commands that nobody remembers.
+const REVISION_GAP: u64 = 1 << 27;
+/// How long a leader waits after its own start before it starts an epoch. If it was restored, members report higher revisions meanwhile.
+const REPORTS_DUE: Duration = Duration::from_secs(2);
+/// Maximum time for applying the entries of earlier terms.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The state of a group's consistent keys beside the replicated one.
+/// The state of the consistent keys that is not replicated.
 #[derive(Debug, Default)]
 pub(super) struct KeysState {
     /// The term in which this leader has begun its epoch.
@@ -32,26 +28,48 @@ pub(super) struct KeysState {
     /// Why it cannot begin one.
     problem: Mutex<Option<String>>,
     begins: tokio::sync::Mutex<()>,
-    /// Whether the replica has caught up since this voter started.
-    is_current: AtomicBool,
-    /// A snapshot that members receive: its revision, and when it was last asked for.
-    snapshot: Mutex<Option<(u64, Bytes, Instant)>>,
+    /// The highest revision that any member has reported.
+    reported: AtomicU64,
 }
 
-fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
     it.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Returns the revision above which an epoch starts, so that fencing tokens rise even if the voters were restored from a backup.
+///
+/// The clock in microseconds rises faster than revisions do, so it is normally above everything that was lost. That no longer holds once a
+/// leader's clock has been ahead.
+fn epoch_floor(clock_ms: u64, known_revision: u64) -> u64 {
+    let clock = clock_ms.saturating_mul(1000);
+    if known_revision < clock { clock } else { known_revision.saturating_add(REVISION_GAP) }
+}
+
 impl<M: Member> RaftGroup<M> {
-    /// Why this leader takes no commands for the consistent keys, if it does not.
-    ///
-    /// Each leader begins an epoch first, with revisions above its clock in microseconds. So fencing numbers rise even if the voters have gone back to a backup.
+    /// Records the highest revision that a member has seen.
+    pub(super) fn note_reported(&self, revision: u64) {
+        // No epoch could start above a higher one, so the leader would never stop trying.
+        if revision < REVISION_JUMP_MAX - REVISION_GAP && !self.member.has_bug(PlantedBug::FencesFall) {
+            self.keys.reported.fetch_max(revision, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn highest_revision(&self) -> u64 {
+        self.keys.reported.load(Ordering::Relaxed).max(self.shared.replica.revision())
+    }
+
+    fn has_epoch(&self, term: u64) -> bool {
+        self.keys.term.load(Ordering::Relaxed) == term
+            && self.keys.reported.load(Ordering::Relaxed) <= self.shared.replica.revision()
+    }
+
+    /// Returns why this leader accepts no commands for the consistent keys yet, and starts its epoch if that is the reason.
     pub(super) fn cannot_decide(self: &Arc<Self>) -> Option<Answer> {
         if self.group > 0 {
             return Some(Answer::Refused("the first group decides consistent keys".to_owned()));
         }
         let term = self.raft.metrics().borrow().current_term;
-        if self.keys.term.load(Ordering::Relaxed) == term {
+        if self.has_epoch(term) {
             return None;
         }
         tokio::spawn(Arc::clone(self).begin_epoch(term));
@@ -60,20 +78,26 @@ impl<M: Member> RaftGroup<M> {
 
     async fn begin_epoch(self: Arc<Self>, term: u64) {
         let Ok(_one_at_a_time) = self.keys.begins.try_lock() else { return };
-        if self.keys.term.load(Ordering::Relaxed) == term {
+        // The decisions below need every committed command.
+        let is_applied = matches!(timeout(APPLY_TIMEOUT, self.raft.ensure_linearizable()).await, Ok(Ok(_)));
+        if !is_applied || self.has_epoch(term) {
             return;
         }
-        if self.shared.replica.revision() == 0 {
-            let problem = self.earlier_voter().await;
-            lock(&self.keys.problem).clone_from(&problem);
-            if problem.is_some() {
-                return;
-            }
+        let is_used = self.shared.replica.revision() > 0;
+        let problem = if is_used { None } else { self.earlier_voter().await };
+        lock(&self.keys.problem).clone_from(&problem);
+        if problem.is_some() {
+            return;
         }
-        let clock = if self.member.has_bug(PlantedBug::FencesFall) { 0 } else { self.member.clock() };
+        if is_used {
+            tokio::time::sleep_until(self.since + REPORTS_DUE).await;
+        }
+        let clock = self.member.clock();
         let id = [self.own, term, clock].map(u64::to_be_bytes).concat();
         let lead = Command::Lead { epoch: thane_wire::gossip::digest(&id) };
-        if self.decide(vec![lead], clock.saturating_mul(1000)).await {
+        let has_bug = self.member.has_bug(PlantedBug::FencesFall);
+        let above = if has_bug { 0 } else { epoch_floor(clock, self.highest_revision()) };
+        if self.decide(vec![lead], above).await {
             self.keys.term.store(term, Ordering::Relaxed);
         }
     }
@@ -104,86 +128,5 @@ impl<M: Member> RaftGroup<M> {
         let own = commands.iter().map(Command::encode).collect();
         let time = self.member.clock();
         self.write(LogCommand::Decide { time, proposals: Vec::new(), own, above }).await.is_ok()
-    }
-
-    /// Gives this member's applications their replica.
-    pub(super) async fn keep_replica(self: Arc<Self>) {
-        let (begun, mut is_provided) = (Instant::now(), false);
-        loop {
-            tokio::time::sleep(LOOK).await;
-            self.provide(&self.metrics(), begun, &mut is_provided).await;
-            lock(&self.keys.snapshot).take_if(|(.., used)| used.elapsed() > SNAPSHOT_KEPT);
-        }
-    }
-
-    /// Has this member's applications read its replica, as long as this voter belongs to the group.
-    async fn provide(&self, metrics: &Metrics, begun: Instant, is_provided: &mut bool) {
-        let takes_part = metrics.membership_config.membership().get_node(&self.own).is_some();
-        if *is_provided == takes_part || self.group > 0 {
-            return;
-        }
-        if !takes_part {
-            self.member.provide_replica(None);
-        } else if self.is_current().await || begun.elapsed() > CATCH_UP {
-            self.member.provide_replica(Some(self.shared.replica.clone()));
-        } else {
-            return;
-        }
-        *is_provided = takes_part;
-    }
-
-    /// Whether the replica has all that was decided before this voter started.
-    async fn is_current(&self) -> bool {
-        if self.keys.is_current.load(Ordering::Relaxed) {
-            return true;
-        }
-        let metrics = self.metrics();
-        let members = metrics.membership_config.membership();
-        let Some(leader) = metrics.current_leader.and_then(|it| members.get_node(&it)) else { return false };
-        let question = Question::Ends(vec![KEYS_TOPIC]).encode();
-        let answer = self.member.call(&leader.addr, service(self.group), question, RPC_TIMEOUT).await;
-        let end = match answer.map(|it| Answer::decode(&it)) {
-            Ok(Ok(Answer::Ends(ends))) => ends.first().copied(),
-            _ => None,
-        };
-        let is_current = end.is_some_and(|end| self.shared.replica.revision() + 1 >= end);
-        self.keys.is_current.store(is_current, Ordering::Relaxed);
-        is_current
-    }
-
-    /// Answers a member that follows this voter, once there is something new for it.
-    pub(super) async fn follow(&self, position: Position, wait: Duration) -> Answer {
-        if !self.is_current().await {
-            return Answer::Led(None);
-        }
-        let replica = &self.shared.replica;
-        let news = replica.reaches(position.revision + 1);
-        if replica.read(|store| store.includes(position)) {
-            // When the time is over, the answer is empty.
-            _ = timeout(wait.min(FOLLOW_MAX), news).await;
-        }
-        match replica.commands_after(position, PART_BYTES) {
-            Some(commands) => Answer::Commands(commands),
-            None => self.snapshot_part(0, 0),
-        }
-    }
-
-    /// A part of a snapshot for a new replica. If this one is gone, another one begins.
-    pub(super) fn snapshot_part(&self, revision: u64, offset: u64) -> Answer {
-        let mut kept = lock(&self.keys.snapshot);
-        let (offset, snapshot) = match &*kept {
-            Some((same, snapshot, _)) if *same == revision && offset < snapshot.len() as u64 => {
-                (offset, (revision, snapshot.clone()))
-            }
-            Some((recent, snapshot, _)) if *recent == self.shared.replica.revision() => {
-                (0, (*recent, snapshot.clone()))
-            }
-            _ => (0, self.shared.replica.read(|store| (store.revision(), store.encode()))),
-        };
-        let (revision, snapshot) = snapshot;
-        *kept = Some((revision, snapshot.clone(), Instant::now()));
-        let end = snapshot.len().min(offset as usize + PART_BYTES);
-        let part = snapshot.slice(offset as usize..end);
-        Answer::Snapshot { revision, offset, size: snapshot.len() as u64, part }
     }
 }

@@ -7,15 +7,14 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use thane::topics::Sender;
-use thane::topics::authority::{Answer, KEYS_TOPIC, Question, service};
+use thane::topics::authority::Answer;
 use thane::topics::limits::{MESSAGE_BYTES_MAX, POST_MESSAGES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::client_write::NotCommitted;
 use super::{ELECTION_TIMEOUT, RaftGroup, Respond};
-use crate::member::{IncomingCall, Member, PlantedBug};
+use crate::member::Member;
 use crate::sequencer::{Outcome, PROPOSAL_TOPICS_MAX};
 use crate::types::{LogCommand, Proposal};
 
@@ -32,50 +31,19 @@ const ENTRY_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 /// Callers that may wait for one proposal. Members retry when an answer is late.
 const RETRIES_MAX: usize = 8;
 /// Longer than a member waits for an answer.
-const NO_ANSWER: Duration = Duration::from_secs(5);
-/// For a linearizable read, which needs a round of heartbeats.
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const NO_ANSWER: Duration = Duration::from_secs(5);
 /// A log that is larger accepts no proposals, until this member's topics have persisted messages and it can be compacted.
 const LOG_BYTES_FULL: usize = 256 << 20;
 
 /// The purpose of a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum IsFor {
+pub(super) enum IsFor {
     Topics,
     Keys,
 }
 
 impl<M: Member> RaftGroup<M> {
-    pub(super) async fn serve_members(self: Arc<Self>) {
-        let mut questions = self.member.serve(service(self.group));
-        let mut answers = JoinSet::new();
-        while let Some(IncomingCall { body, answer, .. }) = questions.recv().await {
-            while answers.try_join_next().is_some() {}
-            match Question::decode(&body) {
-                Ok(Question::Publish { sender, number, is_again, items }) => {
-                    self.offer(Proposal { sender, number, is_again, items }, IsFor::Topics, answer);
-                }
-                Ok(Question::Decide { sender, number, is_again, items }) => {
-                    self.offer(Proposal { sender, number, is_again, items }, IsFor::Keys, answer);
-                }
-                Ok(question) => {
-                    let raft_group = Arc::clone(&self);
-                    answers.spawn(async move {
-                        let result = raft_group.answer(question).await;
-                        answer(
-                            result.map_or_else(
-                                |error| Answer::encode_refusal(&error),
-                                |answer| answer.encode(),
-                            ),
-                        );
-                    });
-                }
-                Err(error) => answer(Answer::Refused(error.to_string()).encode()),
-            }
-        }
-    }
-
-    fn offer(self: &Arc<Self>, proposal: Proposal, is_for: IsFor, back: Respond) {
+    pub(super) fn offer(self: &Arc<Self>, proposal: Proposal, is_for: IsFor, back: Respond) {
         let refused = if proposal.has_commands() == (is_for == IsFor::Keys) {
             self.refuses(&proposal)
         } else {
@@ -191,6 +159,7 @@ impl<M: Member> RaftGroup<M> {
         } else {
             LogCommand::Order { time, proposals }
         };
+        let was_leader = self.leads(&self.raft.metrics().borrow());
         let written = self.write(command).await;
         let asked: Vec<Vec<Respond>> = {
             let mut waiting_callers = self.waiting_callers();
@@ -202,10 +171,11 @@ impl<M: Member> RaftGroup<M> {
                     answer_all(asked, &answer_of(outcome));
                 }
             }
-            Err(NotCommitted::NotLeader(leader)) => {
+            // Openraft also reports this for an entry that it has appended and then truncated, which another voter may still commit.
+            Err(NotCommitted::NotLeader(leader)) if !was_leader => {
                 answer_all(asked.into_iter().flatten(), &Answer::Led(leader));
             }
-            Err(NotCommitted::Unknown) => {
+            Err(NotCommitted::NotLeader(_) | NotCommitted::Unknown) => {
                 // Dropping the callback would answer "busy", which promises that the proposal was not accepted. It may still be committed, so the call has to
                 // time out.
                 tokio::spawn(async move {
@@ -214,37 +184,6 @@ impl<M: Member> RaftGroup<M> {
                 });
             }
         }
-    }
-
-    async fn answer(&self, question: Question) -> Result<Answer, thane::Error> {
-        match question {
-            Question::Status => return Ok(Answer::Status(Box::new(self.status()))),
-            Question::Follow { position, wait_ms } => {
-                return Ok(self.follow(position, Duration::from_millis(wait_ms)).await);
-            }
-            Question::Snapshot { revision, offset } => return Ok(self.snapshot_part(revision, offset)),
-            _ => {}
-        }
-        if self.member.has_bug(PlantedBug::ReadsWithoutQuorum) && matches!(question, Question::Ends(_)) {
-            return Ok(Answer::Ends(vec![self.shared.replica.revision() + 1]));
-        }
-        if let Some(why_not) = self.cannot_lead() {
-            return Ok(why_not);
-        }
-        Ok(match question {
-            Question::Ends(topics) => match timeout(READ_TIMEOUT, self.raft.ensure_linearizable()).await {
-                Ok(Ok(_)) => {
-                    let end = |topic| match topic {
-                        KEYS_TOPIC => self.shared.replica.revision() + 1,
-                        topic => self.shared.sequencer().next_number(topic),
-                    };
-                    Answer::Ends(topics.into_iter().map(end).collect())
-                }
-                Ok(Err(_)) | Err(_) => Answer::Led(None),
-            },
-            Question::Change(change) => self.change(change).await.map(|()| Answer::Done)?,
-            _ => return Err(thane::Error::invalid("nobody asks this here")),
-        })
     }
 }
 

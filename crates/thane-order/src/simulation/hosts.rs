@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::raft::{VoteRequest, VoteResponse};
 use thane::calls::CallError;
-use thane::consistent::Replica;
 use thane::topics::Sender;
 use thane::topics::authority::{Batch, Card, Past, Progress, Reply, Request};
 use thane_sim::SimRng;
@@ -19,6 +18,7 @@ use tokio::time::Instant;
 
 use super::VOTERS;
 use super::disks::SimDisk;
+use super::views::Views;
 use crate::disk::{Content, Disk};
 use crate::member::{IncomingCall, Member, PlantedBug};
 use crate::recovery::reset_incomplete_disk;
@@ -48,6 +48,10 @@ pub(super) enum Bug {
     KeepsHalfAState,
     /// A lock is given without regard to its holder.
     LocksTwice,
+    /// A member serves reads while its replica is loading.
+    ServesWhileLoading,
+    /// A member reports a stale replica as current.
+    IsNeverStale,
     /// A fail point in the voters' own code.
     InVoters(PlantedBug),
 }
@@ -57,6 +61,7 @@ pub(super) struct World {
     pub(super) bug: Bug,
     pub(super) seed: u64,
     pub(super) began: Instant,
+    pub(super) views: Views,
     tells: bool,
     state: Mutex<State>,
     publishing_has_ended: AtomicBool,
@@ -67,6 +72,8 @@ struct State {
     rng: SimRng,
     hosts: BTreeMap<String, HostState>,
     cut_off: Option<String>,
+    /// Pairs of sender and receiver between which nothing arrives.
+    cuts: BTreeSet<(String, String)>,
     loss: f64,
     /// The voters' names, as gossip has told all members.
     card: Option<Card>,
@@ -86,8 +93,6 @@ struct HostState {
     running: Option<JoinHandle<()>>,
     /// The messages that its topics have received, and when.
     told: BTreeMap<u64, (Instant, Heard)>,
-    /// The consistent keys, as its applications read them.
-    replica: Option<Replica>,
     /// How far its clock is ahead, in milliseconds.
     clock: u64,
 }
@@ -111,7 +116,6 @@ impl World {
                 services: BTreeMap::new(),
                 running: None,
                 told: BTreeMap::new(),
-                replica: None,
                 clock: rng.between(0, 5000) as u64,
             };
             ((*name).to_owned(), state)
@@ -121,6 +125,7 @@ impl World {
             rng,
             hosts,
             cut_off: None,
+            cuts: BTreeSet::new(),
             loss: 0.0,
             card: None,
             rate: None,
@@ -128,7 +133,7 @@ impl World {
         });
         let (began, publishing_has_ended) = (Instant::now(), AtomicBool::new(false));
         let tells = std::env::var("THANE_SEEDS").is_ok_and(|it| it.starts_with("1@"));
-        Arc::new(Self { bug, seed, began, tells, state, publishing_has_ended })
+        Arc::new(Self { bug, seed, began, views: Views::default(), tells, state, publishing_has_ended })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -175,18 +180,37 @@ impl World {
         self.state().hosts[name].disk.clone()
     }
 
-    /// The consistent keys, as applications of this member read them.
-    pub(super) fn replica(&self, name: &str) -> Option<Replica> {
-        self.state().hosts[name].replica.clone()
+    /// Drops everything that the first members send to the second.
+    pub(super) fn cut(&self, senders: &[&str], receivers: &[&str]) {
+        let pairs = senders
+            .iter()
+            .flat_map(|from| receivers.iter().map(move |to| ((*from).to_owned(), (*to).to_owned())));
+        self.state().cuts.extend(pairs);
+    }
+
+    /// Sets how far a member's clock is ahead.
+    pub(super) fn set_clock(&self, name: &str, ahead: Duration) {
+        if let Some(host) = self.state().hosts.get_mut(name) {
+            host.clock = ahead.as_millis() as u64;
+        }
+    }
+
+    pub(super) fn heal(&self) {
+        self.state().cuts.clear();
+    }
+
+    /// The voters, as gossip has announced them.
+    pub(super) fn voters(&self) -> Vec<String> {
+        self.state().card.as_ref().map(|card| card.voters.clone()).unwrap_or_default()
     }
 
     pub(super) fn crash(&self, name: &str) {
+        self.views.stop(name);
         let mut state = self.state();
         let Some(host) = state.hosts.get_mut(name) else { return };
         host.is_up = false;
         host.life += 1;
         host.services.clear();
-        host.replica = None;
         // Topics lose what they have not persisted. The state machine passes it to them again.
         host.told.retain(|_, (at, _)| at.elapsed() >= TOPICS_DELAY);
         if let Some(running) = host.running.take() {
@@ -195,6 +219,9 @@ impl World {
     }
 
     pub(super) fn start(self: &Arc<Self>, name: &str) {
+        if self.views.get(name).is_none() {
+            self.views.start(self, name);
+        }
         let mut state = self.state();
         let rng = SimRng::new(state.rng.u64(), "disk", 0);
         let Some(host) = state.hosts.get_mut(name).filter(|it| !it.is_up) else { return };
@@ -214,7 +241,9 @@ impl World {
     /// The latency of a message; `None`: it is lost. Large ones queue up, and small ones overtake them.
     fn way(&self, from: &str, to: &str, bytes: usize) -> Option<Duration> {
         let mut state = self.state();
-        let is_cut = from != to && state.cut_off.as_deref().is_some_and(|it| it == from || it == to);
+        let is_cut = from != to
+            && (state.cut_off.as_deref().is_some_and(|it| it == from || it == to)
+                || state.cuts.iter().any(|cut| cut.0 == from && cut.1 == to));
         let loss = state.loss;
         if is_cut || from != to && state.rng.chance(loss) {
             return None;
@@ -230,6 +259,20 @@ impl World {
 
     fn service(&self, name: &str, service: u8) -> Option<mpsc::Sender<IncomingCall>> {
         self.state().hosts.get(name)?.services.get(&service).cloned()
+    }
+
+    /// Like [`World::ask`], but a lost message is never reported, as on a TCP connection to a machine that is powered off.
+    pub(super) async fn ask_or_hang(
+        self: &Arc<Self>,
+        from: &str,
+        to: &str,
+        service: u8,
+        question: Bytes,
+    ) -> Result<Bytes, CallError> {
+        match self.ask(from, to, service, question, Duration::from_secs(60)).await {
+            Err(CallError::NoAnswer(_)) => std::future::pending().await,
+            result => result,
+        }
     }
 
     /// Calls a service over the network.
@@ -416,10 +459,8 @@ impl Member for Host {
         1_700_000_000_000 + self.world.began.elapsed().as_millis() as u64 + state.hosts[&self.name].clock
     }
 
-    fn provide_replica(&self, replica: Option<Replica>) {
-        if let Some(host) = self.world.state().hosts.get_mut(&self.name).filter(|it| it.life == self.life) {
-            host.replica = replica;
-        }
+    fn load_consistent_keys(&self) {
+        // Simulated members start their views with the process.
     }
 
     async fn lost(&self, _members: BTreeSet<String>) -> BTreeSet<String> {

@@ -1,27 +1,31 @@
-//! Simulated clients of the consistent keys. Each one works at a voter, and reads from its replica.
+//! Simulated clients of the consistent keys. Each one runs on a member, with or without a vote, and reads from that member's view.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane::consistent::{Command, OnEnd, Outcome, Replica, Session, SessionId, Step};
+use thane::consistent::{Command, OnEnd, Outcome, Session, SessionId, Step};
 use thane::topics::Sender;
-use thane::topics::authority::{Answer, Item, KEYS_TOPIC, Question, service};
+use thane::topics::authority::{Answer, Hints, Item, KEYS_TOPIC, Question, service};
 use thane_sim::SimRng;
 use thane_sim::check::linearizability::{Action, Operation};
 use tokio::time::timeout;
 
-use super::VOTERS;
 use super::hosts::{Bug, World};
+use super::views::NON_VOTERS;
+use super::{MEMBERS, VOTERS};
 
 /// How long a command is retried, and how long its outcome is awaited.
 const PATIENCE: Duration = Duration::from_secs(5);
 const CALL_PATIENCE: Duration = Duration::from_millis(800);
 const PAUSE: Duration = Duration::from_millis(25);
 /// The key that all clients write, and the lock that all want.
-const REGISTER: &str = "register";
+pub(super) const REGISTER: &str = "register";
 const LOCK: &str = "lock";
 /// The lease of a session, and the time that a client works with the lock before it renews the session.
 const LEASE: Duration = Duration::from_secs(1);
+
+/// The members that clients run on.
+pub(super) const HOMES: [&str; 4] = [VOTERS[0], VOTERS[1], NON_VOTERS[0], NON_VOTERS[1]];
 
 /// What clients have seen.
 #[derive(Debug, Default)]
@@ -54,78 +58,67 @@ impl Seen {
     }
 }
 
-/// A client at a voter.
-struct Client {
+/// A client on one member.
+pub(super) struct Client {
     world: Arc<World>,
-    voter: &'static str,
+    home: &'static str,
     sender: Sender,
     number: u64,
 }
 
 impl Client {
-    fn new(world: &Arc<World>, voter: &'static str, name: &str) -> Self {
+    pub(super) fn new(world: &Arc<World>, home: &'static str, name: &str) -> Self {
         let sender = Sender { member: name.into(), life: 1 };
-        Self { world: Arc::clone(world), voter, sender, number: 0 }
+        Self { world: Arc::clone(world), home, sender, number: 0 }
     }
 
-    fn replica(&self) -> Option<Replica> {
-        self.world.replica(self.voter)
-    }
-
-    /// Has the leader decide a command, and waits for its outcome at this voter. `None`: nobody knows.
+    /// Has the leader decide a command, and waits for its outcome on the client's member. `None`: the outcome is unknown.
     async fn decide(&mut self, command: &Command) -> Option<Outcome> {
         self.number += 1;
         let item = Item { topic: KEYS_TOPIC, ahead: 0, payloads: vec![command.encode()] };
-        let (mut is_again, mut leader) = (false, Some(self.voter.to_owned()));
+        let (mut is_again, mut leader) = (false, None);
+        let highest_revision = self.world.views.get(self.home).map_or(0, |view| view.highest_revision());
+        let mut hints = Hints { highest_revision, ..Hints::default() };
         let decided = timeout(PATIENCE, async {
             for next in 0_usize.. {
                 let (sender, number) = (self.sender.clone(), self.number);
                 let question = Question::Decide { sender, number, is_again, items: vec![item.clone()] };
-                let to = leader.take().unwrap_or_else(|| VOTERS[next % VOTERS.len()].to_owned());
+                let to = leader.take().unwrap_or_else(|| MEMBERS[next % MEMBERS.len()].to_owned());
                 let answer =
-                    self.world.ask(self.voter, &to, service(0), question.encode(), CALL_PATIENCE).await;
+                    self.world.ask(self.home, &to, service(0), hints.after(&question), CALL_PATIENCE).await;
                 match answer.map(|it| Answer::decode(&it)) {
                     Ok(Ok(Answer::Published { firsts, .. })) => return firsts.first().copied(),
                     Ok(Ok(Answer::Forgotten)) => return None,
                     Ok(Ok(Answer::Led(other))) => leader = other,
                     Ok(_) => {}
-                    Err(error) => is_again |= !error.is_certain(),
+                    Err(error) => {
+                        is_again |= !error.is_certain();
+                        hints.unreachable = Some(to);
+                    }
                 }
                 tokio::time::sleep(PAUSE).await;
             }
             None
         });
         let revision = decided.await.ok()??;
-        timeout(PATIENCE, async {
-            loop {
-                // It is another one after a restart of the voter.
-                let Some(replica) = self.replica() else {
-                    tokio::time::sleep(PAUSE).await;
-                    continue;
-                };
-                if timeout(PAUSE, replica.reaches(revision)).await.is_ok() {
-                    return replica.outcome(revision);
-                }
-            }
-        })
-        .await
-        .ok()?
+        self.world.views.acknowledge(revision);
+        let view = self.world.views.get(self.home)?;
+        timeout(PATIENCE, view.reaches(revision)).await.ok()?;
+        view.replica().outcome(revision)
+    }
+
+    /// Writes the register. Returns whether that is known to have succeeded.
+    pub(super) async fn write(&mut self, value: u64) -> bool {
+        let step =
+            Step::Put { key: REGISTER.into(), value: value.to_string().into(), flags: 0, expects: None };
+        self.decide(&Command::Transact(vec![step])).await.is_some()
     }
 
     /// A linearizable read.
-    async fn read(&self) -> Option<Option<u64>> {
-        let question = Question::Ends(vec![KEYS_TOPIC]).encode();
-        let mut next = None;
-        for voter in [self.voter].into_iter().chain(VOTERS) {
-            let answer = self.world.ask(self.voter, voter, service(0), question.clone(), CALL_PATIENCE).await;
-            if let Ok(Ok(Answer::Ends(ends))) = answer.map(|it| Answer::decode(&it)) {
-                next = ends.first().copied();
-                break;
-            }
-        }
-        let replica = self.replica()?;
-        timeout(PATIENCE, replica.reaches(next?.saturating_sub(1))).await.ok()?;
-        Some(replica.read(|store| store.get(REGISTER).and_then(|it| number_in(&it.value))))
+    pub(super) async fn read(&self) -> Option<Option<u64>> {
+        let view = self.world.views.get(self.home)?;
+        timeout(PATIENCE, view.catch_up()).await.ok()?.ok()?;
+        Some(view.replica().read(|store| store.get(REGISTER).and_then(|it| number_in(&it.value))))
     }
 }
 
@@ -136,8 +129,7 @@ fn number_in(value: &[u8]) -> Option<u64> {
 /// Reads and writes the register, and takes the lock now and then, until the world ends it.
 pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
     let mut rng = SimRng::new(world.seed, "keys", client.into());
-    let voter = VOTERS[client as usize % VOTERS.len()];
-    let mut it = Client::new(&world, voter, &format!("client {client}"));
+    let mut it = Client::new(&world, HOMES[client as usize], &format!("client {client}"));
     let mut seen = Seen::default();
     for turn in 1_u64.. {
         if !world.publishes() {
@@ -150,10 +142,7 @@ pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
             Command::Transact(vec![Step::Put { key: REGISTER.into(), value, flags: 0, expects }])
         };
         let (action, is_known) = match rng.below(8) {
-            0..3 => {
-                let written = it.decide(&put(None)).await;
-                (Some(Action::Write(Some(new))), written.is_some())
-            }
+            0..3 => (Some(Action::Write(Some(new))), it.write(new).await),
             3 => {
                 let done = it.decide(&put(Some(0))).await.map(|it| matches!(it, Outcome::Done(_)));
                 let action = Action::CompareAndSet { expected: None, new: Some(new), is_done: done };
@@ -181,9 +170,9 @@ pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
 }
 
 /// Takes the lock and gives it back. Returns the fencing number.
-pub(super) async fn fence(world: &Arc<World>, name: &str) -> Option<u64> {
+pub(super) async fn fence(world: &Arc<World>, home: &'static str, name: &str) -> Option<u64> {
     let mut rng = SimRng::new(world.seed, "fence", 0);
-    let mut client = Client::new(world, VOTERS[0], name);
+    let mut client = Client::new(world, home, name);
     hold(&mut client, &mut rng).await.map(|(fence, ..)| fence)
 }
 

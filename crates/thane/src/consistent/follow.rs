@@ -1,193 +1,133 @@
-//! Replicas of members without a vote: they follow one of the voters.
+//! Connects a node to its [`View`], which starts on first use.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::consistent::{ConsistentStore, limits};
-use thane_core::{Error, ErrorKind};
-use thane_wire::legacy_errors::voter_refusal;
-use tokio::sync::watch;
+use thane_core::{CommandError, Error, ErrorKind, Freshness};
 
-use super::{ConsistentError, PATIENCE, Replica};
+use super::{ConsistentError, Lane, Link, PATIENCE, Replica, View};
 use crate::calls::CallError;
 use crate::node::{Inner, Node};
-use crate::topics::authority::{Answer, Question, service};
+use crate::topics::authority::service;
 
-/// How long a voter may wait for the next command before it answers.
-const WAIT: Duration = Duration::from_secs(10);
-/// For an answer that comes at once.
-const ANSWER: Duration = Duration::from_secs(2);
-/// The first and the longest pause before another voter is asked.
-const PAUSES: [Duration; 2] = [Duration::from_millis(25), Duration::from_secs(1)];
-/// The size of a snapshot that is accepted: more than a full store has.
-const SNAPSHOT_BYTES_MAX: u64 = 2 * limits::BYTES_MAX as u64;
+/// Longer than any timeout of the view, which cancels its calls itself.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The replicas of one node.
+/// The consistent keys of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
-    /// That of the voter on this member.
-    of_voter: watch::Sender<Option<Replica>>,
-    followed: Mutex<Option<Followed>>,
-}
-
-/// A replica that follows the voters.
-#[derive(Debug, Clone)]
-struct Followed {
-    replica: Replica,
-    /// The state of the replica: an error until it has everything for the first time.
-    state: watch::Receiver<Result<(), String>>,
+    view: OnceLock<View>,
+    /// See [`Node::provide_replica`].
+    provided: RwLock<Option<Replica>>,
 }
 
 impl Replicas {
-    pub(super) fn is_there(&self) -> bool {
-        let followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
-        self.of_voter.borrow().is_some() || followed.as_ref().is_some_and(|it| it.state.borrow().is_ok())
+    pub(super) fn provided(&self) -> Option<Replica> {
+        self.provided.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The replica to read from. Before [`Node::replica`] has returned, it may be empty.
-    pub(super) fn current(&self) -> Replica {
-        let of_voter = self.of_voter.borrow().clone();
-        of_voter.unwrap_or_else(|| {
-            let followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
-            followed.as_ref().map(|it| it.replica.clone()).unwrap_or_default()
-        })
+    pub(crate) fn highest_revision(&self) -> u64 {
+        self.view.get().map_or(0, View::highest_revision)
     }
 }
 
 impl Node {
-    /// Has applications of this node read the consistent keys of its own voter, or with `None` follow the others again.
+    /// Makes applications of this node read the given replica instead of the node's own, until it is called with `None`.
+    #[deprecated(
+        note = "every node keeps its own replica, and watchers of that one survive a voter's restart"
+    )]
     pub fn provide_replica(&self, replica: Option<Replica>) {
-        self.inner.replicas.of_voter.send_replace(replica);
+        *self.inner.replicas.provided.write().unwrap_or_else(PoisonError::into_inner) = replica;
     }
 
-    /// Waits until this node has a replica with all keys.
-    pub(super) async fn replica(&self) -> Result<Replica, ConsistentError> {
-        let mut of_voter = self.inner.replicas.of_voter.subscribe();
-        if let Some(replica) = of_voter.borrow_and_update().clone() {
-            return Ok(replica);
-        }
-        let Followed { replica, mut state } = self.follow();
-        let is_there = async {
-            tokio::select! {
-                Ok(found) = of_voter.wait_for(Option::is_some) => found.clone(),
-                Ok(_) = state.wait_for(Result::is_ok) => Some(replica),
-                else => None,
-            }
-        };
-        if let Some(Some(replica)) = self.within(PATIENCE, is_there).await {
-            return Ok(replica);
-        }
-        let problem = state.borrow().clone().err().unwrap_or_default();
-        let problem = self.missing_authority().await.unwrap_or(problem);
-        let is_voter_too_old = voter_refusal(&problem).kind() == ErrorKind::Disabled;
-        let kind = if is_voter_too_old { ErrorKind::Disabled } else { ErrorKind::Unavailable };
-        Err(self.layer_error(Error::new(kind, format!("there are no consistent keys yet: {problem}"))).into())
+    /// Starts to keep a replica of the consistent keys, so that the first request does not have to wait for it.
+    pub fn load_consistent_keys(&self) {
+        self.view();
     }
 
-    /// Begins to follow the voters, unless this node does so already.
-    fn follow(&self) -> Followed {
-        let mut followed = self.inner.replicas.followed.lock().unwrap_or_else(PoisonError::into_inner);
-        followed
-            .get_or_insert_with(|| {
-                let replica = Replica::default();
-                let (tell, state) = watch::channel(Err("no voter has been asked yet".to_owned()));
-                self.inner.runtime.spawn(follow(Arc::downgrade(&self.inner), replica.clone(), tell));
-                Followed { replica, state }
-            })
-            .clone()
+    /// Returns how current this node's replica of the consistent keys is, or `None` if nothing has used them on this node.
+    pub fn consistent_freshness(&self) -> Option<Freshness> {
+        self.inner.replicas.view.get().map(View::freshness)
+    }
+
+    /// Returns the name of the leading voter. `None`: no leader is known to have a quorum, or this node has no replica.
+    pub fn consistent_leader(&self) -> Option<String> {
+        self.inner.replicas.view.get()?.leader()
+    }
+
+    pub(super) fn view(&self) -> &View {
+        self.inner.replicas.view.get_or_init(|| {
+            let view = View::new(self.name());
+            self.inner.runtime.spawn(view.clone().run(NodeLink(Arc::downgrade(&self.inner))));
+            view
+        })
+    }
+
+    pub(super) fn has_replica(&self) -> bool {
+        self.consistent_freshness().is_some_and(Freshness::is_loaded)
+            || self.inner.replicas.provided().is_some()
+    }
+
+    /// Waits until this node's replica may be read.
+    pub(super) async fn wait_for_replica(&self) -> Result<(), ConsistentError> {
+        if self.has_replica() {
+            return Ok(());
+        }
+        self.within(PATIENCE, self.view().loaded()).await;
+        if self.has_replica() {
+            return Ok(());
+        }
+        let problem =
+            self.missing_authority().await.map_or_else(|| self.view().problem(), Error::unavailable);
+        let message = format!("the consistent keys are not available yet: {problem}");
+        Err(self.view_error(problem.with_message(message)))
+    }
+
+    /// Converts a problem of the view. A read changes nothing, so it is never in doubt.
+    pub(super) fn view_error(&self, problem: Error) -> ConsistentError {
+        if self.view().is_stopped() {
+            return CommandError::Stopped.into();
+        }
+        let is_voter_too_old = problem.kind() == ErrorKind::Disabled;
+        self.layer_error(if is_voter_too_old {
+            let message = "the voters run a version of thane without locks and consistent keys; upgrade them";
+            problem.with_message(message)
+        } else {
+            problem.with_kind(ErrorKind::Unavailable)
+        })
+        .into()
     }
 }
 
-async fn follow(node: Weak<Inner>, replica: Replica, state: watch::Sender<Result<(), String>>) {
-    let mut next = node.upgrade().map_or(0, |it| thane_wire::gossip::digest(it.name.as_bytes()) as usize);
-    let mut pause = PAUSES[0];
-    loop {
-        let Some(inner) = node.upgrade() else { return };
-        let node = Node { inner };
-        let mut of_voter = node.inner.replicas.of_voter.subscribe();
-        if of_voter.borrow_and_update().is_some() {
-            drop(node);
-            // This member is a voter itself for now.
-            if of_voter.changed().await.is_err() {
-                return;
-            }
-            continue;
-        }
-        let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
-        let followed = match voters.get(next % voters.len().max(1)) {
-            Some(voter) => {
-                let wait = if state.borrow().is_ok() { WAIT } else { Duration::ZERO };
-                ask(&node, voter, &replica, wait).await.map_err(|problem| format!("{voter}: {problem}"))
-            }
-            None => Err("there are no voters; start agents with -order-voters and a -data-dir".to_owned()),
-        };
-        match followed {
-            Ok(()) => {
-                pause = PAUSES[0];
-                state.send_if_modified(|it| std::mem::replace(it, Ok(())).is_err());
-            }
-            Err(problem) => {
-                state.send_if_modified(|it| {
-                    let is_incomplete = it.is_err();
-                    if is_incomplete {
-                        *it = Err(problem);
-                    }
-                    is_incomplete
-                });
-                next = next.wrapping_add(1);
-                node.pause(pause).await;
-                pause = (2 * pause).min(PAUSES[1]);
-            }
-        }
+/// A weak reference, so that the view does not keep a dropped node running.
+struct NodeLink(Weak<Inner>);
+
+impl NodeLink {
+    fn node(&self) -> Option<Node> {
+        self.0.upgrade().map(|inner| Node { inner })
     }
 }
 
-/// Asks a voter for the next commands, and applies them.
-async fn ask(node: &Node, voter: &str, replica: &Replica, wait: Duration) -> Result<(), String> {
-    let position = replica.read(ConsistentStore::position);
-    let question = Question::Follow { position, wait_ms: wait.as_millis() as u64 };
-    match call(node, voter, &question, wait + ANSWER).await? {
-        Answer::Commands(commands) => {
-            replica.apply(commands);
-            Ok(())
+impl Link for NodeLink {
+    async fn voters(&self) -> Option<Vec<String>> {
+        match self.node()?.authority().await {
+            Err(CommandError::Stopped) => None,
+            card => Some(card.ok().flatten().map(|card| card.voters).unwrap_or_default()),
         }
-        Answer::Snapshot { revision, offset: 0, size, part } => {
-            let store = receive_snapshot(node, voter, (revision, size, part)).await?;
-            replica.install(store);
-            Ok(())
-        }
-        Answer::Refused(why) => Err(why),
-        _ => Err("it has not caught up with the other voters".to_owned()),
     }
-}
 
-async fn call(node: &Node, voter: &str, question: &Question, patience: Duration) -> Result<Answer, String> {
-    let answer = node.call(voter, service(0), question.encode(), patience).await;
-    let answer = answer.map_err(|error: CallError| error.to_string())?;
-    Answer::decode(&answer).map_err(|error| error.to_string())
-}
-
-/// Receives the parts of a snapshot after the first one.
-async fn receive_snapshot(
-    node: &Node,
-    voter: &str,
-    (revision, size, first): (u64, u64, Bytes),
-) -> Result<ConsistentStore, String> {
-    if size > SNAPSHOT_BYTES_MAX {
-        return Err(format!("its snapshot has {size} bytes, which is too much"));
-    }
-    let mut bytes = first.to_vec();
-    while (bytes.len() as u64) < size {
-        let question = Question::Snapshot { revision, offset: bytes.len() as u64 };
-        match call(node, voter, &question, PATIENCE).await? {
-            Answer::Snapshot { revision: same, offset, part, .. }
-                if same == revision && offset == bytes.len() as u64 && !part.is_empty() =>
-            {
-                bytes.extend_from_slice(&part);
-            }
-            _ => return Err("it has begun another snapshot".to_owned()),
+    async fn call(&self, lane: Lane, voter: String, request: Bytes) -> Result<Bytes, CallError> {
+        let node = self.node().ok_or_else(|| CallError::NotSent(CommandError::Stopped.to_string()))?;
+        match lane {
+            Lane::Poll => node.call_apart(&voter, service(0), request, CALL_TIMEOUT).await,
+            Lane::Confirm => node.call(&voter, service(0), request, CALL_TIMEOUT).await,
         }
     }
-    ConsistentStore::decode(&bytes).map_err(|error| error.to_string())
+
+    async fn reconnect(&self, voters: Vec<String>) {
+        if let Some(node) = self.node() {
+            node.reconnect(voters).await;
+        }
+    }
 }

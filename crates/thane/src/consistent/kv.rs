@@ -1,11 +1,14 @@
 //! Reads and writes of consistent keys.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::Freshness;
 use thane_core::consistent::{Command, ConsistentStore, Outcome, Pair, Session, SessionId, Step};
 
-use super::{Changes, ConsistentError, PATIENCE, Replica, Scope};
+use super::unchanged::Reduced;
+use super::{Changes, ConsistentError, IdenticalCas, PATIENCE, Replica, Scope};
 use crate::node::Node;
 
 /// Keys with one truth for all members. Clones are cheap.
@@ -27,20 +30,20 @@ pub struct ConsistentKv {
 }
 
 impl Node {
-    /// The consistent keys. The first call waits until this member has a replica of them, for 10 s at most.
+    /// Returns the consistent keys, after waiting up to 10 s if this member's replica is still loading.
+    ///
+    /// The replica has finished loading when it has every write that was acknowledged before this process first asked for it.
     ///
     /// # Errors
-    /// [`ConsistentError::Undecided`] if no voter can be reached.
+    /// [`ConsistentError::Undecided`] if the replica is still loading after that, for example because the voters have no quorum.
     pub async fn consistent_kv(&self) -> Result<ConsistentKv, ConsistentError> {
-        self.replica().await?;
+        self.wait_for_replica().await?;
         Ok(ConsistentKv { node: self.clone() })
     }
-}
 
-impl Node {
-    /// As [`Node::consistent_kv`], but without waiting: `None` if this member has no replica yet.
+    /// Like [`Node::consistent_kv`], but returns `None` instead of starting a replica or waiting for it.
     pub fn consistent_kv_if_there(&self) -> Option<ConsistentKv> {
-        self.inner.replicas.is_there().then(|| ConsistentKv { node: self.clone() })
+        self.has_replica().then(|| ConsistentKv { node: self.clone() })
     }
 }
 
@@ -50,7 +53,27 @@ impl ConsistentKv {
     }
 
     fn replica(&self) -> Replica {
-        self.node.inner.replicas.current()
+        self.node.inner.replicas.provided().unwrap_or_else(|| self.node.view().replica().clone())
+    }
+
+    /// Returns how current this member's replica is. It becomes stale after 5 s without contact to a leader that has a quorum.
+    pub fn freshness(&self) -> Freshness {
+        self.node.view().freshness()
+    }
+
+    /// Returns the time since a leader with a quorum last confirmed this member's replica. It stays below 2.5 s in a healthy cluster.
+    pub fn last_contact(&self) -> Duration {
+        self.node.view().age().unwrap_or_default()
+    }
+
+    /// Returns the name of the leading voter, or `None` if no leader is known to have a quorum.
+    pub fn leader(&self) -> Option<String> {
+        self.node.view().leader()
+    }
+
+    /// Waits until this member's replica is no longer [current](Freshness::Current). From then on, a watcher can miss changes. Cancel-safe.
+    pub async fn not_current(&self) {
+        self.node.view().not_current().await;
     }
 
     /// The value of a key, from this member's replica.
@@ -68,19 +91,14 @@ impl ConsistentKv {
         self.replica().read(read)
     }
 
-    /// Waits until this member's replica has all that was decided before the call. So the next read is linearizable.
+    /// Waits until this member's replica has every write that was acknowledged before the call, which makes the next read linearizable.
+    ///
+    /// Concurrent calls share one round trip to the leader.
     ///
     /// # Errors
-    /// [`ConsistentError::Undecided`] without a majority of the voters, [`ConsistentError::Unheard`] if the replica does not get there within 10 s.
+    /// [`ConsistentError::Undecided`] if no leader with a quorum responds. The call waits for an election, but for no more than 10 s.
     pub async fn catch_up(&self) -> Result<(), ConsistentError> {
-        let next = self.node.next_revision().await?;
-        self.reaches(next.saturating_sub(1)).await.map(drop)
-    }
-
-    async fn reaches(&self, revision: u64) -> Result<Replica, ConsistentError> {
-        let replica = self.replica();
-        let reached = self.node.within(PATIENCE, replica.reaches(revision)).await;
-        reached.map(|()| replica).ok_or(ConsistentError::Unheard)
+        self.node.view().catch_up().await.map_err(|problem| self.node.view_error(problem))
     }
 
     /// Reads at one moment, with the revision of the last change in a scope. That may be a later one if a deletion is forgotten.
@@ -128,11 +146,32 @@ impl ConsistentKv {
         self.transact(vec![Step::Delete { key: key.into(), expects: None }]).await.map(drop)
     }
 
-    /// Does all of these steps, or none if one is refused. Returns the pairs that it has read, and those that it has written without their values.
+    /// Applies all of these steps, or none if one is refused. Returns the pairs that were read, and the written pairs without their values.
+    ///
+    /// An unconditional write of the value that a key already has leaves its revision unchanged, and wakes no watcher.
     ///
     /// # Errors
     /// As [`ConsistentKv::put`].
     pub async fn transact(&self, steps: Vec<Step>) -> Result<Vec<Pair>, ConsistentError> {
+        self.transact_with(steps, IdenticalCas::Writes).await
+    }
+
+    /// Like [`ConsistentKv::transact`], with a choice of what a compare-and-set of the current value does.
+    ///
+    /// # Errors
+    /// As [`ConsistentKv::put`].
+    pub async fn transact_with(
+        &self,
+        steps: Vec<Step>,
+        cas: IdenticalCas,
+    ) -> Result<Vec<Pair>, ConsistentError> {
+        if let Some(mut reduced) = self.read(|store| Reduced::of(store, &steps, cas)) {
+            match self.decide(&Command::Transact(std::mem::take(&mut reduced.steps))).await {
+                Ok(pairs) => return Ok(reduced.results(pairs)),
+                Err(ConsistentError::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
         self.decide(&Command::Transact(steps)).await
     }
 
@@ -171,7 +210,9 @@ impl ConsistentKv {
 
     async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
         let revision = self.node.decide(command.encode()).await?;
-        match self.reaches(revision).await?.outcome(revision) {
+        let view = self.node.view();
+        self.node.within(PATIENCE, view.reaches(revision)).await;
+        match view.replica().outcome(revision) {
             Some(Outcome::Done(pairs)) => Ok(pairs),
             Some(Outcome::Refused(refusals)) => Err(ConsistentError::Refused(refusals)),
             None => Err(ConsistentError::Unheard),

@@ -1,12 +1,12 @@
 //! A replica of the consistent keys on this member.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
+use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use thane_core::consistent::{Applied, ConsistentStore, Outcome, Position};
 use tokio::sync::watch;
 
+use super::deletions::Deletions;
 use super::scopes::{Changes, Scope, Scopes};
 use crate::topics::authority::Decided;
 
@@ -15,10 +15,8 @@ const RECENT_MAX: usize = 1 << 14;
 /// The same in bytes of commands, and in pairs of outcomes.
 const RECENT_BYTES_MAX: usize = 8 << 20;
 const RECENT_PAIRS_MAX: usize = 1 << 17;
-/// Deleted keys that are remembered, so that a client that waits for one key is not woken by another.
-const DELETED_MAX: usize = 4096;
 
-/// The consistent keys on this member. A voter applies the commands of its log to it, and other members those that a voter sends them.
+/// The consistent keys on this member. A voter applies its log to one replica, and each member applies the commands that a voter sends to another.
 ///
 /// This is for whoever runs voters. Applications use [`ConsistentKv`](super::ConsistentKv).
 #[derive(Debug, Clone, Default)]
@@ -39,10 +37,7 @@ struct Contents {
     before: Position,
     recent_bytes: usize,
     recent_pairs: usize,
-    /// When keys were deleted that are not there again.
-    deleted: BTreeMap<Arc<str>, u64>,
-    /// Deletions up to this revision may be forgotten.
-    forgotten: u64,
+    deleted: Deletions,
     /// When the last session has begun or ended.
     sessions_changed: u64,
 }
@@ -66,20 +61,8 @@ impl Contents {
     fn apply(&mut self, decided: Decided) -> Applied {
         let Decided { revision, time, command } = &decided;
         let applied = self.store.apply_encoded(*revision, *time, command);
-        for key in &applied.changed {
-            if self.store.get(key).is_some() {
-                self.deleted.remove(key);
-            } else {
-                self.deleted.insert(Arc::clone(key), *revision);
-            }
-        }
-        while self.deleted.len() > DELETED_MAX {
-            let Some((key, revision)) = self.deleted.iter().min_by_key(|(_, revision)| **revision) else {
-                break;
-            };
-            let (key, revision) = (Arc::clone(key), *revision);
-            self.forgotten = self.forgotten.max(revision);
-            self.deleted.remove(&key);
+        for key in applied.changed.iter().filter(|key| self.store.get(key).is_none()) {
+            self.deleted.record(key, *revision);
         }
         if applied.has_new_sessions {
             self.sessions_changed = *revision;
@@ -106,20 +89,15 @@ impl Contents {
 
     /// The last change in a scope. It may be too late, if a deletion is forgotten.
     fn changed(&self, scope: &Scope) -> u64 {
-        let gone = |key: &str| self.deleted.get(key).copied().unwrap_or(self.forgotten);
         match scope {
-            Scope::Key(key) => self.store.get(key).map_or_else(|| gone(key), |pair| pair.modified),
-            Scope::Prefix(prefix) => {
-                let there = self.store.list(prefix, None).map(|pair| pair.modified);
-                let begin = (Bound::Included(prefix.as_str()), Bound::Unbounded);
-                let deleted = self.deleted.range::<str, _>(begin);
-                let deleted = deleted.take_while(|(key, _)| key.starts_with(prefix.as_str()));
-                there
-                    .chain(deleted.map(|(_, revision)| *revision))
-                    .max()
-                    .unwrap_or_default()
-                    .max(self.forgotten)
+            Scope::Key(key) => {
+                self.store.get(key).map_or_else(|| self.deleted.of_key(key), |pair| pair.modified)
             }
+            Scope::Prefix(prefix) => self
+                .store
+                .list(prefix, None)
+                .map(|pair| pair.modified)
+                .fold(self.deleted.of_prefix(prefix), u64::max),
             Scope::Sessions => self.sessions_changed,
         }
     }
@@ -140,16 +118,15 @@ impl Replica {
         let mut all = Vec::new();
         for decided in commands {
             if decided.revision > contents.store.revision() {
-                let revision = decided.revision;
-                all.push((revision, contents.apply(decided)));
+                all.push(contents.apply(decided));
             }
         }
         let last = contents.store.revision();
         drop(contents);
-        for (revision, Applied { changed, has_new_sessions, .. }) in all {
-            self.0.scopes.changed(revision, &changed, has_new_sessions);
+        for Applied { changed, has_new_sessions, .. } in all {
+            self.0.scopes.changed(&changed, has_new_sessions);
         }
-        self.0.revision.send_replace(last);
+        self.0.revision.send_if_modified(|revision| std::mem::replace(revision, last) != last);
     }
 
     /// Replaces all contents by those of a snapshot.
@@ -159,11 +136,11 @@ impl Replica {
         *self.contents_mut() = Contents {
             store,
             before,
-            forgotten: revision,
+            deleted: Deletions::unknown_until(revision),
             sessions_changed: revision,
             ..Contents::default()
         };
-        self.0.scopes.all_changed(revision);
+        self.0.scopes.all_changed();
         self.0.revision.send_replace(revision);
     }
 

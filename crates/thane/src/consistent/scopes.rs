@@ -1,78 +1,150 @@
-//! Notifications: who waits for which keys.
+//! Notifications of changes to keys, prefixes and sessions.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
 
-/// Keys whose changes somebody waits for.
+/// The keys that a watcher is interested in.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     /// One key.
     Key(String),
     /// All keys with this prefix.
     Prefix(String),
-    /// The sessions: one has begun or ended.
+    /// The sessions: one was created or has ended.
     Sessions,
 }
 
-impl Scope {
-    fn has(&self, key: &str) -> bool {
-        match self {
-            Self::Key(own) => own == key,
-            Self::Prefix(prefix) => key.starts_with(prefix.as_str()),
-            Self::Sessions => false,
+type Watchers = BTreeMap<String, watch::Sender<()>>;
+
+/// The watched scopes. The cost of a change depends on the changed keys, not on the number of watchers.
+#[derive(Debug, Default)]
+pub(super) struct Scopes(Mutex<Index>);
+
+#[derive(Debug, Default)]
+struct Index {
+    keys: Watchers,
+    /// Prefixes by their length, so that a key needs one lookup per length.
+    prefixes: BTreeMap<usize, Watchers>,
+    sessions: watch::Sender<()>,
+    /// The number of subscriptions until abandoned scopes are removed again.
+    until_sweep: usize,
+}
+
+/// Minimum number of subscriptions between two sweeps.
+const SWEEP_INTERVAL_MIN: usize = 64;
+
+impl Index {
+    fn sweep(&mut self) {
+        let mut remaining = 0;
+        for watchers in self.prefixes.values_mut().chain([&mut self.keys]) {
+            watchers.retain(|_, sender| sender.receiver_count() > 0);
+            remaining += watchers.len();
         }
+        self.prefixes.retain(|_, watchers| !watchers.is_empty());
+        self.until_sweep = remaining.max(SWEEP_INTERVAL_MIN);
     }
 }
 
-/// The scopes that are waited for, each with the revision of its last change.
-#[derive(Debug, Default)]
-pub(super) struct Scopes(Mutex<BTreeMap<Scope, watch::Sender<u64>>>);
-
 impl Scopes {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Scope, watch::Sender<u64>>> {
+    fn lock(&self) -> MutexGuard<'_, Index> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn subscribe(&self, scope: Scope) -> Changes {
-        let mut scopes = self.lock();
-        scopes.retain(|_, changes| changes.receiver_count() > 0);
-        Changes(scopes.entry(scope).or_default().subscribe())
+        let mut index = self.lock();
+        if index.until_sweep == 0 {
+            index.sweep();
+        }
+        index.until_sweep -= 1;
+        Changes(match scope {
+            Scope::Key(key) => index.keys.entry(key).or_default().subscribe(),
+            Scope::Prefix(prefix) => {
+                index.prefixes.entry(prefix.len()).or_default().entry(prefix).or_default().subscribe()
+            }
+            Scope::Sessions => index.sessions.subscribe(),
+        })
     }
 
-    pub(super) fn changed(&self, revision: u64, keys: &[impl AsRef<str>], has_new_sessions: bool) {
+    pub(super) fn changed(&self, keys: &[impl AsRef<str>], has_new_sessions: bool) {
         if keys.is_empty() && !has_new_sessions {
             return;
         }
-        for (scope, changes) in &*self.lock() {
-            let is_meant = match scope {
-                Scope::Sessions => has_new_sessions,
-                scope => keys.iter().any(|key| scope.has(key.as_ref())),
-            };
-            if is_meant {
-                changes.send_replace(revision);
+        let index = self.lock();
+        if has_new_sessions {
+            index.sessions.send_replace(());
+        }
+        for sender in keys.iter().filter_map(|key| index.keys.get(key.as_ref())) {
+            sender.send_replace(());
+        }
+        for (length, watchers) in &index.prefixes {
+            let mut previous = None;
+            for prefix in keys.iter().filter_map(|key| key.as_ref().get(..*length)) {
+                // The keys of one command are sorted, so equal prefixes are adjacent.
+                if previous.replace(prefix) != Some(prefix)
+                    && let Some(sender) = watchers.get(prefix)
+                {
+                    sender.send_replace(());
+                }
             }
         }
     }
 
-    pub(super) fn all_changed(&self, revision: u64) {
-        self.lock().values().for_each(|changes| _ = changes.send_replace(revision));
+    pub(super) fn all_changed(&self) {
+        let index = self.lock();
+        let watchers = index.prefixes.values().chain([&index.keys]);
+        for sender in watchers.flat_map(Watchers::values).chain([&index.sessions]) {
+            sender.send_replace(());
+        }
     }
 }
 
-/// Tells of changes to a [`Scope`].
+/// A subscription to changes in a [`Scope`]. It survives voter restarts, changes of voters and restores.
 #[derive(Debug, Clone)]
-pub struct Changes(watch::Receiver<u64>);
+pub struct Changes(watch::Receiver<()>);
 
 impl Changes {
-    /// Waits for the next change, or returns at once if there was one since the last call. Cancel-safe.
+    /// Waits for the next change, or returns immediately if there was one since the last call. Cancel-safe.
     ///
-    /// It may also return without a change, for example when this member has got a snapshot.
+    /// It may also return without a change, for example after this member has loaded a snapshot.
     pub async fn next(&mut self) {
         if self.0.changed().await.is_err() {
             // The replica is gone, and with it the node.
             std::future::pending::<()>().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_wakes_exactly_the_scopes_that_contain_it() {
+        let (key, prefix) = (|it: &str| Scope::Key(it.into()), |it: &str| Scope::Prefix(it.into()));
+        let scopes = Scopes::default();
+        let cases = [
+            (key("app/é"), true),
+            (key("app/"), false),
+            (prefix(""), true),
+            (prefix("app/"), true),
+            (prefix("app/é"), true),
+            // As long as a prefix that ends inside the last character of the changed key.
+            (prefix("app/x"), false),
+            (prefix("db/"), true),
+            (prefix("db/1/"), false),
+            (Scope::Sessions, false),
+        ];
+        let watchers = cases.map(|(scope, is_woken)| (scopes.subscribe(scope.clone()), scope, is_woken));
+        // Abandoned scopes must not accumulate, and removing them must not affect the others.
+        for n in 0..1000 {
+            drop(scopes.subscribe(key(&n.to_string())));
+        }
+        assert!(scopes.lock().keys.len() <= 2 + SWEEP_INTERVAL_MIN);
+        scopes.changed(&["app/é", "db/1"], false);
+        for (changes, scope, is_woken) in watchers {
+            assert_eq!(changes.0.has_changed().unwrap(), is_woken, "{scope:?}");
         }
     }
 }

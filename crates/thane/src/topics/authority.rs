@@ -2,6 +2,8 @@
 //!
 //! The crate `thane-order` answers. Any member can ask, by [`Node::call`](crate::Node::call).
 
+mod trailers;
+
 use bytes::Bytes;
 use thane_core::CommandError;
 use thane_core::consistent::Position;
@@ -15,6 +17,8 @@ use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form, Reader, Unbounded, Wire, Writer, wire};
 use thane_wire::{Error, ErrorKind, legacy_errors};
 
+#[doc(hidden)]
+pub use self::trailers::{Assurance, Hints, relay, relayed};
 use super::{Sender, unexpected};
 use crate::node::Node;
 

@@ -7,6 +7,8 @@
 //! would pass for duplicates. So each number is a random step above the last: the authority has seen a higher one by then, and this member
 //! goes on as another publisher.
 
+mod way;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
@@ -19,11 +21,9 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::authority::{
-    Answer, Card, Item, KEYS, KEYS_TOPIC, Past, Question, Reply, Request, Route, name, service,
-};
+use self::way::{Failed, Way};
+use super::authority::{Answer, Card, Item, KEYS, KEYS_TOPIC, Past, Question, Reply, Request, Route, name};
 use super::{Published, Sender, Topic, voters};
-use crate::calls::CallError;
 use crate::node::{Inner, Node};
 
 /// Calls that may wait for the authority. Further ones wait until there is room.
@@ -186,18 +186,16 @@ impl Topic {
             Shard::Sender | Shard::Key => (0..card.groups).collect(),
         };
         for group in groups {
-            let mut way: Way = Way { group, leader: None, next: 0 };
+            let mut way = Way::new(group);
             let end: u64 = loop {
-                let why: String = match way
-                    .ask(&self.node, &card, &Question::Ends(vec![topic]).encode(), CALL_PATIENCE)
-                    .await
-                {
-                    Ok(Answer::Ends(ends)) => break ends.first().copied().unwrap_or(1),
-                    Ok(Answer::NoQuorum { reached, voters }) => no_quorum(reached, voters),
-                    Ok(_) => NO_LEADER.to_owned(),
-                    Err(Failed::Refused(error)) => return Err(self.node.layer_error(error)),
-                    Err(Failed::Silent { problem, .. }) => problem,
-                };
+                let why: String =
+                    match way.ask(&self.node, &card, &Question::Ends(vec![topic]), CALL_PATIENCE).await {
+                        Ok(Answer::Ends(ends)) => break ends.first().copied().unwrap_or(1),
+                        Ok(Answer::NoQuorum { reached, voters }) => no_quorum(reached, voters),
+                        Ok(_) => NO_LEADER.to_owned(),
+                        Err(Failed::Refused(error)) => return Err(self.node.layer_error(error)),
+                        Err(Failed::Silent { problem, .. }) => problem,
+                    };
                 if Instant::now() > until {
                     return Err(self.node.unavailable(why));
                 }
@@ -260,18 +258,6 @@ impl Node {
         outcome.await.map_err(|_dropped| CommandError::Stopped)?.map(|published| published.first)
     }
 
-    /// The next revision of the consistent keys, after all that was decided before the call.
-    pub(crate) async fn next_revision(&self) -> Result<u64, CommandError> {
-        let question = Question::Ends(vec![KEYS_TOPIC]);
-        match self.ask_authority(0, &question).await? {
-            Answer::Ends(ends) => Ok(ends.first().copied().unwrap_or_default()),
-            Answer::Busy => Err(self.layer_error(Error::overloaded(BUSY))),
-            other => Err(CommandError::Layer(format!(
-                "the voters answered {other:?}: a bug in thane, please report it"
-            ))),
-        }
-    }
-
     /// The error for a call that did not get into the queue, which is either full or gone with the node.
     fn not_queued(&self, queue: &mpsc::Sender<Waiting>, what: &'static str) -> CommandError {
         if queue.is_closed() || self.inner.stopped.borrow().is_some() {
@@ -315,7 +301,7 @@ impl Node {
     /// [`CommandError::Layer`] with what is wrong.
     pub async fn ask_authority(&self, group: u32, question: &Question) -> Result<Answer, CommandError> {
         let Some(card) = self.authority().await? else { return Err(self.no_authority().await) };
-        let mut way: Way = Way { group, leader: None, next: 0 };
+        let mut way = Way::new(group);
         if matches!(question, Question::Change(_)) {
             // Finds the leader first, so that only a live one gets the long timeout.
             self.ask_leader(&mut way, &card, &Question::Ends(Vec::new()), CALL_PATIENCE).await?;
@@ -332,10 +318,10 @@ impl Node {
         patience: Duration,
     ) -> Result<Answer, CommandError> {
         let is_change = matches!(question, Question::Change(_));
-        let (question, until) = (question.encode(), Instant::now() + PATIENCE);
-        let mut is_in_doubt = false;
+        let until = Instant::now() + PATIENCE;
+        let (mut is_in_doubt, mut failures) = (false, 0);
         let error = loop {
-            match way.ask(self, card, &question, patience).await {
+            match way.ask(self, card, question, patience).await {
                 Ok(Answer::Led(_) | Answer::Busy) if Instant::now() < until => self.pause(PAUSE).await,
                 Ok(Answer::Led(_)) => break Error::unavailable(NO_LEADER),
                 Ok(Answer::NoQuorum { reached, voters }) => {
@@ -345,7 +331,8 @@ impl Node {
                 Err(Failed::Refused(error)) => break error,
                 Err(Failed::Silent { problem, may_have_arrived }) => {
                     is_in_doubt |= is_change && may_have_arrived;
-                    if way.next >= card.voters.len() {
+                    failures += 1;
+                    if failures >= card.voters.len() {
                         break Error::unavailable(problem);
                     }
                 }
@@ -513,86 +500,6 @@ async fn publish_unordered(node: &Node, from: Waiting) {
     from.end(outcome);
 }
 
-/// How to find the leader of a group.
-#[derive(Debug)]
-struct Way {
-    group: u32,
-    leader: Option<String>,
-    /// The voter to ask next, while the leader is unknown.
-    next: usize,
-}
-
-/// Why a request to a voter has failed.
-#[derive(Debug)]
-enum Failed {
-    Refused(Error),
-    /// No usable response has come.
-    Silent {
-        problem: String,
-        may_have_arrived: bool,
-    },
-}
-
-impl Way {
-    /// Asks the leader, or whoever may know it.
-    ///
-    /// A voter without a quorum may be cut off alone, or have been removed while it was away. So all others are asked before that is the answer.
-    async fn ask(
-        &mut self,
-        node: &Node,
-        card: &Card,
-        question: &Bytes,
-        patience: Duration,
-    ) -> Result<Answer, Failed> {
-        let mut answer = self.ask_one(node, card, question, patience).await;
-        for _ in 1..card.voters.len() {
-            let Ok(Answer::NoQuorum { .. }) = answer else { break };
-            match self.ask_one(node, card, question, patience).await {
-                Err(Failed::Silent { may_have_arrived: false, .. }) => {}
-                other => answer = other,
-            }
-        }
-        answer
-    }
-
-    async fn ask_one(
-        &mut self,
-        node: &Node,
-        card: &Card,
-        question: &Bytes,
-        patience: Duration,
-    ) -> Result<Answer, Failed> {
-        let voter: String = if let Some(leader) = self.leader.take() {
-            leader
-        } else {
-            self.next += 1;
-            card.voters[self.next % card.voters.len()].clone()
-        };
-        let answer: Result<Bytes, CallError> =
-            node.call(&voter, service(self.group), question.clone(), patience).await;
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(CallError::Busy(_)) => return Ok(Answer::Busy),
-            Err(error) => {
-                return Err(Failed::Silent {
-                    problem: error.to_string(),
-                    may_have_arrived: !error.is_certain(),
-                });
-            }
-        };
-        let answer = Answer::decode_or_refusal(&answer).map_err(|error| Failed::Silent {
-            problem: format!("{voter}: {error}"),
-            may_have_arrived: true,
-        })?;
-        match &answer {
-            Ok(Answer::Led(leader)) => self.leader.clone_from(leader),
-            Ok(Answer::NoQuorum { .. }) => {}
-            Ok(_) | Err(_) => self.leader = Some(voter),
-        }
-        answer.map_err(Failed::Refused)
-    }
-}
-
 /// Marks an error as in doubt if an earlier attempt at the same request may have been executed.
 fn doubtful_if(is_in_doubt: bool, error: Error) -> Error {
     if is_in_doubt { error.with_kind(ErrorKind::InDoubt) } else { error }
@@ -654,7 +561,7 @@ impl Standing {
 
 /// Sends requests to one group, one after the other.
 async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::Receiver<(Sender, Card, Routed)>) {
-    let mut way = Way { group, leader: None, next: 0 };
+    let mut way = Way::new(group);
     let mut standing = Standing::default();
     let mut next = None;
     loop {
@@ -705,7 +612,7 @@ async fn order(
         } else {
             Question::Publish { sender: sender_now, number, is_again, items }
         };
-        let (why, is_out_of_reach) = match way.ask(node, &card, &question.encode(), CALL_PATIENCE).await {
+        let (why, is_out_of_reach) = match way.ask(node, &card, &question, CALL_PATIENCE).await {
             Ok(Answer::Published { .. }) if !is_known => {
                 standing.known_as = Some(sender.clone());
                 standing.next_number();
@@ -772,6 +679,9 @@ async fn order(
         all = rest;
         if all.is_empty() {
             return;
+        }
+        if failures >= card.voters.len() {
+            node.reconnect(card.voters.clone()).await;
         }
         node.pause(PAUSE).await;
         hints = 0;

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
-use thane::consistent::{ConsistentStore, Pair, Scope, SessionId, Step, Why, limits};
+use thane::consistent::{ConsistentStore, IdenticalCas, Pair, Scope, SessionId, Step, Why, limits};
 
 use super::{Answer, keys_of, respond, undecided};
 use crate::consul::blocking;
@@ -167,7 +167,7 @@ async fn delete(State(api): State<Api>, Name(key): Name, params: Params) -> Resu
 
 /// Answers `true` if the voters have done it, and `false` if its condition was not met.
 async fn decide(api: &Api, step: Step) -> Result<Response, ApiError> {
-    let decided = keys_of(api).await?.transact(vec![step]).await;
+    let decided = keys_of(api).await?.transact_with(vec![step], IdenticalCas::IsSkipped).await;
     match decided {
         Ok(_) => blocking::json(&true),
         Err(error)

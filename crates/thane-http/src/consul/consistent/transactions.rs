@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use thane::consistent::{Check, ConsistentError, Refusal, SessionId, Step, Why, limits};
+use thane::consistent::{Check, ConsistentError, IdenticalCas, Refusal, SessionId, Step, Why, limits};
 
 use super::keys::PairDocument;
 use super::{keys_of, undecided};
@@ -138,7 +138,7 @@ async fn transact(State(api): State<Api>, Content(body): Content) -> Result<Resp
     if !errors.is_empty() {
         return refused(errors, is_read);
     }
-    match keys_of(&api).await?.transact(steps).await {
+    match keys_of(&api).await?.transact_with(steps, IdenticalCas::IsSkipped).await {
         Ok(pairs) => {
             let results: Vec<_> = pairs.iter().map(|it| json!({ "KV": PairDocument::of(it) })).collect();
             blocking::json(&document(results.into(), Value::Null, is_read))

@@ -182,8 +182,8 @@ fn catalog(api: &mut Document) {
 
 fn cluster(api: &mut Document) {
     api.group("status", "Any agent can serve requests, so each reports itself as the leader.", forwarded);
-    api.get("/v1/status/leader", "Get this agent's address").returns(string());
-    api.get("/v1/status/peers", "Get this agent's address as a list").returns(list(string()));
+    api.get("/v1/status/leader", "Get the address of the leading voter").returns(string());
+    api.get("/v1/status/peers", "List the addresses of the voters").returns(list(string()));
 
     api.group("coordinate", "Network coordinates, whose distances estimate round-trip times.", local);
     api.get("/v1/coordinate/datacenters", "List the coordinates of the local datacenter")

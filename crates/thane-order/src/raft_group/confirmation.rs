@@ -1,0 +1,128 @@
+//! Confirms that this voter's replica is current, with Raft's read index (section 6.4 of Ongaro's dissertation).
+//!
+//! Concurrent callers share a round. A follower asks the leader once for all its members, and the leader asks a quorum once for all voters.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use thane::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question, service};
+use tokio::time::{Instant, timeout};
+
+use super::RaftGroup;
+use super::consistent_keys::lock;
+use crate::member::{Member, PlantedBug};
+
+/// The timeout of a request to the leader. Members wait longer for this voter, so they learn the reason.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(800);
+/// Maximum time for a round of heartbeats, or for applying the confirmed commands.
+const ROUND_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Evidence that the replica had every committed command at some time.
+#[derive(Debug, Clone)]
+pub(super) struct Confirmation {
+    leader: String,
+    pub(super) revision: u64,
+    at: Instant,
+}
+
+impl Confirmation {
+    pub(super) fn age(&self) -> Duration {
+        self.at.elapsed()
+    }
+
+    pub(super) fn assurance(self) -> Assurance {
+        let age_ms = self.age().as_millis() as u64;
+        Assurance { leader: self.leader, revision: self.revision, age_ms, is_diverged: false }
+    }
+}
+
+/// A confirmation, or the response that explains why there is none.
+pub(super) type Confirmed = Result<Confirmation, Answer>;
+
+#[derive(Debug, Default)]
+pub(super) struct Confirmations {
+    started: AtomicU64,
+    /// The number and the result of the last round. The lock is held during a round.
+    last_round: tokio::sync::Mutex<Option<(u64, Confirmed)>>,
+    last_success: Mutex<Option<Confirmation>>,
+}
+
+impl<M: Member> RaftGroup<M> {
+    /// Waits until the replica has every command that was committed before the call.
+    pub(super) async fn confirm(self: &Arc<Self>) -> Confirmed {
+        let Confirmations { started, last_round, last_success } = &self.confirmations;
+        let too_early = started.load(Ordering::SeqCst);
+        let mut last_round = last_round.lock().await;
+        if let Some((_, result)) = last_round.as_ref().filter(|(round, _)| *round > too_early) {
+            return result.clone();
+        }
+        let round = started.fetch_add(1, Ordering::SeqCst) + 1;
+        let result = self.confirm_once().await;
+        if let Ok(confirmation) = &result {
+            *lock(last_success) = Some(confirmation.clone());
+        }
+        *last_round = Some((round, result.clone()));
+        result
+    }
+
+    /// Returns the last confirmation if it is recent enough, and otherwise a new one.
+    pub(super) async fn confirmed_within(self: &Arc<Self>, age_max: Duration) -> Confirmed {
+        let last = lock(&self.confirmations.last_success).clone();
+        match last.filter(|it| it.age() <= age_max) {
+            Some(last) => Ok(last),
+            None => self.confirm().await,
+        }
+    }
+
+    /// Starts a round in the background, unless one is running.
+    pub(super) fn confirm_soon(self: &Arc<Self>) {
+        if self.confirmations.last_round.try_lock().is_ok() {
+            let raft_group = Arc::clone(self);
+            tokio::spawn(async move { raft_group.confirm().await });
+        }
+    }
+
+    async fn confirm_once(self: &Arc<Self>) -> Confirmed {
+        let at = Instant::now();
+        if self.member.has_bug(PlantedBug::ReadsWithoutQuorum) {
+            return Ok(Confirmation {
+                leader: self.member.name(),
+                revision: self.shared.replica.revision(),
+                at,
+            });
+        }
+        match self.cannot_lead() {
+            None => Ok(Confirmation { leader: self.member.name(), revision: self.ask_quorum().await?, at }),
+            Some(Answer::Led(Some(leader))) => {
+                let revision = self.ask_leader(&leader).await.ok_or(Answer::Led(None))?;
+                let applied = timeout(ROUND_TIMEOUT, self.shared.replica.reaches(revision)).await;
+                applied.map(|()| Confirmation { leader, revision, at }).map_err(|_behind| Answer::Led(None))
+            }
+            Some(refusal) => Err(refusal),
+        }
+    }
+
+    async fn ask_quorum(self: &Arc<Self>) -> Result<u64, Answer> {
+        if !matches!(timeout(ROUND_TIMEOUT, self.raft.ensure_linearizable()).await, Ok(Ok(_))) {
+            return Err(Answer::Led(None));
+        }
+        // After a restore, the new epoch is what separates this history from the lost one. Unused keys need none.
+        if self.highest_revision() > 0
+            && let Some(refusal) = self.cannot_decide()
+        {
+            return Err(refusal);
+        }
+        Ok(self.shared.replica.revision())
+    }
+
+    async fn ask_leader(&self, leader: &str) -> Option<u64> {
+        let hints = Hints { highest_revision: self.highest_revision(), ..Hints::default() };
+        let question = hints.after(&Question::Ends(vec![KEYS_TOPIC]));
+        let response = self.member.call(leader, service(self.group), question, LEADER_TIMEOUT).await.ok()?;
+        match Answer::decode(&response) {
+            Ok(Answer::Ends(ends)) => ends.first().map(|next| next.saturating_sub(1)),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Serves the members that follow this voter. A voter that cannot confirm its replica refuses them, so that they move to another one.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane::consistent::Position;
+use thane::topics::authority::{Answer, Assurance};
+use tokio::time::{Instant, timeout};
+
+use super::RaftGroup;
+use super::consistent_keys::lock;
+use crate::member::{Member, PlantedBug};
+use crate::network::PART_BYTES;
+
+/// Maximum time that a poll is held. Earlier releases ask for more, and would notice a lost quorum late.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// The age at which a confirmation is renewed, and the age at which commands are no longer served with it.
+const RENEW_AFTER: Duration = Duration::from_millis(500);
+const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(3);
+/// Approximate maximum size of a response to a poll. It is small, because members use a short timeout to detect a dead voter.
+const POLL_BYTES: usize = 128 << 10;
+/// How long an encoded snapshot is kept after its last request.
+const SNAPSHOT_KEPT: Duration = Duration::from_secs(30);
+/// Maximum number of encoded snapshots. A second one lets downloads finish when a newcomer needs a more recent snapshot.
+const SNAPSHOTS_MAX: usize = 2;
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// An encoded snapshot, which all concurrent downloads share.
+#[derive(Debug)]
+struct Snapshot {
+    position: Position,
+    bytes: Bytes,
+    used: Instant,
+}
+
+impl Snapshot {
+    fn part(&mut self, offset: usize, bytes_max: usize) -> Answer {
+        self.used = Instant::now();
+        let part = self.bytes.slice(offset..self.bytes.len().min(offset + bytes_max));
+        Answer::Snapshot {
+            revision: self.position.revision,
+            offset: offset as u64,
+            size: self.bytes.len() as u64,
+            part,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Snapshots(Mutex<VecDeque<Snapshot>>);
+
+impl<M: Member> RaftGroup<M> {
+    /// Frees unused snapshots, and starts this member's own view once the keys are in use.
+    pub(super) async fn maintain_followers(self: Arc<Self>) {
+        self.shared.replica.reaches(1).await;
+        self.member.load_consistent_keys();
+        loop {
+            tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+            lock(&self.snapshots.0).retain(|it| it.used.elapsed() < SNAPSHOT_KEPT);
+        }
+    }
+
+    fn can_continue(&self, position: Position) -> bool {
+        self.shared.replica.commands_after(position, 0).is_some()
+    }
+
+    /// Responds to a poll with the commands after `position` once there are any, or with a snapshot.
+    pub(super) async fn follow(
+        self: &Arc<Self>,
+        position: Position,
+        wait: Duration,
+    ) -> Result<Bytes, Answer> {
+        let replica = &self.shared.replica;
+        if !self.can_continue(position) {
+            // The member may just be ahead of this voter, and a snapshot would then take it back in time.
+            let confirmation = if self.member.has_bug(PlantedBug::RewindsFollowers) {
+                self.confirmed_within(Duration::MAX).await?
+            } else {
+                self.confirm().await?
+            };
+            if !self.can_continue(position) {
+                return Ok(confirmation.assurance().after(&self.first_part()));
+            }
+        }
+        self.confirmed_within(CONFIRMATION_AGE_MAX).await?;
+        let is_idle =
+            timeout(wait.min(WAIT_MAX), replica.reaches(position.revision.saturating_add(1))).await.is_err();
+        // New commands must not wait for a round trip to the leader.
+        let confirmation = self.confirmed_within(if is_idle { RENEW_AFTER } else { Duration::MAX }).await?;
+        if confirmation.age() > RENEW_AFTER {
+            self.confirm_soon();
+        }
+        // If a snapshot has replaced the commands meanwhile, the next poll gets it.
+        let commands = replica.commands_after(position, POLL_BYTES).unwrap_or_default();
+        Ok(confirmation.assurance().after(&Answer::Commands(commands)))
+    }
+
+    /// Responds to a member that asks for the last committed revision. `position` is that of its replica.
+    pub(super) async fn confirm_for(self: &Arc<Self>, position: Position) -> Result<Bytes, Answer> {
+        let confirmation = self.confirm().await?;
+        let answer = Answer::Ends(vec![confirmation.revision + 1]);
+        let is_diverged =
+            position != Position::default() && !self.shared.replica.read(|it| it.includes(position));
+        Ok(Assurance { is_diverged, ..confirmation.assurance() }.after(&answer))
+    }
+
+    /// Returns a later part of a snapshot. If that snapshot is gone, the download starts over.
+    pub(super) fn snapshot_part(&self, revision: u64, offset: u64) -> Answer {
+        let mut snapshots = lock(&self.snapshots.0);
+        let is_wanted =
+            |it: &&mut Snapshot| it.position.revision == revision && offset < it.bytes.len() as u64;
+        let part = snapshots.iter_mut().find(is_wanted).map(|it| it.part(offset as usize, PART_BYTES));
+        drop(snapshots);
+        part.unwrap_or_else(|| self.first_part())
+    }
+
+    /// Starts a download. Members share the last snapshot for as long as this voter has the commands that follow it.
+    fn first_part(&self) -> Answer {
+        let mut snapshots = lock(&self.snapshots.0);
+        if let Some(snapshot) = snapshots.back_mut().filter(|it| self.can_continue(it.position)) {
+            return snapshot.part(0, POLL_BYTES);
+        }
+        if snapshots.len() == SNAPSHOTS_MAX {
+            snapshots.pop_front();
+        }
+        let (position, bytes) = self.shared.replica.read(|store| (store.position(), store.encode()));
+        let mut snapshot = Snapshot { position, bytes, used: Instant::now() };
+        let part = snapshot.part(0, POLL_BYTES);
+        snapshots.push_back(snapshot);
+        part
+    }
+}

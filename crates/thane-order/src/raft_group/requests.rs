@@ -1,0 +1,122 @@
+//! Dispatches the requests of members, and relays them for members that cannot reach the leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane::topics::authority::{Answer, Hints, KEYS_TOPIC, Question, relay, relayed, service};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::proposals::{IsFor, NO_ANSWER};
+use super::{RaftGroup, Respond};
+use crate::member::{IncomingCall, Member};
+use crate::types::Proposal;
+
+/// The timeout of a linearizable read, which needs a round of heartbeats.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl<M: Member> RaftGroup<M> {
+    pub(super) async fn serve_members(self: Arc<Self>) {
+        let mut calls = self.member.serve(service(self.group));
+        let mut tasks = JoinSet::new();
+        while let Some(IncomingCall { by, body, answer }) = calls.recv().await {
+            while tasks.try_join_next().is_some() {}
+            let original = relayed(&body);
+            if original.is_some() && !self.is_in_group(&by) {
+                answer(Answer::Refused(format!("{by} is not a voter, and cannot relay requests")).encode());
+                continue;
+            }
+            let (question, hints) = match Hints::split(original.as_ref().unwrap_or(&body)) {
+                Ok(request) => request,
+                Err(error) => {
+                    answer(Answer::Refused(error.to_string()).encode());
+                    continue;
+                }
+            };
+            self.note_reported(hints.highest_revision);
+            if let Some(leader) = self.relay_target(&question, &hints).filter(|_| original.is_none()) {
+                tasks.spawn(Arc::clone(&self).relay(leader, body, answer));
+                continue;
+            }
+            match question {
+                Question::Publish { sender, number, is_again, items } => {
+                    self.offer(Proposal { sender, number, is_again, items }, IsFor::Topics, answer);
+                }
+                Question::Decide { sender, number, is_again, items } => {
+                    self.offer(Proposal { sender, number, is_again, items }, IsFor::Keys, answer);
+                }
+                question => {
+                    let raft_group = Arc::clone(&self);
+                    tasks.spawn(async move {
+                        answer(raft_group.respond(question, &hints).await.unwrap_or_else(|it| it.encode()));
+                    });
+                }
+            }
+        }
+    }
+
+    fn is_in_group(&self, name: &str) -> bool {
+        self.raft.metrics().borrow().membership_config.membership().nodes().any(|(_, node)| node.addr == name)
+    }
+
+    /// Returns the leader if the question is for it, and the member has reported that it cannot reach it.
+    fn relay_target(&self, question: &Question, hints: &Hints) -> Option<String> {
+        let unreachable = hints.unreachable.as_ref()?;
+        let needs_leader =
+            matches!(question, Question::Publish { .. } | Question::Decide { .. } | Question::Ends(_));
+        match self.cannot_lead() {
+            Some(Answer::Led(Some(leader))) if needs_leader && leader == *unreachable => Some(leader),
+            _ => None,
+        }
+    }
+
+    async fn relay(self: Arc<Self>, leader: String, question: Bytes, respond: Respond) {
+        match self.member.call(&leader, service(self.group), relay(&question), NO_ANSWER).await {
+            // A leader of an earlier release refuses the envelope. Any other refusal is repeated if the member asks it directly.
+            Ok(response) if matches!(Answer::decode(&response), Ok(Answer::Refused(_))) => {
+                respond(Answer::Led(Some(leader)).encode());
+            }
+            Ok(response) => respond(response),
+            Err(error) if error.is_certain() => respond(Answer::Led(None).encode()),
+            // Every response says whether the proposal was accepted, so the member has to time out instead.
+            Err(_unknown) => tokio::time::sleep(NO_ANSWER).await,
+        }
+    }
+
+    /// Returns the encoded response. The error is a response too, for a request that this voter cannot serve.
+    async fn respond(self: &Arc<Self>, question: Question, hints: &Hints) -> Result<Bytes, Answer> {
+        let require_leader = || self.cannot_lead().map_or(Ok(()), Err);
+        Ok(match question {
+            Question::Status => Answer::Status(Box::new(self.status())).encode(),
+            Question::Follow { position, wait_ms } => {
+                self.follow(position, Duration::from_millis(wait_ms)).await?
+            }
+            Question::Snapshot { revision, offset } => self.snapshot_part(revision, offset).encode(),
+            Question::Ends(topics) if topics == [KEYS_TOPIC] => {
+                // Voters do not send a position, so two voters that each take the other for the leader never wait for each other.
+                if hints.replica.is_none() {
+                    require_leader()?;
+                }
+                self.confirm_for(hints.replica.unwrap_or_default()).await?
+            }
+            Question::Ends(topics) => {
+                require_leader()?;
+                if !matches!(timeout(READ_TIMEOUT, self.raft.ensure_linearizable()).await, Ok(Ok(_))) {
+                    return Err(Answer::Led(None));
+                }
+                let end = |topic| match topic {
+                    KEYS_TOPIC => self.shared.replica.revision() + 1,
+                    topic => self.shared.sequencer().next_number(topic),
+                };
+                Answer::Ends(topics.into_iter().map(end).collect()).encode()
+            }
+            Question::Change(change) => {
+                require_leader()?;
+                let result = self.change(change).await;
+                result.map_or_else(|error| Answer::encode_refusal(&error), |()| Answer::Done.encode())
+            }
+            Question::Publish { .. } | Question::Decide { .. } => unreachable!("proposals are queued"),
+        })
+    }
+}

@@ -1,0 +1,97 @@
+//! Recently deleted keys, so that the index of a blocking query rises when a key in its scope is deleted, and not for other keys.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// Maximum number of deletions that are remembered individually.
+const KEYS_MAX: usize = 4096;
+/// Maximum number of top-level directories with a separate record of older deletions.
+const DIRECTORIES_MAX: usize = 256;
+
+/// The revisions of deletions. Forgetting one only ever raises the result for some keys, which costs a watcher a needless response.
+#[derive(Debug, Default)]
+pub(super) struct Deletions {
+    keys: BTreeMap<Arc<str>, u64>,
+    oldest_first: VecDeque<(Arc<str>, u64)>,
+    /// The last forgotten deletion in each top-level directory. Busy locks would otherwise disturb every watcher.
+    directories: BTreeMap<Box<str>, u64>,
+    /// The last forgotten deletion anywhere else.
+    elsewhere: u64,
+}
+
+/// Returns the key up to and including its first slash.
+fn directory(key: &str) -> Option<&str> {
+    key.find('/').map(|at| &key[..=at])
+}
+
+impl Deletions {
+    /// Starts a record in which any key may have been deleted up to this revision.
+    pub(super) fn unknown_until(revision: u64) -> Self {
+        Self { elsewhere: revision, ..Self::default() }
+    }
+
+    pub(super) fn record(&mut self, key: &Arc<str>, revision: u64) {
+        self.keys.insert(Arc::clone(key), revision);
+        self.oldest_first.push_back((Arc::clone(key), revision));
+        if self.oldest_first.len() <= KEYS_MAX {
+            return;
+        }
+        let Some((key, revision)) = self.oldest_first.pop_front() else { return };
+        if self.keys.get(&key) != Some(&revision) {
+            // The key was deleted again since.
+            return;
+        }
+        self.keys.remove(&key);
+        let has_room = self.directories.len() < DIRECTORIES_MAX;
+        match directory(&key).map(|name| (name, self.directories.get_mut(name))) {
+            Some((_, Some(last))) => *last = revision,
+            Some((name, None)) if has_room => _ = self.directories.insert(name.into(), revision),
+            _ => self.elsewhere = revision,
+        }
+    }
+
+    /// Returns a revision at or after the last deletion of this key.
+    pub(super) fn of_key(&self, key: &str) -> u64 {
+        self.keys.get(key).copied().unwrap_or_else(|| {
+            let forgotten = directory(key).and_then(|name| self.directories.get(name));
+            self.elsewhere.max(forgotten.copied().unwrap_or_default())
+        })
+    }
+
+    /// Returns a revision at or after the last deletion of a key with this prefix.
+    pub(super) fn of_prefix(&self, prefix: &str) -> u64 {
+        let from = |start| (Bound::Included(start), Bound::Unbounded);
+        let keys = self.keys.range::<str, _>(from(prefix)).take_while(|(key, _)| key.starts_with(prefix));
+        let start = directory(prefix).unwrap_or(prefix);
+        let directories = self.directories.range::<str, _>(from(start));
+        let directories = directories.take_while(|(name, _)| name.starts_with(start));
+        let revisions = keys.map(|(_, revision)| *revision).chain(directories.map(|(_, revision)| *revision));
+        revisions.fold(self.elsewhere, u64::max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_deletion_is_reported_too_early_and_other_directories_are_unaffected() {
+        let mut deletions = Deletions::default();
+        deletions.record(&"config/old".into(), 1);
+        let count = 3 * KEYS_MAX as u64;
+        for revision in 2..count {
+            deletions.record(&format!("locks/{}", revision % 5000).into(), revision);
+        }
+        assert!(deletions.keys.len() <= KEYS_MAX && deletions.oldest_first.len() <= KEYS_MAX);
+        for revision in 2..count {
+            assert!(deletions.of_key(&format!("locks/{}", revision % 5000)) >= revision);
+        }
+        assert_eq!(deletions.of_key("config/old"), 1);
+        for (prefix, last) in
+            [("config/o", 1), ("conf", 1), ("db/", 0), ("locks/", count - 1), ("", count - 1)]
+        {
+            assert_eq!(deletions.of_prefix(prefix), last, "{prefix:?}");
+        }
+    }
+}

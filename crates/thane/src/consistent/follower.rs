@@ -1,0 +1,499 @@
+//! The state machine that keeps a member's replica current: it chooses a voter, follows it, and judges freshness.
+//!
+//! It owns no socket and no clock. [`View`](super::View) drives it, in an agent and in the Raft simulation alike. A voter's own applications
+//! are no exception: they follow the local voter first, and another one while that is catching up or has been removed.
+//!
+//! Two requests can be in flight, both to the same voter:
+//!
+//! * A **poll** returns the next commands, or a snapshot. The voter holds it until there is something new.
+//! * A **confirmation** makes the voter ask the leader, and the leader a quorum, for the last committed revision (Raft's read index). It ends
+//!   [`Freshness::Loading`], serves all linearizable reads that were waiting when it was sent, and tells a slow voter from a dead one.
+
+mod download;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::consistent::ConsistentStore;
+use thane_core::{Error, Freshness};
+use thane_wire::legacy_errors::voter_refusal;
+use tokio::time::Instant;
+
+use self::download::{Download, Progress};
+use super::{PATIENCE, Replica};
+use crate::calls::CallError;
+use crate::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question};
+
+/// Maximum time that a voter holds a poll. The empty response renews the replica's freshness.
+const POLL_WAIT: Duration = Duration::from_millis(1500);
+/// How late a poll may be before a confirmation checks the voter.
+const POLL_GRACE: Duration = Duration::from_millis(300);
+/// How late a poll may be although the voter is healthy. It doubles with each timeout, so that a slow link still makes progress.
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_DOUBLINGS_MAX: u32 = 3;
+/// The timeout for one part of a snapshot.
+const PART_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a confirmation: at first, and after every voter has failed.
+const CONFIRM_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
+/// The age at which the follower asks for a confirmation, because polls have brought none.
+const CONFIRM_AFTER: Duration = Duration::from_millis(2500);
+/// The age at which the replica is stale. An election or a switch to another voter takes less.
+pub(super) const STALE_AFTER: Duration = Duration::from_secs(5);
+/// The pause after every voter has failed: the first, which also applies while requests are waiting, and the longest.
+const PAUSES: [Duration; 2] = [Duration::from_millis(40), Duration::from_millis(500)];
+/// How often the list of voters is read while nothing fails.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
+
+/// One of the two concurrent requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lane {
+    /// Commands and snapshots, which can be large.
+    Poll,
+    /// Confirmations, which must not wait behind them.
+    Confirm,
+}
+
+/// What the driver does next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Send a request, and pass the result to [`Follower::receive`].
+    Call { lane: Lane, voter: String, request: Bytes },
+    /// Pass the current voters to [`Follower::set_voters`].
+    FetchVoters,
+    /// Rejoin these voters. After a restart they may not know this member, and gossip would take half a minute to retry.
+    Reconnect(Vec<String>),
+    /// Wait for a response, a new request, or this time.
+    Wait(Instant),
+}
+
+/// The state of linearizable reads. A read holds a ticket, and ends when one of these numbers reaches it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Tickets {
+    pub(super) confirmed: u64,
+    pub(super) failed: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Poll {
+    /// When the voter should respond at the latest.
+    due: Instant,
+    is_probed: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Confirmation {
+    ticket: u64,
+    sent: Instant,
+}
+
+/// Consecutive failures. A round is one failure per voter.
+#[derive(Debug, Default)]
+struct Failures {
+    rounds: u32,
+    in_round: usize,
+    /// The first confirmation of this round. Reads up to this ticket have been tried at every voter when the round ends.
+    first_ticket: Option<u64>,
+    has_unreachable: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Follower {
+    name: String,
+    replica: Replica,
+    voters: Vec<String>,
+    /// When to read the list of voters again.
+    review_at: Instant,
+    source: Option<String>,
+    /// The position in `voters` of the last source. Members start at different positions to spread the load.
+    rotation: usize,
+    failures: Failures,
+    paused_since: Option<Instant>,
+    wants_reconnect: bool,
+    problem: Error,
+
+    poll: Option<Poll>,
+    poll_timeouts: u32,
+    download: Option<Download>,
+    /// Whether the source has reported that the replica is from a lost history. Confirmations mean nothing until a snapshot replaces it.
+    is_diverged: bool,
+    /// The highest revision that is known to be committed. A poll is due immediately while the replica is behind it.
+    wanted_revision: u64,
+    highest_revision: u64,
+
+    confirming: Option<Confirmation>,
+    /// A confirmation that has been answered, and the revision that the replica has yet to reach.
+    confirmed: Option<(Confirmation, u64)>,
+    /// The ticket of the last confirmation that was sent, and the highest ticket that a read holds.
+    issued: u64,
+    requested: u64,
+    waiting_since: Option<Instant>,
+    tickets: Tickets,
+
+    /// The last time at which the replica is known to have had every committed command. `None` while it is loading.
+    current_as_of: Option<Instant>,
+    leader: Option<String>,
+}
+
+impl Follower {
+    pub(super) fn new(name: &str, replica: Replica, now: Instant) -> Self {
+        Self {
+            name: name.to_owned(),
+            replica,
+            voters: Vec::new(),
+            review_at: now,
+            source: None,
+            rotation: thane_wire::gossip::digest(name.as_bytes()) as u16 as usize,
+            failures: Failures::default(),
+            paused_since: None,
+            wants_reconnect: false,
+            problem: Error::unavailable("no voter has responded yet"),
+            poll: None,
+            poll_timeouts: 0,
+            download: None,
+            is_diverged: false,
+            wanted_revision: 0,
+            highest_revision: 0,
+            confirming: None,
+            confirmed: None,
+            issued: 0,
+            requested: 0,
+            waiting_since: None,
+            tickets: Tickets::default(),
+            current_as_of: None,
+            leader: None,
+        }
+    }
+
+    pub(super) fn freshness(&self, now: Instant) -> Freshness {
+        match self.age(now) {
+            None => Freshness::Loading,
+            Some(age) if age < STALE_AFTER => Freshness::Current,
+            Some(age) => Freshness::Stale { age },
+        }
+    }
+
+    /// The time since the replica was last known to be complete.
+    pub(super) fn age(&self, now: Instant) -> Option<Duration> {
+        self.current_as_of.map(|as_of| now.saturating_duration_since(as_of))
+    }
+
+    /// The leader, unless it is in doubt: the replica is not current, or no voter could confirm it since.
+    pub(super) fn leader(&self, now: Instant) -> Option<&str> {
+        let is_known = self.freshness(now) == Freshness::Current && self.failures.rounds == 0;
+        self.leader.as_deref().filter(|_| is_known)
+    }
+
+    /// Why the replica is not current.
+    pub(super) fn problem(&self) -> Error {
+        match (&self.download, &self.source) {
+            (Some(download), Some(voter)) => {
+                Error::unavailable(format!("still loading from {voter} ({download})"))
+            }
+            _ => self.problem.clone(),
+        }
+    }
+
+    pub(super) const fn tickets(&self) -> Tickets {
+        self.tickets
+    }
+
+    pub(super) const fn highest_revision(&self) -> u64 {
+        self.highest_revision
+    }
+
+    pub(super) const fn is_in_flight(&self, lane: Lane) -> bool {
+        match lane {
+            Lane::Poll => self.poll.is_some(),
+            Lane::Confirm => self.confirming.is_some(),
+        }
+    }
+
+    /// Starts a linearizable read. Its ticket is that of the next confirmation, because one that is in flight may predate the read.
+    pub(super) fn start_read(&mut self, now: Instant) -> u64 {
+        self.requested = self.issued + 1;
+        self.waiting_since.get_or_insert(now);
+        self.requested
+    }
+
+    /// Notes that this revision is committed. Returns whether that changes a deadline.
+    pub(super) fn expect(&mut self, revision: u64, now: Instant) -> bool {
+        self.highest_revision = self.highest_revision.max(revision);
+        self.wanted_revision = self.wanted_revision.max(revision);
+        let is_behind = self.replica.revision() < revision;
+        self.poll.as_mut().filter(|poll| is_behind && poll.due > now).map(|poll| poll.due = now).is_some()
+    }
+
+    pub(super) fn set_voters(&mut self, voters: Vec<String>, now: Instant) {
+        self.voters = voters;
+        self.review_at = now + REVIEW_INTERVAL;
+        let is_settled = self.failures.rounds == 0 && self.failures.in_round == 0 && self.download.is_none();
+        if is_settled && self.voters.contains(&self.name) && self.source.as_ref() != Some(&self.name) {
+            self.switch_to(Some(self.name.clone()));
+        } else if self.voters.is_empty() {
+            let problem = "there are no voters; start agents with -order-voters and a -data-dir";
+            self.fail(Error::unavailable(problem), None, now);
+            self.review_at = now + PAUSES[0];
+        }
+    }
+
+    /// Returns the next action. Requests that are no longer [in flight](Self::is_in_flight) afterwards must be cancelled.
+    pub(super) fn next(&mut self, now: Instant) -> Action {
+        self.expire(now);
+        if std::mem::take(&mut self.wants_reconnect) {
+            return Action::Reconnect(self.voters.clone());
+        }
+        if let Some(until) = self.paused_until().filter(|until| now < *until) {
+            return Action::Wait(self.next_deadline(now).map_or(until, |deadline| deadline.min(until)));
+        }
+        self.paused_since = None;
+        if now >= self.review_at || self.voters.is_empty() {
+            return Action::FetchVoters;
+        }
+        let voter = self.source.get_or_insert_with(|| {
+            self.rotation += 1;
+            self.voters[self.rotation % self.voters.len()].clone()
+        });
+        let voter = voter.clone();
+        if self.poll.is_none() {
+            return Action::Call { lane: Lane::Poll, voter, request: self.start_poll(now) };
+        }
+        if self.needs_confirmation(now) {
+            return Action::Call { lane: Lane::Confirm, voter, request: self.start_confirmation(now) };
+        }
+        Action::Wait(self.next_deadline(now).map_or(self.review_at, |deadline| deadline.min(self.review_at)))
+    }
+
+    /// Handles the result of the request that is in flight on a lane.
+    pub(super) fn receive(&mut self, lane: Lane, result: Result<Bytes, CallError>, now: Instant) {
+        if !self.is_in_flight(lane) {
+            return;
+        }
+        let response = match result {
+            Ok(response) => response,
+            Err(error) => {
+                self.failures.has_unreachable |= !matches!(error, CallError::Busy(_));
+                return self.fail(Error::unavailable(error.to_string()), None, now);
+            }
+        };
+        let voter = self.source.clone().unwrap_or_default();
+        let mut hint = None;
+        let problem = match (lane, Assurance::split(&response)) {
+            (Lane::Confirm, Ok((Answer::Ends(ends), assurance))) if !ends.is_empty() => {
+                return self.confirm(ends[0].saturating_sub(1), assurance, now);
+            }
+            (Lane::Poll, Ok((Answer::Commands(commands), assurance))) => {
+                self.replica.apply(commands);
+                return self.end_poll(assurance, now);
+            }
+            (Lane::Poll, Ok((Answer::Snapshot { revision, offset, size, part }, assurance))) => {
+                let progress =
+                    Download::add(self.download.take(), (revision, offset, size), &part, assurance);
+                match progress.and_then(|progress| self.advance(progress, now)) {
+                    Ok(()) => return,
+                    Err(problem) => Error::unavailable(format!("{voter}: {problem}")),
+                }
+            }
+            (_, Ok((Answer::Refused(reason), _))) => voter_refusal(&format!("{voter}: {reason}")),
+            (_, Ok((Answer::NoQuorum { reached, voters }, _))) => {
+                Error::unavailable(format!("no quorum: {reached} of {voters} voters reachable"))
+            }
+            (_, Ok((Answer::Led(leader), _))) => {
+                // Voters of earlier releases leave confirmations to the leader.
+                hint = leader;
+                Error::unavailable("the voters have no leader at the moment")
+            }
+            (_, Ok(_)) => Error::unavailable(format!("{voter} sent an unexpected response")),
+            (_, Err(error)) => Error::unavailable(format!("{voter}: {error}")),
+        };
+        self.fail(problem, hint, now);
+    }
+
+    fn hints(&self) -> Hints {
+        let replica = Some(self.replica.read(ConsistentStore::position));
+        Hints { replica, highest_revision: self.highest_revision, unreachable: None }
+    }
+
+    fn start_poll(&mut self, now: Instant) -> Bytes {
+        let position = self.replica.read(ConsistentStore::position);
+        let is_due = self.download.is_some() || position.revision < self.wanted_revision;
+        self.poll = Some(Poll { due: if is_due { now } else { now + POLL_WAIT }, is_probed: false });
+        let follow = || Question::Follow { position, wait_ms: POLL_WAIT.as_millis() as u64 };
+        self.hints().after(&self.download.as_ref().map_or_else(follow, Download::next_question))
+    }
+
+    fn end_poll(&mut self, assurance: Option<Assurance>, now: Instant) {
+        let Some(Poll { due, .. }) = self.poll.take() else { return };
+        if now <= due + POLL_GRACE {
+            self.poll_timeouts = 0;
+        }
+        self.is_diverged = false;
+        let revision = self.replica.revision();
+        self.highest_revision = self.highest_revision.max(revision);
+        // Only a confirmation ends loading: an assurance may be older than what this member served before it restarted.
+        if let Some(assurance) =
+            assurance.filter(|it| it.revision <= revision && self.current_as_of.is_some())
+        {
+            // The response may have waited in a socket while this process was paused.
+            let as_of = now.min(due).checked_sub(Duration::from_millis(assurance.age_ms));
+            if as_of > self.current_as_of {
+                self.current_as_of = as_of;
+                self.leader = Some(assurance.leader);
+                self.failures = Failures::default();
+            }
+        }
+        self.complete_confirmation(now);
+    }
+
+    fn advance(&mut self, progress: Progress, now: Instant) -> Result<(), String> {
+        let (store, is_assured) = match progress {
+            Progress::Partial(download) => {
+                // An election must not cost the download, so nothing else is asked meanwhile.
+                (self.download, self.poll, self.confirming) = (Some(download), None, None);
+                return Ok(());
+            }
+            Progress::Complete { store, is_assured } => (store, is_assured),
+        };
+        let position = self.replica.read(ConsistentStore::position);
+        if !is_assured && store.revision() <= position.revision {
+            return Err("its snapshot is older than the local replica".to_owned());
+        }
+        if !store.includes(position) {
+            // The voters were restored, so earlier confirmations are about a different history.
+            (self.current_as_of, self.confirming, self.confirmed) = (None, None, None);
+            self.wanted_revision = 0;
+        }
+        self.replica.install(store);
+        self.end_poll(None, now);
+        Ok(())
+    }
+
+    const fn can_confirm(&self) -> bool {
+        self.confirming.is_none() && self.confirmed.is_none() && self.download.is_none() && !self.is_diverged
+    }
+
+    fn needs_confirmation(&self, now: Instant) -> bool {
+        let is_poll_late = self.poll.is_some_and(|poll| !poll.is_probed && now >= poll.due + POLL_GRACE);
+        let is_old = self.age(now).is_none_or(|age| age >= CONFIRM_AFTER);
+        self.can_confirm() && (self.waiting_since.is_some() || is_old || is_poll_late)
+    }
+
+    fn start_confirmation(&mut self, now: Instant) -> Bytes {
+        if let Some(poll) = &mut self.poll {
+            poll.is_probed |= now >= poll.due + POLL_GRACE;
+        }
+        self.issued += 1;
+        self.failures.first_ticket.get_or_insert(self.issued);
+        self.confirming = Some(Confirmation { ticket: self.issued, sent: now });
+        self.hints().after(&Question::Ends(vec![KEYS_TOPIC]))
+    }
+
+    fn confirm(&mut self, revision: u64, assurance: Option<Assurance>, now: Instant) {
+        let Some(confirmation) = self.confirming.take() else { return };
+        self.failures = Failures::default();
+        if assurance.as_ref().is_some_and(|it| it.is_diverged) {
+            self.is_diverged = true;
+            return;
+        }
+        self.leader = assurance.map(|it| it.leader).or_else(|| self.source.clone());
+        self.problem = Error::unavailable("the local replica is still catching up");
+        self.confirmed = Some((confirmation, revision));
+        self.expect(revision, now);
+        self.complete_confirmation(now);
+    }
+
+    fn complete_confirmation(&mut self, now: Instant) {
+        let reached = self.replica.revision();
+        let Some((confirmation, _)) = self.confirmed.take_if(|(_, revision)| *revision <= reached) else {
+            return;
+        };
+        self.current_as_of = self.current_as_of.max(Some(confirmation.sent));
+        self.tickets.confirmed = confirmation.ticket;
+        self.restart_waiting(now);
+    }
+
+    /// Starts the timeout of the reads that are still waiting.
+    fn restart_waiting(&mut self, now: Instant) {
+        let ended = self.tickets.confirmed.max(self.tickets.failed);
+        self.waiting_since = (self.requested > ended).then_some(now);
+    }
+
+    fn poll_deadline(&self) -> Option<Instant> {
+        let timeout =
+            if self.download.is_some() { PART_TIMEOUT } else { POLL_TIMEOUT * (1 << self.poll_timeouts) };
+        self.poll.map(|poll| poll.due + timeout)
+    }
+
+    fn confirm_deadline(&self) -> Option<Instant> {
+        self.confirming.map(|it| it.sent + CONFIRM_TIMEOUTS[usize::from(self.failures.rounds > 0)])
+    }
+
+    fn paused_until(&self) -> Option<Instant> {
+        let doublings = if self.waiting_since.is_some() { 0 } else { self.failures.rounds.clamp(1, 8) - 1 };
+        self.paused_since.map(|since| since + (PAUSES[0] * (1 << doublings)).min(PAUSES[1]))
+    }
+
+    fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let deadlines = [
+            self.poll_deadline(),
+            self.confirm_deadline(),
+            self.poll.map(|poll| poll.due + POLL_GRACE),
+            self.waiting_since.map(|since| since + PATIENCE),
+            self.current_as_of.map(|as_of| as_of + CONFIRM_AFTER),
+            self.current_as_of.map(|as_of| as_of + STALE_AFTER),
+        ];
+        deadlines.into_iter().flatten().filter(|deadline| *deadline > now).min()
+    }
+
+    fn expire(&mut self, now: Instant) {
+        let is_past = |deadline: Option<Instant>| deadline.is_some_and(|deadline| now >= deadline);
+        if is_past(self.waiting_since.map(|since| since + PATIENCE)) {
+            self.issued = self.issued.max(self.requested);
+            self.tickets.failed = self.requested;
+            self.waiting_since = None;
+        }
+        let is_poll_lost = is_past(self.poll_deadline());
+        if is_poll_lost {
+            self.poll_timeouts = (self.poll_timeouts + 1).min(POLL_DOUBLINGS_MAX);
+        }
+        if is_poll_lost || is_past(self.confirm_deadline()) {
+            let voter = self.source.as_deref().unwrap_or_default();
+            let problem = Error::unavailable(format!("voter {voter} did not respond in time"));
+            self.failures.has_unreachable = true;
+            self.fail(problem, None, now);
+        }
+    }
+
+    /// Leaves the source for the voter that it named, or for the next one.
+    fn fail(&mut self, problem: Error, hint: Option<String>, now: Instant) {
+        self.problem = problem;
+        self.review_at = now;
+        if let Some(at) = self.voters.iter().position(|voter| Some(voter) == self.source.as_ref()) {
+            self.rotation = at;
+        }
+        let hint = hint.filter(|hint| Some(hint) != self.source.as_ref());
+        self.switch_to(hint);
+        self.failures.in_round += 1;
+        if self.failures.in_round < self.voters.len() {
+            return;
+        }
+        let rounds = self.failures.rounds.saturating_add(1);
+        let round = std::mem::replace(&mut self.failures, Failures { rounds, ..Failures::default() });
+        self.paused_since = Some(now);
+        self.wants_reconnect = round.has_unreachable;
+        // Until the replica is stale this may be an election, which reads wait out.
+        if let Some(ticket) = round.first_ticket
+            && matches!(self.freshness(now), Freshness::Stale { .. })
+        {
+            self.tickets.failed = self.tickets.failed.max(ticket);
+            self.restart_waiting(now);
+        }
+    }
+
+    fn switch_to(&mut self, voter: Option<String>) {
+        self.source = voter;
+        (self.poll, self.download, self.confirming, self.confirmed) = (None, None, None, None);
+        self.is_diverged = false;
+    }
+}

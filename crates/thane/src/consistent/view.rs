@@ -1,0 +1,226 @@
+//! A member's view of the consistent keys: one replica for the life of the process, and the task that keeps it current.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::{CommandError, Error, Freshness};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::Replica;
+use super::follower::{Action, Follower, Lane, Tickets};
+use crate::calls::CallError;
+
+/// The network, as a [`View`] needs it. The Raft simulation has its own implementation.
+pub trait Link: Send + Sync {
+    /// Returns the names of the voters, or `None` if the member has stopped.
+    fn voters(&self) -> impl Future<Output = Option<Vec<String>>> + Send;
+
+    /// Sends a request to a voter. The view enforces the timeout.
+    fn call(
+        &self,
+        lane: Lane,
+        voter: String,
+        request: Bytes,
+    ) -> impl Future<Output = Result<Bytes, CallError>> + Send;
+
+    /// Starts to rejoin voters that cannot be reached.
+    fn reconnect(&self, voters: Vec<String>) -> impl Future<Output = ()> + Send;
+}
+
+/// [`Freshness`] without its age, so that it only changes when there is something to wake up for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Loading,
+    Current,
+    Stale,
+    Stopped,
+}
+
+/// A replica with its freshness. Applications use [`ConsistentKv`](super::ConsistentKv).
+#[derive(Debug, Clone)]
+pub struct View(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    replica: Replica,
+    follower: Mutex<Follower>,
+    wake: Notify,
+    tickets: watch::Sender<Tickets>,
+    phase: watch::Sender<Phase>,
+}
+
+type Response<'a> = Option<Pin<Box<dyn Future<Output = Result<Bytes, CallError>> + Send + 'a>>>;
+
+async fn response(call: &mut Response<'_>) -> Result<Bytes, CallError> {
+    let Some(future) = call else { return std::future::pending().await };
+    let result = future.await;
+    *call = None;
+    result
+}
+
+impl View {
+    /// Creates the empty view of the member with this name. It loads once [`View::run`] is polled.
+    pub fn new(member: &str) -> Self {
+        let replica = Replica::default();
+        Self(Arc::new(Shared {
+            follower: Mutex::new(Follower::new(member, replica.clone(), Instant::now())),
+            replica,
+            wake: Notify::new(),
+            tickets: watch::Sender::default(),
+            phase: watch::Sender::new(Phase::Loading),
+        }))
+    }
+
+    fn follower(&self) -> MutexGuard<'_, Follower> {
+        self.0.follower.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the replica. It is incomplete while the view is loading.
+    pub fn replica(&self) -> &Replica {
+        &self.0.replica
+    }
+
+    /// Returns how current the replica is.
+    pub fn freshness(&self) -> Freshness {
+        self.follower().freshness(Instant::now())
+    }
+
+    /// Returns the time since a leader with a quorum last confirmed the replica, or `None` while it is loading.
+    pub fn age(&self) -> Option<Duration> {
+        self.follower().age(Instant::now())
+    }
+
+    /// Returns the leader, if one is known to have a quorum.
+    pub fn leader(&self) -> Option<String> {
+        self.follower().leader(Instant::now()).map(str::to_owned)
+    }
+
+    /// Returns the highest revision that this member has seen, even if the voters have lost it since.
+    pub fn highest_revision(&self) -> u64 {
+        self.follower().highest_revision()
+    }
+
+    /// Returns why the replica is not current.
+    pub fn problem(&self) -> Error {
+        if self.is_stopped() { CommandError::Stopped.into() } else { self.follower().problem() }
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        *self.0.phase.borrow() == Phase::Stopped
+    }
+
+    /// Waits until the view has finished loading, or the member has stopped.
+    pub async fn loaded(&self) {
+        _ = self.0.phase.subscribe().wait_for(|phase| *phase != Phase::Loading).await;
+    }
+
+    /// Waits until the view is no longer current.
+    pub async fn not_current(&self) {
+        _ = self.0.phase.subscribe().wait_for(|phase| *phase != Phase::Current).await;
+    }
+
+    /// Waits until the replica has every command that was committed before the call. Concurrent calls share one request.
+    ///
+    /// # Errors
+    /// If no leader with a quorum confirms the replica in time.
+    pub async fn catch_up(&self) -> Result<(), Error> {
+        let ticket = self.follower().start_read(Instant::now());
+        self.0.wake.notify_one();
+        let mut tickets = self.0.tickets.subscribe();
+        let ended = tickets.wait_for(|it| it.confirmed.max(it.failed) >= ticket).await.map(|it| *it);
+        if ended.is_ok_and(|it| it.confirmed >= ticket) { Ok(()) } else { Err(self.problem()) }
+    }
+
+    /// Waits until the replica has a revision that the voters have acknowledged. The view leaves a voter that is slow to deliver it.
+    pub async fn reaches(&self, revision: u64) {
+        if self.follower().expect(revision, Instant::now()) {
+            self.0.wake.notify_one();
+        }
+        self.0.replica.reaches(revision).await;
+    }
+
+    /// Follows the voters until the member stops.
+    pub async fn run(self, link: impl Link) {
+        let _stopped = Stopped(&self);
+        let (mut poll, mut confirm): (Response<'_>, Response<'_>) = (None, None);
+        let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        loop {
+            let action = {
+                let (mut follower, now) = (self.follower(), Instant::now());
+                let action = follower.next(now);
+                poll.take_if(|_| !follower.is_in_flight(Lane::Poll));
+                confirm.take_if(|_| !follower.is_in_flight(Lane::Confirm));
+                self.publish(&follower, now);
+                action
+            };
+            match action {
+                Action::Call { lane, voter, request } => {
+                    let slot = if lane == Lane::Poll { &mut poll } else { &mut confirm };
+                    *slot = Some(Box::pin(link.call(lane, voter, request)));
+                }
+                Action::FetchVoters => {
+                    let Some(voters) = link.voters().await else { return };
+                    self.follower().set_voters(voters, Instant::now());
+                }
+                Action::Reconnect(voters) => link.reconnect(voters).await,
+                Action::Wait(until) => {
+                    timer.as_mut().reset(until);
+                    // In a fixed order, so that simulations are reproducible.
+                    let (lane, result) = tokio::select! {
+                        biased;
+                        result = response(&mut confirm) => (Lane::Confirm, result),
+                        result = response(&mut poll) => (Lane::Poll, result),
+                        () = self.0.wake.notified() => continue,
+                        () = &mut timer => continue,
+                    };
+                    self.follower().receive(lane, result, Instant::now());
+                }
+            }
+        }
+    }
+
+    fn publish(&self, follower: &Follower, now: Instant) {
+        let phase = match follower.freshness(now) {
+            Freshness::Loading => Phase::Loading,
+            Freshness::Current => Phase::Current,
+            Freshness::Stale { .. } => Phase::Stale,
+        };
+        let before = *self.0.phase.borrow();
+        if before != phase {
+            self.0.phase.send_replace(phase);
+            log_change(before, phase, follower);
+        }
+        let tickets = follower.tickets();
+        self.0.tickets.send_if_modified(|it| std::mem::replace(it, tickets) != tickets);
+    }
+}
+
+fn log_change(before: Phase, now: Phase, follower: &Follower) {
+    match (before, now) {
+        (_, Phase::Stale) => {
+            let problem = follower.problem();
+            tracing::warn!(target: "thane::order", kind = "consistent_stale", "the local replica of the consistent keys is stale: {problem}");
+        }
+        (Phase::Stale, Phase::Current) => {
+            tracing::info!(target: "thane::order", kind = "consistent_current", "the local replica of the consistent keys is current again");
+        }
+        (_, Phase::Loading) => {
+            tracing::warn!(target: "thane::order", kind = "consistent_reloaded", "reloaded the consistent keys, because the voters' history no longer contains the local replica; this is expected after a restore");
+        }
+        _ => {}
+    }
+}
+
+/// Releases all waiters when the task ends, which also happens if the runtime drops it.
+struct Stopped<'a>(&'a View);
+
+impl Drop for Stopped<'_> {
+    fn drop(&mut self) {
+        let Shared { phase, tickets, .. } = &*self.0.0;
+        phase.send_replace(Phase::Stopped);
+        tickets.send_modify(|it| it.failed = u64::MAX);
+    }
+}

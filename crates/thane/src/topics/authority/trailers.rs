@@ -1,0 +1,124 @@
+//! Optional data after a [`Question`] or an [`Answer`].
+//!
+//! Earlier releases ignore bytes after a message. A trailer therefore needs no negotiation: an older voter handles the plain question, and the
+//! member notices that the answer has no trailer.
+
+use bytes::Bytes;
+use thane_core::consistent::Position;
+use thane_wire::DecodeError;
+use thane_wire::wire::{self, Reader, Wire, Writer, wire};
+
+use super::{Answer, Question};
+
+/// The tag of a question that a voter passes on to the leader. The member's question follows unchanged.
+const RELAYED: u8 = 10;
+
+/// Information that a member adds to a question.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Hints {
+    /// The position of the member's replica. With [`Question::Ends`], this asks any voter to confirm the consistent keys with the leader.
+    pub replica: Option<Position>,
+    /// The highest revision that the member has seen. Voters that were restored from a backup continue above it.
+    pub highest_revision: u64,
+    /// A voter that the member cannot reach. If that voter is the leader, the receiver relays the question.
+    pub unreachable: Option<String>,
+}
+
+/// A voter's evidence that its replica is current.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Assurance {
+    /// The leader that had a quorum.
+    pub leader: String,
+    /// The last revision that was committed at that time.
+    pub revision: u64,
+    /// The time since then, in milliseconds.
+    pub age_ms: u64,
+    /// Whether the member's replica has commands that the voters no longer have.
+    pub is_diverged: bool,
+}
+
+wire! {
+    struct Hints { replica, highest_revision, unreachable }
+    struct Assurance { leader, revision, age_ms, is_diverged }
+}
+
+fn encode_with(message: &impl Wire, trailer: &impl Wire) -> Bytes {
+    let mut bytes = wire::encode(message);
+    trailer.write(&mut Writer::rpc(&mut bytes));
+    bytes.into()
+}
+
+fn decode_with<M: Wire, T: Wire>(bytes: &Bytes) -> Result<(M, Option<T>), DecodeError> {
+    let r = &mut Reader::of(bytes);
+    let message = M::read(r, "message")?;
+    // A refusal has a different trailer, which only the caller's error kind depends on.
+    Ok((message, if r.is_empty() { None } else { T::read(r, "trailer").ok() }))
+}
+
+impl Hints {
+    /// Encodes a question followed by these hints.
+    pub fn after(&self, question: &Question) -> Bytes {
+        encode_with(question, self)
+    }
+
+    /// Decodes a question and its hints, which are empty if an earlier release sent it.
+    ///
+    /// # Errors
+    /// If the bytes are not a question.
+    pub fn split(bytes: &Bytes) -> Result<(Question, Self), DecodeError> {
+        decode_with(bytes).map(|(question, hints)| (question, hints.unwrap_or_default()))
+    }
+}
+
+impl Assurance {
+    /// Encodes an answer followed by this assurance.
+    pub fn after(&self, answer: &Answer) -> Bytes {
+        encode_with(answer, self)
+    }
+
+    /// Decodes an answer and its assurance, if it has one.
+    ///
+    /// # Errors
+    /// If the bytes are not an answer.
+    pub fn split(bytes: &Bytes) -> Result<(Answer, Option<Self>), DecodeError> {
+        decode_with(bytes)
+    }
+}
+
+/// Wraps a member's encoded question, so that the leader accepts it from a voter.
+pub fn relay(question: &[u8]) -> Bytes {
+    [&[RELAYED], question].concat().into()
+}
+
+/// Returns the member's question if [`relay`] produced these bytes.
+pub fn relayed(bytes: &Bytes) -> Option<Bytes> {
+    (bytes.first() == Some(&RELAYED)).then(|| bytes.slice(1..))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decoder_without_trailers_reads_the_plain_message() {
+        let position = Position { epoch: 3, revision: 9 };
+        let hints = Hints { replica: Some(position), highest_revision: 12, unreachable: Some("a".into()) };
+        let question = Question::Follow { position, wait_ms: 5 };
+        let bytes = hints.after(&question);
+        assert_eq!(bytes[..], [8, 3, 9, 5, 3, 9, 12, 0xa1, b'a']);
+        assert_eq!(Question::decode(&bytes).as_ref(), Ok(&question));
+        assert_eq!(Hints::split(&bytes), Ok((question.clone(), hints)));
+        assert_eq!(Hints::split(&question.encode()), Ok((question, Hints::default())));
+        assert_eq!(relayed(&relay(&bytes)).as_ref(), Some(&bytes));
+        assert_eq!(relayed(&bytes), None);
+        assert!(Question::decode(&relay(&bytes)).is_err(), "an older leader must reject a relayed question");
+
+        let assurance = Assurance { leader: "b".into(), revision: 9, age_ms: 40, is_diverged: false };
+        let answer = Answer::Ends(vec![10]);
+        let bytes = assurance.after(&answer);
+        assert_eq!(bytes[..], [2, 0x91, 10, 0xa1, b'b', 9, 40, 0xc2]);
+        assert_eq!(Answer::decode(&bytes).as_ref(), Ok(&answer));
+        assert_eq!(Assurance::split(&bytes), Ok((answer.clone(), Some(assurance))));
+        assert_eq!(Assurance::split(&answer.encode()), Ok((answer, None)));
+    }
+}
