@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use members::{Folder, Member, PATIENCE, three};
 use thane::Node;
 use thane::consistent::{
-    ConsistentError, Election, Lock, LockOptions, OnEnd, Session, Step, Why, limits, lock_key,
+    ConsistentError, Election, Lock, LockOptions, OnEnd, Session, Step, Why, limits, lock_key, waiters,
 };
 use thane::topics::authority::{Answer, Change, KEYS, Question};
 use thane_order::{Order, recover};
@@ -69,6 +69,58 @@ async fn a_lock_has_one_holder_in_the_whole_cluster() {
     for member in members {
         member.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hundred_waiters_get_the_lock_in_order_with_few_commands() {
+    let (folder, settings) = (Folder::new("queue"), Order::voters(["a"]));
+    let a = Member::start(&folder, "a", &settings, None).await;
+    let b = other("b", &a.node).await;
+    let (kv, options) = (a.node.consistent_kv().await.unwrap(), LockOptions::default().lease(PATIENCE * 9));
+    let first = Lock::acquire_with(&a.node, "job", options.clone()).await.unwrap();
+    let mut queue = Vec::new();
+    for number in 0..100 {
+        let (node, options) = ([&a.node, &b][number % 2].clone(), options.clone());
+        queue.push(tokio::spawn(async move {
+            let lock = Lock::acquire_with(&node, "job", options).await.unwrap();
+            let fence = lock.fence();
+            lock.release().await.unwrap();
+            fence
+        }));
+        until("the next waiter", || kv.read(|store| waiters(store, &lock_key("job")).len()) > number).await;
+    }
+    queue.remove(50).abort();
+    let start = first.fence();
+    first.release().await.unwrap();
+    let mut fences = Vec::new();
+    for waiter in queue {
+        fences.push(waiter.await.unwrap());
+    }
+    assert!(fences.is_sorted(), "{fences:?}");
+    let commands = fences[98] - start;
+    assert!(commands <= 410, "{commands} commands");
+    b.shutdown().await;
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holder_learns_that_its_key_was_deleted_or_its_session_ended() {
+    let (folder, settings) = (Folder::new("revoked"), Order::voters(["a"]));
+    let a = Member::start(&folder, "a", &settings, None).await;
+    let (kv, key) = (a.node.consistent_kv().await.unwrap(), lock_key("job"));
+    for ends_session in [false, true] {
+        let lock =
+            Lock::acquire_with(&a.node, "job", LockOptions::default().lease(PATIENCE * 9)).await.unwrap();
+        assert!(!lock.is_lost());
+        if ends_session {
+            kv.end_session(kv.get(&key).unwrap().holder.unwrap().session).await.unwrap();
+        } else {
+            kv.delete(&key).await.unwrap();
+        }
+        tokio::time::timeout(PATIENCE, lock.lost()).await.unwrap();
+        assert!(lock.is_lost());
+    }
+    a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -22,6 +22,8 @@
 //!
 //! Voters run the crate `thane-order`. Other members only need [`Builder::topics`](crate::Builder::topics).
 
+mod acquire;
+mod contender;
 mod deletions;
 mod election;
 mod follow;
@@ -29,6 +31,7 @@ mod follower;
 mod kv;
 mod lease;
 mod lock;
+mod queue;
 mod replica;
 mod scopes;
 mod unchanged;
@@ -49,6 +52,7 @@ pub(crate) use self::follow::Replicas;
 pub use self::follower::Lane;
 pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
+pub use self::queue::{LockStatus, Waiter, is_queue_entry, locks, waiters};
 pub use self::replica::Replica;
 pub use self::scopes::{Changes, Scope};
 pub use self::unchanged::IdenticalCas;

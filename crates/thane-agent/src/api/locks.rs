@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use thane::consistent::limits::{LEASE_MS_MAX, NAME_BYTES_MAX};
 use thane::consistent::{
-    Check, ConsistentStore, OnEnd, Pair, Scope, Session, SessionId, Step, Why, lock_key,
+    Check, ConsistentError, ConsistentStore, OnEnd, Pair, Session, SessionId, Step, Why, is_queue_entry,
+    lock_key, waiters,
 };
-use thane::{Error, ErrorCode, ErrorKind};
+use thane::{Error, ErrorKind};
 use thane_wire::rpc::{ChangeSession, ListSessions, LockEntry, LockTaken, SessionEntry, TakeLock};
-use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::json::{AcquiredLock, LockDocument, OpenedSession, SessionDocument};
 use super::consistent::{check_size, session_id, transact};
@@ -120,9 +120,8 @@ impl Operation for ListSessions {
 
 fn sessions(store: &ConsistentStore) -> Vec<SessionEntry> {
     let lock = |key: &Arc<str>| {
-        let holder = store.get(key).and_then(|pair| pair.holder);
-        let (fence, time) = holder.map_or((0, 0), |holder| (holder.fence, holder.since));
-        LockEntry { key: key.to_string(), fence, time }
+        let holder = store.get(key).filter(|pair| !is_queue_entry(pair))?.holder?;
+        Some(LockEntry { key: key.to_string(), fence: holder.fence, time: holder.since })
     };
     let entry = |(id, session): (SessionId, &Session)| SessionEntry {
         id: id.to_string(),
@@ -130,12 +129,12 @@ fn sessions(store: &ConsistentStore) -> Vec<SessionEntry> {
         member: session.member.clone(),
         lease_ms: session.lease_ms,
         time: session.since,
-        locks: store.locks_of(id).map(lock).collect(),
+        locks: store.locks_of(id).filter_map(lock).collect(),
     };
     store.sessions().map(entry).collect()
 }
 
-/// Acquires a lock, and waits for it if it is held. A lock that does not become free in time has the fence 0.
+/// Acquires a lock, and waits in its queue if it is held. A lock that does not become free in time has the fence 0.
 impl Operation for TakeLock {
     type Output = LockTaken;
     const VIEW: View = View::ConsistentKeys;
@@ -145,29 +144,15 @@ impl Operation for TakeLock {
         let (session, key) = (session_id(&session)?, lock_key(&name));
         check_size(&key, &value)?;
         let kv = cx.node().consistent_kv().await?;
-        let until = Instant::now() + Duration::from_nanos(wait_ns).min(WAIT_MAX);
-        let mut changes = kv.changes(Scope::Key(key.to_string()));
-        loop {
-            let step = Step::Acquire { key: key.clone(), value: value.clone().into(), flags: 0, session };
-            match kv.transact(vec![step]).await {
-                Ok(taken) => {
-                    let fence = taken.first().and_then(|pair| pair.holder).map_or(0, |holder| holder.fence);
-                    return Ok(LockTaken { fence, holder: Vec::new() });
-                }
-                Err(error) if matches!(error.refusal(), Some(Why::Held | Why::Delayed)) => {
-                    if timeout_at(until, changes.next()).await.is_err() {
-                        if kv.read(|store| store.session(session).is_none()) {
-                            return Err(Error::coded(
-                                ErrorCode::UnknownSession,
-                                Why::NoSession(session).to_string(),
-                            ));
-                        }
-                        let holder = kv.get(&key).map(|pair| pair.value.to_vec()).unwrap_or_default();
-                        return Ok(LockTaken { fence: 0, holder });
-                    }
-                }
-                Err(error) => return Err(doubtful_if_stopped(error)),
+        let wait = Duration::from_nanos(wait_ns).min(WAIT_MAX);
+        // Boxed, so that the futures of all other operations stay small.
+        match Box::pin(kv.acquire(Arc::clone(&key), session, value.into(), Some(wait))).await {
+            Ok(holder) => Ok(LockTaken { fence: holder.fence, holder: Vec::new() }),
+            Err(ConsistentError::TimedOut(_)) => {
+                let holder = kv.get(&key).map(|pair| pair.value.to_vec()).unwrap_or_default();
+                Ok(LockTaken { fence: 0, holder })
             }
+            Err(error) => Err(doubtful_if_stopped(error)),
         }
     }
 }
@@ -217,12 +202,15 @@ impl Operation for ReadLocks<'_> {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let (kv, prefix) = (cx.node().consistent_kv().await?, lock_key(""));
-        let pairs = match self.name {
-            Some(name) => Vec::from_iter(kv.get(&lock_key(name))),
-            None => kv.list(&prefix),
-        };
-        let lock =
-            |pair: &Pair| Some(LockDocument::of(pair.key.strip_prefix(&*prefix)?, pair.holder?, &pair.value));
-        Ok(pairs.iter().filter_map(lock).collect())
+        Ok(kv.read(|store| {
+            let lock = |pair: &Pair| {
+                let (name, holder) = (pair.key.strip_prefix(&*prefix)?, pair.holder?);
+                Some(LockDocument::of(name, holder, &pair.value, &waiters(store, &pair.key)))
+            };
+            match self.name {
+                Some(name) => Vec::from_iter(store.get(&lock_key(name)).and_then(lock)),
+                None => store.list(&prefix, None).filter_map(lock).collect(),
+            }
+        }))
     }
 }

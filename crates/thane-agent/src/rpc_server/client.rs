@@ -3,9 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use thane_wire::DecodeError;
-use thane_wire::rpc::{Request, RequestDecoder};
+use thane_wire::rpc::{Request, RequestDecoder, RpcCommand as _, TakeLock};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::ReadHalf;
@@ -22,6 +23,9 @@ const REQUEST_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 4096;
+
+/// How long a request for a lock runs before a closed connection cancels it. A client that has only closed its sending side still gets a free lock.
+const HANG_UP_GRACE: Duration = Duration::from_millis(250);
 
 /// Serves a connection until either side ends it.
 pub(super) async fn serve(mut stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, spoken: &Spoken) {
@@ -80,7 +84,7 @@ async fn read_requests(
         decoder.push(&chunk[..bytes]);
         unfinished_bytes += bytes;
         loop {
-            match next_step(&mut decoder, session, writer).await {
+            match next_step(&mut decoder, session, writer, &mut socket).await {
                 Ok(Step::Handled) => {
                     unfinished_bytes = 0;
                     spoken.set();
@@ -118,6 +122,7 @@ async fn next_step(
     decoder: &mut RequestDecoder,
     session: &mut Session,
     writer: &Writer<'_>,
+    socket: &mut ReadHalf<'_>,
 ) -> Result<Step, DecodeError> {
     let Some((seq, request)) = decoder.next_request()? else {
         // A client without a handshake is refused without waiting for the rest.
@@ -136,6 +141,8 @@ async fn next_step(
     if matches!(request, Request::Handshake { .. }) {
         session.use_typed_errors(decoder.wants_typed_errors());
     }
+    // A client that has exited must leave the queue. Otherwise it would get the lock, and hold it until its lease expires.
+    let waits_for_lock = request.command().name() == TakeLock::NAME;
     let next = {
         let handled = session.handle(seq, request);
         tokio::pin!(handled);
@@ -144,7 +151,10 @@ async fn next_step(
             next = &mut handled => next,
             () = std::future::ready(()) => {
                 writer.flush();
-                handled.await
+                tokio::select! {
+                    next = handled => next,
+                    () = hang_up(socket), if waits_for_lock => Next::Close,
+                }
             }
         }
     };
@@ -156,4 +166,12 @@ async fn next_step(
         session.responses_written().await;
     }
     Ok(Step::Handled)
+}
+
+/// Completes when the client has closed the connection without sending another request.
+async fn hang_up(socket: &mut ReadHalf<'_>) {
+    tokio::time::sleep(HANG_UP_GRACE).await;
+    if socket.peek(&mut [0]).await.is_ok_and(|bytes| bytes > 0) {
+        std::future::pending::<()>().await;
+    }
 }

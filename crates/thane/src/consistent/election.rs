@@ -21,7 +21,7 @@ pub struct Leader {
     pub fence: u64,
 }
 
-/// An election: of all that campaign, one leads. When it resigns or fails, the next one does.
+/// An election among processes. One candidate leads; when it resigns or fails, the candidate that has waited longest takes over.
 ///
 /// ```no_run
 /// # async fn run(node: thane::Node) -> Result<(), Box<dyn std::error::Error>> {

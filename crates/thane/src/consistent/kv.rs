@@ -208,7 +208,7 @@ impl ConsistentKv {
         self.decide(&Command::End(id)).await.map(drop)
     }
 
-    async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
+    pub(super) async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
         let revision = self.node.decide(command.encode()).await?;
         let view = self.node.view();
         self.node.within(PATIENCE, view.reaches(revision)).await;

@@ -7,9 +7,10 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use super::acquire::is_transient;
 use super::{ConsistentError, ConsistentKv};
 
-/// A lease is renewed after this part of it.
+/// Number of renewals per lease.
 const RENEWALS: u32 = 3;
 /// The pause after a renewal that the voters have not decided.
 const RETRY: Duration = Duration::from_millis(100);
@@ -19,7 +20,9 @@ const RETRY: Duration = Duration::from_millis(100);
 pub(super) struct Lease {
     kv: ConsistentKv,
     pub(super) session: SessionId,
-    is_lost: watch::Receiver<bool>,
+    duration: Duration,
+    /// When the last successful renewal was sent. The channel closes when the session has ended.
+    renewed: watch::Receiver<Instant>,
     renewing: AbortHandle,
     has_ended: bool,
 }
@@ -28,29 +31,42 @@ impl Lease {
     pub(super) async fn begin(
         kv: &ConsistentKv,
         name: &str,
-        lease: Duration,
+        duration: Duration,
     ) -> Result<Self, ConsistentError> {
-        let begun = Instant::now();
+        let (report, renewed) = watch::channel(Instant::now());
         let session = Session {
             name: name.to_owned(),
             member: kv.node().name().to_owned(),
-            lease_ms: lease.as_millis() as u64,
+            lease_ms: duration.as_millis() as u64,
             on_end: OnEnd::Delete,
             ..Session::default()
         };
         let session = kv.open_session(session).await?;
-        let (tell, is_lost) = watch::channel(false);
-        let renewing = kv.node().inner.runtime.spawn(renew(kv.clone(), session, (lease, begun), tell));
-        Ok(Self { kv: kv.clone(), session, is_lost, renewing: renewing.abort_handle(), has_ended: false })
+        let renewing = kv.node().inner.runtime.spawn(renew(kv.clone(), session, duration, report));
+        let renewing = renewing.abort_handle();
+        Ok(Self { kv: kv.clone(), session, duration, renewed, renewing, has_ended: false })
     }
 
-    pub(super) fn is_lost(&self) -> bool {
-        *self.is_lost.borrow()
+    /// Waits until at least two thirds of the lease are left. Returns false if the session has ended instead.
+    pub(super) async fn refreshed(&mut self) -> bool {
+        let interval = self.duration / RENEWALS;
+        self.renewed.wait_for(|renewed| renewed.elapsed() < interval).await.is_ok()
     }
 
-    pub(super) async fn lost(&self) {
-        // The task has ended: the node has stopped.
-        _ = self.is_lost.clone().wait_for(|it| *it).await;
+    /// Completes when the session has ended, or only a third of the lease is left for the application to stop. Renewals stop then.
+    ///
+    /// The voters measure a lease from when they receive a renewal, and this side from before it sends one, so the lease always runs out here first.
+    pub(super) fn expiry(&self) -> impl Future<Output = ()> + use<> {
+        let (mut renewed, renewing) = (self.renewed.clone(), self.renewing.clone());
+        let safe = self.duration.saturating_sub(self.duration / RENEWALS);
+        async move {
+            loop {
+                let until = *renewed.borrow_and_update() + safe;
+                if !matches!(tokio::time::timeout_at(until, renewed.changed()).await, Ok(Ok(()))) {
+                    return renewing.abort();
+                }
+            }
+        }
     }
 
     pub(super) async fn end(mut self) -> Result<(), ConsistentError> {
@@ -79,30 +95,19 @@ impl Drop for Lease {
     }
 }
 
-/// Renews a lease until it is lost.
-///
-/// The voters measure it from the moment at which they hear of a renewal, and this task from the moment before it sends it. So it is lost here first. A third of
-/// the lease is left then, in which the application can stop.
-async fn renew(
-    kv: ConsistentKv,
-    session: SessionId,
-    (lease, mut renewed): (Duration, Instant),
-    is_lost: watch::Sender<bool>,
-) {
-    let safe = lease.saturating_sub(lease / RENEWALS);
-    let mut next = renewed + lease / RENEWALS;
+/// Renews a session until it has ended. It keeps trying through an outage, which the session of a waiter survives.
+async fn renew(kv: ConsistentKv, session: SessionId, lease: Duration, renewed: watch::Sender<Instant>) {
+    let mut next = *renewed.borrow() + lease / RENEWALS;
     loop {
-        tokio::time::sleep_until(next.min(renewed + safe)).await;
-        let begun = Instant::now();
-        match tokio::time::timeout_at(renewed + safe, kv.renew_session(session)).await {
-            Ok(Ok(())) => {
-                renewed = begun;
-                next = begun + lease / RENEWALS;
+        tokio::time::sleep_until(next).await;
+        let sent = Instant::now();
+        next = match kv.renew_session(session).await {
+            Ok(()) => {
+                renewed.send_replace(sent);
+                sent + lease / RENEWALS
             }
-            Ok(Err(error)) if matches!(error.refusal(), Some(Why::NoSession(_))) => break,
-            Ok(Err(_)) if Instant::now() < renewed + safe => next = Instant::now() + RETRY,
-            Ok(Err(_)) | Err(_) => break,
-        }
+            Err(error) if is_transient(&error) => Instant::now() + RETRY,
+            Err(_) => return,
+        };
     }
-    is_lost.send_replace(true);
 }

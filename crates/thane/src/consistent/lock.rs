@@ -4,9 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::consistent::{Pair, Step, Why};
+use thane_core::consistent::{ConsistentStore, Holder, Why};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::acquire::{RETRY, deadline_after, is_transient};
+use super::contender::OVERTIME;
 use super::kv::key;
 use super::lease::Lease;
 use super::{ConsistentError, ConsistentKv, Scope};
@@ -16,9 +19,6 @@ use crate::node::Node;
 pub fn lock_key(name: &str) -> Arc<str> {
     key("locks", name)
 }
-
-/// The pause before the next attempt, if the voters have not decided one.
-const RETRY: Duration = Duration::from_millis(250);
 
 /// Settings of a [`Lock`].
 #[derive(Debug, Clone)]
@@ -61,18 +61,22 @@ impl LockOptions {
     }
 }
 
-/// A lock that this process holds, in the whole cluster. It is released when this is dropped.
+/// A cluster-wide lock that this process holds. It is released when this is dropped.
 ///
-/// A process that stands still for longer than the lease has lost the lock, and does not know it yet when it goes on. So give each write the
-/// [fencing number](Lock::fence), and have the storage refuse lower ones than the highest that it has seen.
+/// Locks are fair: waiters get the lock in the order in which they asked for it.
+///
+/// A process that pauses for longer than the lease resumes without knowing that it has lost the lock. Send the [fencing token](Lock::fence) with each write,
+/// and have the storage reject tokens lower than the highest that it has seen.
 #[derive(Debug)]
 pub struct Lock {
     lease: Lease,
     fence: u64,
+    /// Closes when the lock is lost.
+    held: watch::Receiver<()>,
 }
 
 impl Lock {
-    /// Waits until the lock is free, and takes it.
+    /// Waits for this process's turn, and takes the lock. Dropping the future leaves the queue.
     ///
     /// # Errors
     /// [`ConsistentError::Undecided`] if the voters cannot decide. Once they have, it waits through their outages.
@@ -100,13 +104,15 @@ impl Lock {
 
     /// Whether the lock is lost.
     pub fn is_lost(&self) -> bool {
-        self.lease.is_lost()
+        self.held.has_changed().is_err()
     }
 
-    /// Waits until the lock is lost, since the voters could not be reached for two thirds of the lease. In the last third nobody else gets the lock, so that this
-    /// process can stop.
+    /// Waits until the lock is lost.
+    ///
+    /// If the voters could not be reached for two thirds of the lease, this process has the last third to stop before the lock can pass on. If an operator
+    /// has deleted the key or ended the session, the next holder may already be running.
     pub async fn lost(&self) {
-        self.lease.lost().await;
+        _ = self.held.clone().changed().await;
     }
 
     /// Releases the lock, and waits until the next one can take it.
@@ -118,41 +124,75 @@ impl Lock {
     }
 }
 
-/// Takes the lock of a key in a session of its own.
+/// Takes the lock with this key in a new session.
 pub(super) async fn acquire(
     kv: &ConsistentKv,
     purpose: &str,
     key: &Arc<str>,
-    LockOptions { lease, wait, value }: LockOptions,
+    options: LockOptions,
 ) -> Result<Lock, ConsistentError> {
-    let until = wait.map(|wait| Instant::now() + wait);
-    let lease = lease.max(Duration::from_secs(1));
-    let mut changes = kv.changes(Scope::Key(key.to_string()));
-    let mut held = Lease::begin(kv, purpose, lease).await?;
-    loop {
-        let step = Step::Acquire { key: key.clone(), value: value.clone(), flags: 0, session: held.session };
-        let pause = match kv.transact(vec![step]).await {
-            Ok(pairs) => {
-                let fence = pairs.first().and_then(|it: &Pair| it.holder).map_or(0, |it| it.fence);
-                return Ok(Lock { lease: held, fence });
-            }
-            Err(error) => match error.refusal() {
-                Some(Why::Held | Why::Delayed) => lease,
-                Some(Why::NoSession(_)) => {
-                    // The voters were away for longer than the lease.
-                    held = Lease::begin(kv, purpose, lease).await?;
-                    continue;
-                }
-                Some(_) => return Err(error),
-                None => RETRY,
-            },
-        };
-        let now = Instant::now();
-        let left = until.map(|until| until.saturating_duration_since(now));
-        if left == Some(Duration::ZERO) {
-            return Err(ConsistentError::TimedOut(wait.unwrap_or_default()));
+    let deadline = options.wait.and_then(deadline_after);
+    let timed_out = ConsistentError::TimedOut(options.wait.unwrap_or_default());
+    let acquiring = Box::pin(wait_for_turn(kv, purpose, key, &options, deadline));
+    let result = match deadline {
+        // A request to voters that do not respond takes longer to fail than the caller may want to wait.
+        Some(deadline) => kv.node().within(deadline + OVERTIME - Instant::now(), acquiring).await,
+        None => Some(acquiring.await),
+    };
+    let (lease, holder) = match result {
+        None | Some(Err(ConsistentError::TimedOut(_))) => return Err(timed_out),
+        Some(result) => result?,
+    };
+    let (guard, held) = watch::channel(());
+    let (expiry, revocation) = (lease.expiry(), revocation(kv.clone(), Arc::clone(key), holder));
+    kv.node().inner.runtime.spawn(async move {
+        tokio::select! {
+            () = expiry => {}
+            () = revocation => {}
         }
-        let pause = left.map_or(pause, |left| left.min(pause));
-        _ = kv.node().within(pause, changes.next()).await;
+        drop(guard);
+    });
+    Ok(Lock { lease, fence: holder.fence, held })
+}
+
+/// Returns once a session holds the lock and has most of its lease left. A session that expires while it waits is replaced.
+async fn wait_for_turn(
+    kv: &ConsistentKv,
+    purpose: &str,
+    key: &Arc<str>,
+    options: &LockOptions,
+    deadline: Option<Instant>,
+) -> Result<(Lease, Holder), ConsistentError> {
+    let duration = options.lease.max(Duration::from_secs(1));
+    let mut lease = Lease::begin(kv, purpose, duration).await?;
+    loop {
+        let wait = deadline.map(|deadline| deadline - Instant::now());
+        match kv.acquire(Arc::clone(key), lease.session, options.value.clone(), wait).await {
+            Ok(holder) => {
+                if lease.refreshed().await {
+                    return Ok((lease, holder));
+                }
+            }
+            Err(error) if matches!(error.refusal(), Some(Why::NoSession(_))) => {}
+            Err(error) => return Err(error),
+        }
+        lease = loop {
+            match Lease::begin(kv, purpose, duration).await {
+                Err(error) if is_transient(&error) => kv.node().pause(RETRY).await,
+                result => break result?,
+            }
+        };
+    }
+}
+
+/// Completes when the replica shows that `holder` no longer holds the key.
+async fn revocation(kv: ConsistentKv, key: Arc<str>, holder: Holder) {
+    let mut changes = kv.changes(Scope::Key(key.to_string()));
+    let is_revoked = |store: &ConsistentStore| {
+        // A replica from before the acquisition proves nothing.
+        store.revision() >= holder.fence && store.get(&key).and_then(|pair| pair.holder) != Some(holder)
+    };
+    while !kv.read(is_revoked) {
+        changes.next().await;
     }
 }

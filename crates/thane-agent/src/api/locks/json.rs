@@ -1,7 +1,7 @@
 //! The JSON forms of sessions and locks.
 
 use serde::Serialize;
-use thane::consistent::Holder;
+use thane::consistent::{Holder, Waiter};
 use thane_wire::rpc::{LockEntry, SessionEntry};
 
 use crate::api::events::Payload;
@@ -61,16 +61,20 @@ pub(crate) struct LockDocument {
     since: Option<String>,
     /// What the holder has stored with the lock, usually its own description.
     value: Payload,
+    /// The sessions that wait for the lock, in order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    waiters: Vec<String>,
 }
 
 impl LockDocument {
-    pub(super) fn of(name: &str, holder: Holder, value: &[u8]) -> Self {
+    pub(super) fn of(name: &str, holder: Holder, value: &[u8], waiters: &[Waiter]) -> Self {
         Self {
             name: name.to_owned(),
             session: holder.session.to_string(),
             fence: holder.fence,
             since: timestamp(holder.since),
             value: Payload::of(Some(value)),
+            waiters: waiters.iter().map(|waiter| waiter.session.to_string()).collect(),
         }
     }
 }

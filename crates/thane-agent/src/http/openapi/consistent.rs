@@ -114,7 +114,8 @@ fn locks(api: &mut Document) {
     api.get(lock, "Get a lock's holder").with(reads).returns(named("Lock")).errors("not-found");
     api.put(lock, "Acquire a lock")
         .details(
-            "The body is stored with the lock, to describe the holder. The holder may repeat the request.",
+            "The body is stored with the lock, to describe the holder. The holder may repeat the request. Waiters get the lock in \
+             order of arrival, and keep their place if they repeat a request within 2s of its timeout.",
         )
         .required_query("session", string(), "The session that is to hold the lock.")
         .query("wait", duration(), "How long to wait if the lock is held, up to 30s. Defaults to no wait.")
@@ -126,7 +127,14 @@ fn locks(api: &mut Document) {
         .with(no_content)
         .errors("conflict in-doubt");
 
-    api.schema("Lock", holder().optional("since", timestamp(), "").field("value", named("Payload"), ""));
+    api.schema(
+        "Lock",
+        holder().optional("since", timestamp(), "").field("value", named("Payload"), "").optional(
+            "waiters",
+            list(string()),
+            "The sessions that wait for the lock, in order.",
+        ),
+    );
 }
 
 fn reads(operation: &mut Operation) {

@@ -1,0 +1,219 @@
+//! The decisions of one session that wants a lock. This is a state machine without IO; `acquire.rs` drives it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::consistent::limits::{BYTES_MAX, KEY_BYTES_MAX, PAIR_COST, STEPS_MAX};
+use thane_core::consistent::{Check, ConsistentStore, Holder, Pair, SessionId, Step};
+use tokio::time::Instant;
+
+use super::queue::{self, Entry};
+
+/// How long the lock may stay free before a waiter checks that its replica is current and the voters have a quorum.
+const STALL: Duration = Duration::from_millis(500);
+/// How long the first waiter then has to take the lock before it is removed from the queue. Its process or agent has probably died.
+const TURN: Duration = Duration::from_millis(1500);
+/// Added to these delays for each waiter ahead, so that the whole queue does not act at once.
+const STAGGER: Duration = Duration::from_millis(50);
+/// Maximum time past its deadline that a contender waits for a free lock that is another waiter's turn.
+pub(super) const OVERTIME: Duration = Duration::from_secs(3);
+
+/// What the driver must do next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Submit this transaction, and pass its pairs to [`Contender::committed`].
+    Submit(Purpose, Vec<Step>),
+    /// Bring the replica up to date, and call [`Contender::caught_up`].
+    CatchUp,
+    /// Wait until this key or the contender's own entry changes, at most for this long.
+    Watch(Arc<str>, Duration),
+    Acquired(Holder),
+    TimedOut,
+    SessionEnded,
+}
+
+/// The reason for a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Acquire,
+    Join,
+    /// Gives back a lock that was taken ahead of waiters that the replica did not show yet.
+    Yield,
+    /// Removes a first waiter that does not take the free lock.
+    Evict,
+}
+
+#[derive(Debug)]
+pub(super) struct Contender {
+    lock: Arc<str>,
+    session: SessionId,
+    value: Bytes,
+    deadline: Option<Instant>,
+    /// The key of this contender's queue entry.
+    entry: Arc<str>,
+    /// The revision at which this contender last wrote its entry.
+    joined: Option<u64>,
+    /// Its rank in the queue, once it has one.
+    ticket: Option<u64>,
+    /// The lock's pair after a successful acquisition.
+    taken: Option<Pair>,
+    /// Whether the session already held the lock before that.
+    was_holder: bool,
+    /// Whether the replica has every write that was acknowledged before this contender began.
+    is_current: bool,
+    stall: Option<Stall>,
+}
+
+/// A free lock that the first waiter has not taken.
+#[derive(Debug, Clone, Copy)]
+struct Stall {
+    /// The revision of that waiter's entry.
+    first: u64,
+    since: Instant,
+    is_confirmed: bool,
+}
+
+impl Contender {
+    pub(super) fn new(lock: Arc<str>, session: SessionId, value: Bytes, deadline: Option<Instant>) -> Self {
+        let entry = queue::entry_key(&lock, session);
+        Self {
+            lock,
+            session,
+            value,
+            deadline,
+            entry,
+            joined: None,
+            ticket: None,
+            taken: None,
+            was_holder: false,
+            is_current: false,
+            stall: None,
+        }
+    }
+
+    pub(super) const fn entry(&self) -> &Arc<str> {
+        &self.entry
+    }
+
+    pub(super) const fn joined(&self) -> Option<u64> {
+        self.joined
+    }
+
+    /// Decides the next action from the local replica.
+    pub(super) fn next(&mut self, store: &ConsistentStore, now: Instant) -> Action {
+        let queue = queue::entries(store, &self.lock);
+        if let Some(holder) = self.taken.as_ref().and_then(|pair| pair.holder) {
+            return self.keep_or_yield(holder, &queue);
+        }
+        if store.session(self.session).is_none() {
+            return if self.is_current { Action::SessionEnded } else { Action::CatchUp };
+        }
+        let place = queue.iter().position(|entry| entry.holder.session == self.session);
+        self.ticket = place.map(|place| queue[place].ticket()).or(self.ticket);
+        let ahead = &queue[..place.unwrap_or(queue.len())];
+        let holder = store.get(&self.lock).and_then(|pair| pair.holder);
+        let is_free = holder.is_none() && !store.is_delayed(&self.lock);
+        self.was_holder = holder.is_some_and(|holder| holder.session == self.session);
+        if is_free && ahead.is_empty() || self.was_holder {
+            return self.acquire(store);
+        }
+        let deadline = self.deadline.map(|deadline| if is_free { deadline + OVERTIME } else { deadline });
+        if deadline.is_some_and(|deadline| now >= deadline) {
+            return if self.is_current { Action::TimedOut } else { Action::CatchUp };
+        }
+        let is_overdue = self.deadline.is_some_and(|deadline| now >= deadline);
+        // An entry from an earlier request is written again, which cancels its pending removal.
+        let must_join = if place.is_some() { self.joined.is_none() } else { self.has_room(store) };
+        if must_join && !is_overdue {
+            let (key, flags) = (Arc::clone(&self.entry), self.ticket.unwrap_or_default());
+            let step = Step::Acquire { key, value: Bytes::new(), flags, session: self.session };
+            return Action::Submit(Purpose::Join, vec![step]);
+        }
+        let stagger = if is_overdue { Duration::ZERO } else { STAGGER * ahead.len() as u32 };
+        let mut pause = STALL + stagger;
+        if let Some(first) = ahead.first().filter(|_| is_free) {
+            let (due, action) = self.time_turn(first, stagger, now);
+            if now >= due {
+                return action;
+            }
+            pause = due - now;
+        } else {
+            self.stall = None;
+        }
+        let predecessor = ahead.last().filter(|_| place.is_some() && !is_overdue);
+        let watched = predecessor.map_or(&self.lock, |entry| &entry.pair.key);
+        let wake = if is_overdue { deadline } else { self.deadline };
+        Action::Watch(Arc::clone(watched), wake.map_or(pause, |wake| pause.min(wake - now)))
+    }
+
+    /// Records the result of a transaction.
+    pub(super) fn committed(&mut self, purpose: Purpose, mut written: Vec<Pair>) {
+        self.is_current = true;
+        match purpose {
+            Purpose::Acquire => self.taken = written.pop(),
+            Purpose::Join => self.joined = written.pop().map(|entry| entry.modified),
+            Purpose::Yield | Purpose::Evict => {}
+        }
+    }
+
+    /// Records that the voters rejected a transaction. The replica now shows why.
+    pub(super) const fn refused(&mut self) {
+        self.is_current = true;
+    }
+
+    pub(super) const fn caught_up(&mut self, now: Instant) {
+        self.is_current = true;
+        if let Some(stall) = &mut self.stall {
+            (stall.since, stall.is_confirmed) = (now, true);
+        }
+    }
+
+    /// Records that the voters could not be reached. The first waiter may have the same problem, so its turn starts again.
+    pub(super) const fn failed(&mut self) {
+        self.stall = None;
+    }
+
+    fn acquire(&self, store: &ConsistentStore) -> Action {
+        let own = store.get(&self.entry).map(|entry| Arc::clone(&entry.key));
+        let obsolete = own.into_iter().chain(queue::orphans(store, &self.lock)).take(STEPS_MAX - 1);
+        // Deletions come first, because they make room if the keys are full.
+        let mut steps: Vec<Step> = obsolete.map(|key| Step::Delete { key, expects: None }).collect();
+        let (key, value) = (Arc::clone(&self.lock), self.value.clone());
+        steps.push(Step::Acquire { key, value, flags: 0, session: self.session });
+        Action::Submit(Purpose::Acquire, steps)
+    }
+
+    /// A transaction cannot require an empty queue. A newcomer therefore trusts its replica, which saves a round trip, and checks afterward.
+    fn keep_or_yield(&mut self, holder: Holder, queue: &[Entry<'_>]) -> Action {
+        let is_new = self.taken.take().is_some_and(|pair| pair.modified == holder.fence) && !self.was_holder;
+        let is_earlier =
+            |entry: &Entry<'_>| entry.holder.session != self.session && entry.holder.fence < holder.fence;
+        if is_new && self.ticket.is_none() && queue.iter().any(is_earlier) {
+            let key = Arc::clone(&self.lock);
+            let check = Step::Check { key: Arc::clone(&key), is: Check::HeldBy(self.session) };
+            return Action::Submit(Purpose::Yield, vec![check, Step::Delete { key, expects: None }]);
+        }
+        Action::Acquired(holder)
+    }
+
+    /// Whether an entry can be written. If not, the contender waits behind everyone who has one.
+    fn has_room(&self, store: &ConsistentStore) -> bool {
+        self.entry.len() <= KEY_BYTES_MAX && store.bytes() + self.entry.len() + PAIR_COST <= BYTES_MAX
+    }
+
+    /// Times the first waiter's turn. Returns the next step toward its removal, and when that step is due.
+    fn time_turn(&mut self, first: &Entry<'_>, stagger: Duration, now: Instant) -> (Instant, Action) {
+        let revision = first.pair.modified;
+        self.stall.take_if(|stall| stall.first != revision);
+        let stall = self.stall.get_or_insert(Stall { first: revision, since: now, is_confirmed: false });
+        if !stall.is_confirmed {
+            return (stall.since + STALL, Action::CatchUp);
+        }
+        let step = Step::Delete { key: Arc::clone(&first.pair.key), expects: Some(revision) };
+        (stall.since + TURN + stagger, Action::Submit(Purpose::Evict, vec![step]))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,234 @@
+use thane_core::consistent::limits::VALUE_BYTES_MAX;
+use thane_core::consistent::{Command, OnEnd, Outcome, Session};
+
+use super::*;
+use crate::consistent::queue::{locks, waiters};
+
+const LOCK: &str = "locks/job";
+
+/// The replicated store, and a virtual clock.
+struct World {
+    store: ConsistentStore,
+    now: Instant,
+}
+
+fn id(number: u8) -> SessionId {
+    SessionId::from_bytes([number; 16])
+}
+
+impl World {
+    fn new() -> Self {
+        Self { store: ConsistentStore::default(), now: Instant::now() }
+    }
+
+    fn apply(&mut self, command: &Command) -> Outcome {
+        self.store.apply(self.store.revision() + 1, 0, command).outcome
+    }
+
+    fn open(&mut self, number: u8, on_end: OnEnd) {
+        self.apply(&Command::Open { id: id(number), session: Session { on_end, ..Session::default() } });
+    }
+
+    fn request(&self, number: u8, wait: Option<Duration>) -> Contender {
+        Contender::new(LOCK.into(), id(number), Bytes::new(), wait.map(|wait| self.now + wait))
+    }
+
+    /// A contender in a new session, which has gone as far as it can.
+    fn arrive(&mut self, number: u8) -> Contender {
+        self.open(number, OnEnd::Delete);
+        let mut contender = self.request(number, None);
+        self.run(&mut contender);
+        contender
+    }
+
+    fn submit(&mut self, contender: &mut Contender, purpose: Purpose, steps: Vec<Step>) {
+        match self.apply(&Command::Transact(steps)) {
+            Outcome::Done(written) => contender.committed(purpose, written),
+            Outcome::Refused(_) => contender.refused(),
+        }
+    }
+
+    /// Runs a contender until it waits or is done.
+    fn run(&mut self, contender: &mut Contender) -> Action {
+        loop {
+            match contender.next(&self.store, self.now) {
+                Action::Submit(purpose, steps) => self.submit(contender, purpose, steps),
+                Action::CatchUp => contender.caught_up(self.now),
+                action => return action,
+            }
+        }
+    }
+
+    /// Runs a contender to its end, and returns how long that took.
+    fn finish(&mut self, contender: &mut Contender) -> (Action, Duration) {
+        let start = self.now;
+        loop {
+            match self.run(contender) {
+                Action::Watch(_, pause) => self.now += pause,
+                action => return (action, self.now - start),
+            }
+            assert!(self.now - start < Duration::from_secs(60), "{contender:?} is stuck");
+        }
+    }
+
+    fn queue(&self) -> Vec<SessionId> {
+        waiters(&self.store, LOCK).iter().map(|waiter| waiter.session).collect()
+    }
+}
+
+#[test]
+fn a_free_lock_takes_one_command() {
+    let mut world = World::new();
+    world.arrive(1);
+    assert_eq!((world.store.revision(), world.store.len()), (2, 1));
+}
+
+#[test]
+fn a_hundred_waiters_are_served_in_order_with_four_commands_each() {
+    let mut world = World::new();
+    world.arrive(200);
+    let before = world.store.revision();
+    let mut queue: Vec<Contender> = (1..=100).rev().map(|number| world.arrive(number)).collect();
+    assert_eq!(world.queue(), (1..=100).rev().map(id).collect::<Vec<_>>());
+    let mut holder = id(200);
+    while !queue.is_empty() {
+        let watches_lock = |action: &Action| matches!(action, Action::Watch(key, _) if &**key == LOCK);
+        let woken = queue.iter_mut().map(|contender| world.run(contender)).filter(watches_lock).count();
+        assert_eq!(woken, 1, "a release wakes one waiter");
+        world.apply(&Command::End(holder));
+        let mut first = queue.remove(0);
+        assert!(queue.iter_mut().all(|later| matches!(world.run(later), Action::Watch(..))));
+        assert!(matches!(world.run(&mut first), Action::Acquired(_)));
+        holder = first.session;
+    }
+    assert_eq!((world.store.revision() - before, world.store.len()), (400, 1));
+}
+
+#[test]
+fn a_newcomer_with_a_stale_replica_gives_the_lock_back() {
+    let mut world = World::new();
+    world.open(3, OnEnd::Delete);
+    let stale = world.store.clone();
+    world.arrive(1);
+    let mut waiter = world.arrive(2);
+    world.apply(&Command::End(id(1)));
+    let mut newcomer = world.request(3, None);
+    let Action::Submit(Purpose::Acquire, steps) = newcomer.next(&stale, world.now) else { panic!() };
+    world.submit(&mut newcomer, Purpose::Acquire, steps);
+    assert!(matches!(world.run(&mut newcomer), Action::Watch(..)));
+    assert_eq!(world.queue(), [id(2), id(3)]);
+    assert!(matches!(world.run(&mut waiter), Action::Acquired(_)));
+}
+
+#[test]
+fn the_holder_may_repeat_its_request_while_others_wait() {
+    let mut world = World::new();
+    world.arrive(1);
+    world.arrive(2);
+    let holder = world.store.get(LOCK).unwrap().holder.unwrap();
+    assert_eq!(world.run(&mut world.request(1, Some(Duration::ZERO))), Action::Acquired(holder));
+}
+
+#[test]
+fn a_waiter_keeps_its_place_across_requests_and_when_its_entry_is_deleted() {
+    let mut world = World::new();
+    world.arrive(1);
+    world.arrive(2);
+    let mut last = world.arrive(3);
+    let mut resumed = world.request(2, None);
+    world.run(&mut resumed);
+    assert_eq!(world.queue(), [id(2), id(3)]);
+    world.apply(&Command::Transact(vec![Step::DeleteTree("waiters/".into())]));
+    world.run(&mut last);
+    world.run(&mut resumed);
+    assert_eq!(world.queue(), [id(2), id(3)]);
+}
+
+#[test]
+fn a_first_waiter_that_does_not_take_the_lock_is_skipped() {
+    for wait in [None, Some(Duration::ZERO)] {
+        let mut world = World::new();
+        world.arrive(1);
+        world.arrive(2);
+        world.apply(&Command::End(id(1)));
+        world.open(3, OnEnd::Delete);
+        let (action, took) = world.finish(&mut world.request(3, wait));
+        assert!(matches!(action, Action::Acquired(_)), "{action:?}");
+        assert!((STALL + TURN..OVERTIME).contains(&took), "{took:?}");
+    }
+}
+
+#[test]
+fn an_outage_does_not_count_against_the_first_waiter() {
+    let mut world = World::new();
+    world.arrive(1);
+    world.arrive(2);
+    world.apply(&Command::End(id(1)));
+    let mut second = world.arrive(3);
+    world.now += Duration::from_secs(60);
+    assert!(matches!(world.run(&mut second), Action::Watch(..)));
+    assert_eq!(world.queue(), [id(2), id(3)]);
+}
+
+#[test]
+fn a_request_without_a_wait_writes_nothing_and_does_not_trust_a_stale_replica() {
+    let mut world = World::new();
+    world.arrive(1);
+    world.open(2, OnEnd::Delete);
+    let (mut contender, before) = (world.request(2, Some(Duration::ZERO)), world.store.revision());
+    assert_eq!(contender.next(&world.store, world.now), Action::CatchUp);
+    assert_eq!((world.run(&mut contender), world.store.revision()), (Action::TimedOut, before));
+}
+
+#[test]
+fn a_waiter_learns_that_its_session_has_ended_and_its_entry_is_cleaned_up() {
+    let mut world = World::new();
+    world.arrive(1);
+    world.open(2, OnEnd::Release);
+    let mut ended = world.request(2, None);
+    world.run(&mut ended);
+    let mut next = world.arrive(3);
+    world.apply(&Command::End(id(2)));
+    assert_eq!(world.run(&mut ended), Action::SessionEnded);
+    world.apply(&Command::End(id(1)));
+    assert!(matches!(world.run(&mut next), Action::Acquired(_)));
+    assert_eq!(world.store.len(), 1);
+}
+
+#[test]
+fn a_waiter_without_room_for_an_entry_still_gets_the_lock() {
+    let mut world = World::new();
+    world.arrive(1);
+    let filler = Bytes::from(vec![0; VALUE_BYTES_MAX]);
+    while let Some(room) = (BYTES_MAX - world.store.bytes()).checked_sub(PAIR_COST + 4) {
+        let (key, value) = (format!("{:04}", world.store.len()), filler.slice(..room.min(VALUE_BYTES_MAX)));
+        world.apply(&Command::Transact(vec![Step::Put { key: key.into(), value, flags: 0, expects: None }]));
+    }
+    let mut waiter = world.arrive(2);
+    assert_eq!(world.queue(), []);
+    world.apply(&Command::End(id(1)));
+    assert!(matches!(world.run(&mut waiter), Action::Acquired(_)));
+}
+
+#[test]
+fn the_listing_keeps_queues_with_similar_names_apart() {
+    let mut world = World::new();
+    for number in [1, 3, 2] {
+        world.arrive(number);
+    }
+    for number in [4, 5] {
+        world.open(number, OnEnd::Delete);
+        world.run(&mut Contender::new("locks/job@eu".into(), id(number), "eu".into(), None));
+    }
+    assert_eq!(world.queue(), [id(3), id(2)]);
+    world.apply(&Command::End(id(1)));
+    let listed = locks(&world.store);
+    let summary = listed.iter().map(|lock| {
+        let waiters: Vec<_> = lock.waiters.iter().map(|waiter| waiter.session).collect();
+        (&*lock.key, lock.holder.map(|holder| holder.session), &lock.value[..], waiters)
+    });
+    assert_eq!(
+        summary.collect::<Vec<_>>(),
+        [(LOCK, None, &b""[..], vec![id(3), id(2)]), ("locks/job@eu", Some(id(4)), b"eu", vec![id(5)])]
+    );
+}
