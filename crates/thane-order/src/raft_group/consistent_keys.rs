@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thane::consistent::Command;
 use thane::topics::authority::Answer;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{RPC_TIMEOUT, RaftGroup};
 use crate::member::{Member, PlantedBug};
@@ -19,14 +19,16 @@ const REVISION_GAP: u64 = 1 << 27;
 const REPORTS_DUE: Duration = Duration::from_secs(2);
 /// Maximum time for applying the entries of earlier terms.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a leader repeats why it cannot begin an epoch. After that it checks again first, because the voter may have been upgraded.
+const PROBLEM_KEPT: Duration = Duration::from_millis(200);
 
 /// The state of the consistent keys that is not replicated.
 #[derive(Debug, Default)]
 pub(super) struct KeysState {
     /// The term in which this leader has begun its epoch.
     term: AtomicU64,
-    /// Why it cannot begin one.
-    problem: Mutex<Option<String>>,
+    /// Why it cannot begin one, and when it found that.
+    problem: Mutex<Option<(String, Instant)>>,
     begins: tokio::sync::Mutex<()>,
     /// The highest revision that any member has reported.
     reported: AtomicU64,
@@ -72,8 +74,13 @@ impl<M: Member> RaftGroup<M> {
         if self.has_epoch(term) {
             return None;
         }
+        if let Some((problem, found)) = &*lock(&self.keys.problem)
+            && found.elapsed() < PROBLEM_KEPT
+        {
+            return Some(Answer::Refused(problem.clone()));
+        }
         tokio::spawn(Arc::clone(self).begin_epoch(term));
-        Some(lock(&self.keys.problem).clone().map_or(Answer::Led(None), Answer::Refused))
+        Some(Answer::Led(None))
     }
 
     async fn begin_epoch(self: Arc<Self>, term: u64) {
@@ -84,9 +91,8 @@ impl<M: Member> RaftGroup<M> {
             return;
         }
         let is_used = self.shared.replica.revision() > 0;
-        let problem = if is_used { None } else { self.earlier_voter().await };
-        lock(&self.keys.problem).clone_from(&problem);
-        if problem.is_some() {
+        if !is_used && let Some(problem) = self.earlier_voter().await {
+            *lock(&self.keys.problem) = Some((problem, Instant::now()));
             return;
         }
         if is_used {
