@@ -1,16 +1,22 @@
-//! Leases: measures by its own elapsed time when sessions and lock delays are over.
+//! The leader's timers for sessions, lock delays and members that are gone.
 //!
 //! No clock of a machine counts, and no time of an earlier leader. So a lease may last longer after an election, but never ends early.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use thane::consistent::{Command, ConsistentStore, SessionId};
 use tokio::time::Instant;
 
+use crate::member::Absence;
+
 /// If nobody has looked for so long, this process stood still. Renewals may wait in its sockets, so all leases begin anew.
 const STOOD_STILL: Duration = Duration::from_secs(1);
+/// How long a failed member keeps its sessions. Gossip declares a failure within a second or two, and an agent restart or a live migration takes longer.
+const FAILED_GRACE: Duration = Duration::from_secs(8);
+/// How long an unknown member keeps its sessions. After a restart of the voters, live members need time to find them again.
+const UNKNOWN_GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
@@ -18,6 +24,8 @@ pub(crate) struct Leases {
     sessions: BTreeMap<SessionId, (u64, Instant)>,
     /// The beginning of each lock delay, and when it was seen.
     delays: BTreeMap<Arc<str>, (u64, Instant)>,
+    /// When each member with a session was first seen to be absent.
+    absent: BTreeMap<String, Instant>,
     looked: Option<Instant>,
 }
 
@@ -25,7 +33,7 @@ impl Leases {
     /// The commands that end what is over. It has to be called several times a second.
     pub(crate) fn due(&mut self, store: &ConsistentStore, now: Instant) -> Vec<Command> {
         if self.looked.replace(now).is_some_and(|before| now - before > STOOD_STILL) {
-            (self.sessions, self.delays) = Default::default();
+            (self.sessions, self.delays, self.absent) = Default::default();
         }
         let mut due = Vec::new();
         let mut sessions = BTreeMap::new();
@@ -48,6 +56,20 @@ impl Leases {
         }
         (self.sessions, self.delays) = (sessions, delays);
         due
+    }
+
+    /// Takes the members that are absent now, and returns those that have been absent for long enough to lose their sessions.
+    pub(crate) fn gone(&mut self, absent: BTreeMap<String, Absence>, now: Instant) -> BTreeSet<String> {
+        self.absent.retain(|member, _| absent.contains_key(member));
+        let is_gone = |(member, absence): &(String, Absence)| {
+            let grace = match absence {
+                Absence::Left => Duration::ZERO,
+                Absence::Failed => FAILED_GRACE,
+                Absence::Unknown => UNKNOWN_GRACE,
+            };
+            now - *self.absent.entry(member.clone()).or_insert(now) >= grace
+        };
+        absent.into_iter().filter(is_gone).map(|(member, _)| member).collect()
     }
 }
 
@@ -99,6 +121,30 @@ mod tests {
         let (after, due) = look(&mut leases, &store, begun + LEASE + after, 3 * LEASE).unwrap();
         assert!(after > 2 * LEASE, "{after:?}");
         assert_eq!(due, [Command::EndDelay { key: "lock".into(), since: 4 }]);
+    }
+
+    #[test]
+    fn a_member_is_gone_after_the_grace_period_for_its_kind_of_absence() {
+        for (absence, expected) in [
+            (Absence::Left, Duration::ZERO),
+            (Absence::Failed, FAILED_GRACE),
+            (Absence::Unknown, UNKNOWN_GRACE),
+        ] {
+            let (mut leases, begun) = (Leases::default(), Instant::now());
+            let is_gone =
+                |after: &Duration| !leases.gone([("d".into(), absence)].into(), begun + *after).is_empty();
+            assert_eq!((0..60).map(Duration::from_secs).find(is_gone), Some(expected), "{absence:?}");
+        }
+    }
+
+    #[test]
+    fn short_absences_do_not_add_up() {
+        let (mut leases, mut now) = (Leases::default(), Instant::now());
+        for is_failed in [true, true, false, true, true] {
+            let absent = is_failed.then(|| ("d".to_owned(), Absence::Failed));
+            assert_eq!(leases.gone(absent.into_iter().collect(), now), BTreeSet::new());
+            now += FAILED_GRACE * 3 / 4;
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The interface between a voter and the member that it runs on. The simulation has an implementation of its own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::time::Duration;
 
@@ -48,8 +48,8 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Starts this member's view of the consistent keys, which follows this voter.
     fn load_consistent_keys(&self);
 
-    /// Those of these members that have failed or left.
-    fn lost(&self, members: BTreeSet<String>) -> impl Future<Output = BTreeSet<String>> + Send;
+    /// Returns the given members that are not alive, each with the reason.
+    fn lost(&self, members: BTreeSet<String>) -> impl Future<Output = BTreeMap<String, Absence>> + Send;
 
     /// Refuses all proposals with this reason, until an operator has decided what to do. `None` ends that.
     fn suspend_publishing(&self, why: Option<String>);
@@ -58,6 +58,15 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     fn has_bug(&self, _bug: PlantedBug) -> bool {
         false
     }
+}
+
+/// Why a member is not considered alive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Absence {
+    Left,
+    Failed,
+    /// It is not in the member list. It vanished while this voter was down, or has not rejoined yet.
+    Unknown,
 }
 
 /// Fail points: bugs that simulations plant, to prove that they would find them.
@@ -152,13 +161,16 @@ impl Member for Node {
         Self::load_consistent_keys(self);
     }
 
-    async fn lost(&self, members: BTreeSet<String>) -> BTreeSet<String> {
-        let mut lost = BTreeSet::new();
+    async fn lost(&self, members: BTreeSet<String>) -> BTreeMap<String, Absence> {
+        let mut lost = BTreeMap::new();
         for name in members {
-            // A member that is unknown may not have been heard of yet.
-            if self.member(&name).await.is_some_and(|it| matches!(it.status, Status::Failed | Status::Left)) {
-                lost.insert(name);
-            }
+            let absence = match self.member(&name).await.map(|member| member.status) {
+                Some(Status::Left) => Absence::Left,
+                Some(Status::Failed) => Absence::Failed,
+                Some(_) => continue,
+                None => Absence::Unknown,
+            };
+            lost.insert(name, absence);
         }
         lost
     }

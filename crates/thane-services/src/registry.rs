@@ -4,6 +4,7 @@ mod aliases;
 mod draft;
 mod entry;
 mod external;
+mod failures;
 mod maintenance;
 mod reload;
 mod stored;
@@ -23,6 +24,8 @@ use self::draft::{Changes, Draft};
 pub(crate) use self::entry::Defined;
 use self::entry::Entry;
 pub use self::external::{External, ExternalCheck, ExternalPart};
+pub use self::failures::FailureMark;
+use self::failures::Failures;
 use crate::checks::{Schedule, driver, shortened};
 use crate::definition::{CheckDefinition, Probe, ServiceDefinition};
 
@@ -152,6 +155,7 @@ pub(crate) struct State {
     /// Entries whose last write has not reached the disk, or which have a newer output than the disk.
     pub(crate) behind: BTreeSet<RecordId>,
     pub(crate) schedule: Schedule,
+    failures: Failures,
 }
 
 /// The record of the node itself.
@@ -209,6 +213,16 @@ impl Registry {
         drop(state);
         checks.sort_unstable_by(|a, b| a.check.id.cmp(&b.check.id));
         checks
+    }
+
+    /// Follows the failures of this member's checks. The value changes whenever a check turns critical, or is removed while it is not critical.
+    pub fn failures(&self) -> watch::Receiver<FailureMark> {
+        self.0.shared.state().failures.subscribe()
+    }
+
+    /// Whether a check is critical or missing, or has been at any moment after `mark`, however briefly.
+    pub fn has_failed_since(&self, id: &str, mark: FailureMark) -> bool {
+        self.0.shared.state().failures.has_failed_since(id, mark)
     }
 
     /// Waits until a program has registered something. Without a disk that is lost with this process, so the agent can warn then.
@@ -456,6 +470,7 @@ impl State {
             };
             for check in entry.checks().iter().filter(|_| id.node.is_empty()) {
                 self.checks.insert(check.id.clone(), id.service.clone());
+                self.failures.record(&check.id, check.health);
                 let Some(defined) = entry.defined.get(&check.id) else { continue };
                 former.remove(&check.id);
                 self.schedule.set(defined, check.health, now);
@@ -470,6 +485,9 @@ impl State {
         for check in former {
             self.schedule.remove(&check);
             self.aliases.remove(&check);
+            if !self.checks.contains_key(&check) {
+                self.failures.record(&check, Health::Critical);
+            }
         }
     }
 }

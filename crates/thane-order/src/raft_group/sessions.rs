@@ -38,7 +38,7 @@ impl<M: Member> RaftGroup<M> {
                 });
             }
             if look % LOOKS_FOR_MEMBERS == 0 {
-                due.extend(self.sessions_of_lost_members().await.into_iter().map(Command::End));
+                due.extend(self.sessions_of_lost_members(&mut leases).await.into_iter().map(Command::End));
             }
             if !due.is_empty() {
                 // If it fails, the next round tries again.
@@ -47,15 +47,15 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    async fn sessions_of_lost_members(&self) -> Vec<SessionId> {
+    async fn sessions_of_lost_members(&self, leases: &mut Leases) -> Vec<SessionId> {
         let bound = self.shared.replica.read(|store: &ConsistentStore| {
             let sessions = store.sessions().filter(|(_, it)| it.checks.iter().any(|it| it == MEMBER_CHECK));
             sessions.map(|(id, it)| (id, it.member.clone())).collect::<Vec<_>>()
         });
-        if bound.is_empty() {
-            return Vec::new();
-        }
-        let lost = self.member.lost(bound.iter().map(|(_, member)| member.clone()).collect()).await;
+        // If this process stalls during the lookup, the stall must not count as absence.
+        let now = Instant::now();
+        let absent = self.member.lost(bound.iter().map(|(_, member)| member.clone()).collect()).await;
+        let lost = leases.gone(absent, now);
         bound.into_iter().filter(|(_, member)| lost.contains(member)).map(|(id, _)| id).collect()
     }
 }

@@ -20,7 +20,7 @@ use super::VOTERS;
 use super::disks::SimDisk;
 use super::views::Views;
 use crate::disk::{Content, Disk};
-use crate::member::{IncomingCall, Member, PlantedBug};
+use crate::member::{Absence, IncomingCall, Member, PlantedBug};
 use crate::recovery::reset_incomplete_disk;
 use crate::service::{OpenDisk, init_disk, run_groups};
 use crate::types::{Setup, VoterRequest, VoterResponse};
@@ -463,8 +463,8 @@ impl Member for Host {
         // Simulated members start their views with the process.
     }
 
-    async fn lost(&self, _members: BTreeSet<String>) -> BTreeSet<String> {
-        BTreeSet::new()
+    async fn lost(&self, _members: BTreeSet<String>) -> BTreeMap<String, Absence> {
+        BTreeMap::new()
     }
 
     fn suspend_publishing(&self, _why: Option<String>) {

@@ -605,3 +605,26 @@ fn http() -> Probe {
         tls_skip_verify: true,
     }
 }
+
+#[tokio::test]
+async fn a_failure_is_remembered_after_the_check_has_recovered() {
+    let (_node, registry) = registry().await;
+    let passing =
+        |id| CheckDefinition { initial: Health::Passing, name: "check".to_owned(), ..ttl(Some(id)) };
+    for id in ["db", "disk"] {
+        registry.register_check(passing(id), Source::Program).await.unwrap();
+    }
+    let mut failures = registry.failures();
+    let before = *failures.borrow_and_update();
+    registry.report("disk", Health::Warning, String::new()).await.unwrap();
+    assert!(!failures.has_changed().unwrap());
+    for health in [Health::Critical, Health::Passing] {
+        registry.report("db", health, String::new()).await.unwrap();
+    }
+    let after = *failures.borrow_and_update();
+    assert!(registry.has_failed_since("db", before) && !registry.has_failed_since("db", after));
+    assert!(!registry.has_failed_since("disk", before) && registry.has_failed_since("unknown", after));
+    registry.deregister_check("disk").await.unwrap();
+    registry.register_check(passing("disk"), Source::Program).await.unwrap();
+    assert!(registry.has_failed_since("disk", after));
+}

@@ -123,6 +123,70 @@ fn a_session_that_is_not_renewed_loses_its_lock() {
 }
 
 #[test]
+fn a_waiter_keeps_its_place_between_requests_but_not_after_giving_up() {
+    let folders = Folders::new("http-queue");
+    let a = Served::voter(48, &folders);
+    let [holder, first, second] = [(); 3].map(|()| a.open_session("lease=10m"));
+    let take =
+        |session: &str, wait: &str| a.ask("PUT", &format!("locks/job?session={session}&wait={wait}"), "");
+    assert_eq!(take(&holder, "0s").status, 200);
+    for session in [&first, &second, &first] {
+        assert_eq!(take(session, "100ms").error(), (409, "conflict", "lock-held"));
+    }
+    assert_eq!(a.get("locks/job")["waiters"], json!([first, second]));
+    assert_eq!(a.get(&format!("sessions/{first}"))["locks"], json!([]));
+    a.change("DELETE", &format!("locks/job?session={holder}"), "");
+    assert_eq!(take(&holder, "0s").status, 200, "waiters that have given up do not keep a free lock");
+}
+
+#[test]
+fn a_session_ends_when_its_check_fails_for_a_moment_also_after_a_restart() {
+    let folders = Folders::new("http-check");
+    let data = format!("-data-dir={}", folders.of("a"));
+    let start = || {
+        let a = Served::start(49, &["-node=a", "-order-voters=a", "-http-kv=order", &data]);
+        a.until_ok("GET", "consistent");
+        a
+    };
+    let put = |a: &Served, path: &str, body: &str| {
+        let answer = a.ask_with("PUT", &format!("/v1/{path}"), "", body);
+        assert_eq!(answer.status, 200, "{path}: {answer:?}");
+        answer
+    };
+    let session = |a: &Served, check: &str| {
+        put(a, "session/create", &json!({"Checks": [check]}).to_string()).json()["ID"].clone()
+    };
+    let mut a = start();
+    for check in ["db", "disk"] {
+        put(
+            &a,
+            "agent/check/register",
+            &json!({"Name": check, "TTL": "10m", "Status": "passing"}).to_string(),
+        );
+    }
+    let (_failing, unaffected) = (session(&a, "db"), session(&a, "disk"));
+    a.agent.kill();
+    let a = start();
+    put(&a, "agent/check/fail/db", "");
+    put(&a, "agent/check/pass/db", "");
+    let wait_until_only = |id: &Value| {
+        let start = Instant::now();
+        loop {
+            let sessions = a.get("sessions");
+            if matches!(&sessions.as_array().unwrap()[..], [only] if only["id"] == *id) {
+                return;
+            }
+            assert!(start.elapsed() < DEADLINE, "expected only {id}: {sessions}");
+            sleep(Duration::from_millis(20));
+        }
+    };
+    wait_until_only(&unaffected);
+    let later = session(&a, "db");
+    put(&a, "agent/check/fail/disk", "");
+    wait_until_only(&later);
+}
+
+#[test]
 fn invalid_requests_for_locks_are_rejected_before_the_voters_are_asked() {
     let alone = Served::start(43, &["-node=alone"]);
     let session = "00000000-0000-0000-0000-000000000000";

@@ -1,6 +1,7 @@
 //! `/v1/session`: leases that hold locks, and end with the health of their member.
 
-use std::sync::Weak;
+mod checks;
+
 use std::time::Duration;
 
 use axum::Router;
@@ -9,14 +10,15 @@ use axum::response::Response;
 use axum::routing::{get, put};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use thane::consistent::{ConsistentStore, OnEnd, Scope, Session, SessionId, Why};
-use thane::services::Health;
+use thane::consistent::{OnEnd, Scope, Session, SessionId, Why};
 use thane_config::duration;
 
+use self::checks::failed_check;
+pub(super) use self::checks::watch_checks;
 use super::{Answer, keys_of, respond, undecided};
 use crate::consul::blocking::{self, parse_duration};
 use crate::params::{Content, Name};
-use crate::{Api, ApiError, Params, Parts};
+use crate::{Api, ApiError, Params};
 
 /// The check that stands for the health of the member.
 const MEMBER_CHECK: &str = "serfHealth";
@@ -25,8 +27,6 @@ const LEASE: u64 = 2;
 /// The shortest and the longest TTL.
 const TTLS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(24 * 3600)];
 const LOCK_DELAY: Duration = Duration::from_secs(15);
-/// How often this agent looks for sessions whose checks are critical.
-const LOOK: Duration = Duration::from_millis(500);
 
 pub(super) fn routes() -> Router<Api> {
     Router::new()
@@ -144,7 +144,20 @@ impl Fields {
 
 async fn create(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {
     let session = requested(&api, &Fields::read(&body)?).await?;
-    let id = keys_of(&api).await?.open_session(session).await.map_err(undecided)?;
+    let kv = keys_of(&api).await?;
+    let mark = *api.registry().failures().borrow();
+    let verify = || match failed_check(&api, &session, mark) {
+        Some(check) => Err(ApiError::internal(format!("Check '{check}' is missing, or in critical state"))),
+        None => Ok(()),
+    };
+    verify()?;
+    let id = kv.open_session(session.clone()).await.map_err(undecided)?;
+    // A check that failed in the meantime had no session to invalidate yet.
+    if let Err(error) = verify() {
+        // If this fails, no client knows the session, so it never holds a lock.
+        _ = kv.end_session(id).await;
+        return Err(error);
+    }
     blocking::json(&json!({ "ID": id.to_string() }))
 }
 
@@ -177,12 +190,6 @@ async fn requested(api: &Api, fields: &Fields) -> Result<Session, ApiError> {
     };
     let mut checks = node_checks.unwrap_or_else(|| vec![MEMBER_CHECK.to_owned()]);
     checks.extend(fields.ids("ServiceChecks")?.unwrap_or_default());
-    if member == own {
-        let critical = critical_checks(api, &checks);
-        if let Some(check) = critical.first() {
-            return Err(ApiError::internal(format!("Check '{check}' is missing, or in critical state")));
-        }
-    }
     Ok(Session {
         name: fields.text("Name")?.to_owned(),
         member: member.to_owned(),
@@ -192,37 +199,6 @@ async fn requested(api: &Api, fields: &Fields) -> Result<Session, ApiError> {
         checks,
         ..Session::default()
     })
-}
-
-/// Those of these checks of this agent that are critical or gone. The voters watch the member itself.
-fn critical_checks(api: &Api, checks: &[String]) -> Vec<String> {
-    if checks.iter().all(|it| it == MEMBER_CHECK) {
-        return Vec::new();
-    }
-    let own = api.registry().checks();
-    let is_healthy =
-        |id: &String| own.iter().any(|it| *it.check.id == **id && it.check.health != Health::Critical);
-    checks.iter().filter(|it| *it != MEMBER_CHECK && !is_healthy(it)).cloned().collect()
-}
-
-/// Ends sessions of this agent when one of their checks is critical or gone.
-pub(super) async fn watch_checks(api: Weak<Parts>) {
-    loop {
-        tokio::time::sleep(LOOK).await;
-        let Some(api) = api.upgrade().map(Api) else { return };
-        let Some(kv) = api.node().consistent_kv_if_there() else { continue };
-        let own = kv.read(|store: &ConsistentStore| {
-            let sessions = store.sessions().filter(|(_, it)| it.member == api.node().name());
-            sessions.map(|(id, it)| (id, it.checks.clone())).collect::<Vec<_>>()
-        });
-        for (id, checks) in own {
-            if let Some(check) = critical_checks(&api, &checks).first() {
-                tracing::info!(target: "thane::http", kind = "session_ended", "session {id} ends, since its check {check} is critical or gone");
-                // If the voters do not decide it, the next round tries again.
-                _ = kv.end_session(id).await;
-            }
-        }
-    }
 }
 
 async fn destroy(State(api): State<Api>, Name(id): Name) -> Result<Response, ApiError> {
