@@ -1,10 +1,14 @@
 //! `thane lock` and `thane kv -consistent`, with a real voter.
 
 use std::io::{BufRead as _, BufReader, read_to_string};
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::handlers::Scratch;
-use crate::harness::Agent;
+use crate::harness::{Agent, DEADLINE};
 use crate::topics::agent;
 use crate::voters::{Folders, output_of, said};
 
@@ -12,14 +16,39 @@ fn voter(folders: &Folders) -> Agent {
     agent("a", None, &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))])
 }
 
+/// Starts `thane lock` with a script.
+fn lock(agent: &Agent, flags: &[&str], script: &str) -> Child {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
+    command.arg("lock").args(flags).args(["backup", "sh", "-c", script]);
+    command.env("SERF_RPC_ADDR", agent.address("RPC addr"));
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
+}
+
+fn signal(process: &Child, signal: Signal) {
+    kill_process(Pid::from_child(process), signal).unwrap();
+}
+
+/// Reads the job's output to its end, which comes when its last process has exited.
+fn rest_of_output(holder: &mut Child) -> String {
+    read_to_string(holder.stdout.take().unwrap()).unwrap()
+}
+
+fn wait_for_waiters(agent: &Agent, count: usize) {
+    let start = Instant::now();
+    loop {
+        let (_, keys) = said(agent, &["kv", "-consistent", "list", "waiters/"]);
+        if keys.matches("waiters/locks/backup@").count() == count {
+            return;
+        }
+        assert!(start.elapsed() < DEADLINE, "expected {count} waiters: {keys}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 /// A holder of the lock, and its fencing number. Its command ends with its standard input, and so with the test.
 fn hold(agent: &Agent, prelude: &str) -> (Child, u64) {
     let script = format!("{prelude}; echo $THANE_FENCE; read line || read line");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    command
-        .args(["lock", "-lease=4s", "backup", "sh", "-c", &script])
-        .env("SERF_RPC_ADDR", agent.address("RPC addr"));
-    let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut holder = lock(agent, &["-lease=4s"], &script);
     let fence = BufReader::new(holder.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
     (holder, fence.parse().unwrap())
 }
@@ -59,6 +88,89 @@ fn the_children_of_a_script_end_with_its_lock() {
     a.kill();
     assert_eq!(read_to_string(holder.stdout.take().unwrap()).unwrap(), "");
     assert_eq!(holder.wait().unwrap().code(), Some(128 + 15));
+}
+
+#[test]
+fn waiters_run_in_order_and_leave_the_queue_however_they_exit() {
+    let (folders, turns) = (Folders::new("lock-queue"), Scratch::new("lock-queue"));
+    let a = voter(&folders);
+    let (mut holder, _) = hold(&a, ":");
+    let mut waiters = Vec::new();
+    for number in 0..5 {
+        waiters.push(lock(&a, &["-lease=10m"], &format!("echo {number} >> {}", turns.path())));
+        wait_for_waiters(&a, number + 1);
+    }
+    for (number, fatal) in [(0, Signal::KILL), (2, Signal::TERM)] {
+        signal(&waiters[number], fatal);
+        assert_eq!(waiters[number].wait().unwrap().signal(), Some(fatal.as_raw()));
+    }
+    wait_for_waiters(&a, 3);
+    assert!(!said(&a, &["order", "status"]).1.contains("waiters/"), "a place in the queue is not a lock");
+    holder.wait().unwrap();
+    for waiter in &mut waiters {
+        waiter.wait().unwrap();
+    }
+    assert_eq!(std::fs::read_to_string(turns.path()).unwrap(), "1\n3\n4\n");
+}
+
+#[test]
+fn a_waiter_survives_a_restart_of_its_agent_and_the_only_voter() {
+    let folders = Folders::new("lock-restart");
+    let rpc = format!("-rpc-addr={}:7373", crate::loopback::own_host(47));
+    let start = || agent("a", None, &["-order-voters=a", &format!("-data-dir={}", folders.of("a")), &rpc]);
+    let mut a = start();
+    let (mut holder, _) = hold(&a, ":");
+    let mut waiter = lock(&a, &["-lease=2s"], "true");
+    wait_for_waiters(&a, 1);
+    a.kill();
+    // The holder gives up after more than the waiter's lease.
+    assert_eq!(rest_of_output(&mut holder), "");
+    holder.wait().unwrap();
+    let _a = start();
+    assert!(waiter.wait().unwrap().success());
+}
+
+#[test]
+fn a_job_is_stopped_when_its_key_is_deleted_or_thane_lock_is_killed() {
+    let folders = Folders::new("lock-deleted");
+    let a = voter(&folders);
+    let (mut holder, _) = hold(&a, ":");
+    assert!(said(&a, &["kv", "-consistent", "delete", "locks/backup"]).0);
+    assert_eq!(rest_of_output(&mut holder), "");
+    assert_eq!(holder.wait().unwrap().code(), Some(128 + 15));
+
+    let (mut holder, _) = hold(&a, "(setsid sh -c 'sleep 30; echo survived' &)");
+    // By the time another client has been turned away, the watchdog has started.
+    assert_eq!(lock(&a, &["-wait=100ms"], "true").wait().unwrap().code(), Some(75));
+    holder.kill().unwrap();
+    assert_eq!(rest_of_output(&mut holder), "");
+    holder.wait().unwrap();
+}
+
+#[test]
+fn signals_reach_the_job_and_nothing_outlives_it() {
+    let folders = Folders::new("lock-signals");
+    let a = voter(&folders);
+    for sent in [Signal::TERM, Signal::USR1, Signal::USR2] {
+        let (mut holder, _) = hold(&a, "(setsid sh -c 'sleep 30; echo survived' &)");
+        signal(&holder, sent);
+        assert_eq!(rest_of_output(&mut holder), "");
+        assert_eq!(holder.wait().unwrap().code(), Some(128 + sent.as_raw()));
+    }
+}
+
+#[test]
+fn the_lock_is_held_until_background_processes_have_exited() {
+    let folders = Folders::new("lock-background");
+    let a = voter(&folders);
+    let script = "exec 3<&0; read line <&3 & echo started";
+    for (flags, expected) in [(&[][..], 75), (&["-ignore-background"], 0)] {
+        let mut holder = lock(&a, flags, script);
+        BufReader::new(holder.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+        let wait = if expected == 0 { "-wait=1m" } else { "-wait=300ms" };
+        assert_eq!(lock(&a, &[wait], "true").wait().unwrap().code(), Some(expected), "{flags:?}");
+        assert!(holder.wait().unwrap().success());
+    }
 }
 
 #[test]

@@ -1,52 +1,62 @@
-//! A command with its descendants: a script's children must not go on without the lock either.
+//! Finds the descendants of a process in `/proc`. On systems without it, no descendants are found.
 //!
-//! A process group of its own would take the terminal away from the command. Without `/proc` only the command is known.
+//! A separate process group would be simpler, but it would take the terminal away from the command, and a process can leave it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, RawPid, Signal, kill_process};
 
-pub(super) struct ProcessTree(Vec<Pid>);
+/// The processes of this machine at one moment.
+pub(super) struct ProcessTree(BTreeMap<RawPid, Process>);
+
+struct Process {
+    parent: RawPid,
+    is_zombie: bool,
+}
 
 impl ProcessTree {
-    pub(super) fn of(command: Pid) -> Self {
-        Self(vec![command])
+    pub(super) fn read() -> Self {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        Self(pids.filter_map(|pid| Some((pid, Process::read(pid)?))).collect())
     }
 
-    /// Descendants are remembered, since they get another parent when theirs ends.
-    pub(super) fn signal(&mut self, signal: Signal) {
-        let mut others = parents();
-        others.retain(|pid, _| self.0.iter().all(|it| it.as_raw_pid() != *pid));
-        let mut next = 0;
-        while let Some(&process) = self.0.get(next) {
-            let children = others.iter().filter(|(_, parent)| **parent == process.as_raw_pid());
-            self.0.extend(children.filter_map(|(pid, _)| Pid::from_raw(*pid)));
-            // It may have ended by now.
-            _ = kill_process(process, signal);
+    pub(super) fn running(&self) -> impl Iterator<Item = RawPid> {
+        self.0.iter().filter(|(_, process)| !process.is_zombie).map(|(pid, _)| *pid)
+    }
+
+    /// The children of a process, including those that it has not reaped yet.
+    pub(super) fn children(&self, parent: RawPid) -> impl Iterator<Item = RawPid> {
+        self.0.iter().filter(move |(_, process)| process.parent == parent).map(|(pid, _)| *pid)
+    }
+
+    /// These processes and all their descendants, parents first.
+    pub(super) fn with_descendants(&self, roots: impl IntoIterator<Item = RawPid>) -> Vec<RawPid> {
+        let mut seen: BTreeSet<RawPid> = roots.into_iter().collect();
+        let (mut all, mut next) = (Vec::from_iter(seen.iter().copied()), 0);
+        while let Some(&parent) = all.get(next) {
+            all.extend(self.children(parent).filter(|child| seen.insert(*child)));
             next += 1;
         }
-    }
-
-    /// Forgets the processes that have ended. True if none is left.
-    pub(super) fn has_ended(&mut self) -> bool {
-        self.0.retain(|pid| parent_of(pid.as_raw_pid()).is_some());
-        self.0.is_empty()
+        all
     }
 }
 
-/// The parent of each running process.
-fn parents() -> BTreeMap<i32, i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter_map(|pid| Some((pid, parent_of(pid)?))).collect()
+impl Process {
+    /// Parses `PID (NAME) STATE PARENT ...`, where the name may contain any character.
+    fn read(pid: RawPid) -> Option<Self> {
+        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+        let is_zombie = fields.next()? == "Z";
+        Some(Self { parent: fields.next()?.parse().ok()?, is_zombie })
+    }
 }
 
-/// From `ID (NAME) STATE PARENT ...`, where the name may contain any character.
-fn parent_of(pid: i32) -> Option<i32> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    fields.next().filter(|state| *state != "Z")?;
-    fields.next()?.parse().ok()
+pub(super) fn send(signal: Signal, processes: impl IntoIterator<Item = RawPid>) {
+    for pid in processes.into_iter().filter_map(Pid::from_raw) {
+        // It may have exited by now.
+        _ = kill_process(pid, signal);
+    }
 }

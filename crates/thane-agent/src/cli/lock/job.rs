@@ -1,0 +1,188 @@
+//! The command of `thane lock`, with every process that it starts.
+//!
+//! On Linux this process adopts orphaned descendants, so the job has ended exactly when none of them is a child of this process.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Command, ExitStatus};
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
+use rustix::process::{RawPid, Signal, WaitOptions, getpid, wait};
+
+use super::earliest;
+use super::process_tree::{ProcessTree, send};
+use super::signals::Received;
+use super::watchdog::{self, Watchdog};
+use crate::output::complain;
+
+/// The time between SIGTERM and SIGKILL for processes that outlive an interrupted command. The lock is held meanwhile.
+const LEFTOVER_GRACE: Duration = Duration::from_secs(10);
+/// How long background processes may outlive the command before a message explains the delay.
+const NOTICE_AFTER: Duration = Duration::from_secs(1);
+/// How often SIGKILL is repeated, for processes that were forked at the last moment.
+const KILL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What to do about processes that are still running when the command exits by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Background {
+    Awaited,
+    Ignored,
+}
+
+pub(super) struct Job {
+    command: RawPid,
+    /// The command's exit status, once it has been reaped.
+    status: Option<ExitStatus>,
+    background: Background,
+    /// Children that are not part of the job: the watchdog, and any that a shell left to this process with `exec`.
+    unrelated: BTreeSet<RawPid>,
+    watchdog: Option<Watchdog>,
+    /// Whether the job was asked to stop, so that nothing may outlive the command.
+    is_interrupted: bool,
+    /// Processes that have received SIGTERM. Many programs treat a second one as a request to skip their cleanup.
+    terminated: BTreeSet<RawPid>,
+    kill_at: Option<Instant>,
+    is_killed: bool,
+    notice: Notice,
+}
+
+/// The message about background processes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Notice {
+    NotNeeded,
+    DueAt(Instant),
+    Shown,
+}
+
+impl Job {
+    /// Starts the command. If this process is killed, the job gets SIGTERM, and SIGKILL after `kill_grace`.
+    pub(super) fn start(
+        mut command: Command,
+        lock: &str,
+        fence: u64,
+        background: Background,
+        kill_grace: Duration,
+    ) -> io::Result<Self> {
+        // If this fails, descendants are still found for as long as their parents live.
+        #[cfg(target_os = "linux")]
+        let _subreaper = rustix::process::set_child_subreaper(Some(getpid()));
+        let has_children = !matches!(wait(WaitOptions::NOHANG), Err(Errno::CHILD));
+        let mut unrelated = BTreeSet::new();
+        if has_children {
+            let tree = ProcessTree::read();
+            unrelated.extend(tree.with_descendants(tree.children(getpid().as_raw_pid())));
+        }
+        let child = command
+            .env(watchdog::LOCK_VARIABLE, lock)
+            .env(watchdog::FENCE_VARIABLE, fence.to_string())
+            .spawn()?;
+        let command = child.id() as RawPid;
+        let watchdog = Watchdog::start(command, lock, fence, kill_grace);
+        unrelated.extend(watchdog.as_ref().map(Watchdog::pid));
+        Ok(Self {
+            command,
+            status: None,
+            background,
+            unrelated,
+            watchdog,
+            is_interrupted: false,
+            terminated: BTreeSet::new(),
+            kill_at: None,
+            is_killed: false,
+            notice: Notice::NotNeeded,
+        })
+    }
+
+    /// Passes on a signal. A request to stop goes to every process, as it would from a terminal or systemd. Other signals go to the command.
+    pub(super) fn forward(&mut self, Received { signal, is_from_terminal }: Received) {
+        let is_stop = matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT);
+        self.is_interrupted |= is_stop || signal == Signal::HUP;
+        if is_from_terminal {
+            return;
+        }
+        let processes = if is_stop || self.status.is_some() { self.processes() } else { vec![self.command] };
+        if signal == Signal::TERM {
+            self.terminated.extend(&processes);
+        }
+        send(signal, processes);
+    }
+
+    /// Sends SIGTERM to every process, and schedules SIGKILL.
+    pub(super) fn terminate(&mut self, kill_at: Instant) {
+        let processes = self.processes();
+        send(Signal::TERM, processes.into_iter().filter(|pid| self.terminated.insert(*pid)));
+        (self.is_interrupted, self.kill_at) = (true, earliest([self.kill_at, Some(kill_at)]));
+    }
+
+    /// Returns the command's exit status once the whole job has ended. Call this after every event.
+    pub(super) fn poll(&mut self, now: Instant) -> Option<ExitStatus> {
+        self.reap();
+        if let Some(status) = self.status {
+            let is_interrupted = self.is_interrupted || status.signal().is_some();
+            if !is_interrupted && self.background == Background::Ignored || self.processes().is_empty() {
+                if let Some(watchdog) = self.watchdog.take() {
+                    watchdog.dismiss();
+                }
+                return Some(status);
+            }
+            if !is_interrupted {
+                self.explain_delay(now);
+            } else if self.kill_at.is_none() {
+                self.notice = Notice::NotNeeded;
+                self.terminate(now + LEFTOVER_GRACE);
+            }
+        }
+        if self.kill_at.is_some_and(|at| now >= at) {
+            if !std::mem::replace(&mut self.is_killed, true) {
+                complain("The command or its child processes did not stop in time; killing them.\n");
+            }
+            send(Signal::KILL, self.processes());
+        }
+        None
+    }
+
+    /// When to call [`Job::poll`] if no event arrives.
+    pub(super) fn poll_timeout(&self, now: Instant) -> Option<Instant> {
+        match (self.kill_at, self.notice) {
+            (Some(_), _) if self.is_killed => Some(now + KILL_INTERVAL),
+            (Some(at), _) | (None, Notice::DueAt(at)) => Some(at),
+            (None, Notice::NotNeeded | Notice::Shown) => None,
+        }
+    }
+
+    fn reap(&mut self) {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            let pid = pid.as_raw_pid();
+            if pid == self.command && self.status.is_none() {
+                self.status = Some(ExitStatus::from_raw(status.as_raw()));
+            }
+            // The number may be reused from now on.
+            self.unrelated.remove(&pid);
+            self.terminated.remove(&pid);
+            self.watchdog.take_if(|watchdog| watchdog.pid() == pid);
+        }
+    }
+
+    /// All processes of the job. Zombies count, because one that exits during the scan may have forked a child that the scan missed.
+    fn processes(&self) -> Vec<RawPid> {
+        let tree = ProcessTree::read();
+        let children = tree.children(getpid().as_raw_pid()).filter(|pid| !self.unrelated.contains(pid));
+        tree.with_descendants(children.chain(self.status.is_none().then_some(self.command)))
+    }
+
+    fn explain_delay(&mut self, now: Instant) {
+        match self.notice {
+            Notice::NotNeeded => self.notice = Notice::DueAt(now + NOTICE_AFTER),
+            Notice::DueAt(at) if now >= at => {
+                complain(
+                    "The command has exited, but its background processes are still running. The lock is held until they exit; \
+                     -ignore-background turns this off.\n",
+                );
+                self.notice = Notice::Shown;
+            }
+            Notice::DueAt(_) | Notice::Shown => {}
+        }
+    }
+}
