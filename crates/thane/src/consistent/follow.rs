@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{CommandError, Error, ErrorKind, Freshness};
+use tokio::time::Instant;
 
 use super::{ConsistentError, Lane, Link, PATIENCE, Replica, View};
 use crate::calls::CallError;
@@ -13,6 +14,10 @@ use crate::topics::authority::service;
 
 /// Longer than any timeout of the view, which cancels its calls itself.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a request waits for a replica before it reports that the voters are too old. An upgrade that has just finished shows by then.
+const UPGRADE_NOTICED: Duration = Duration::from_secs(2);
+/// How often it checks for that problem afterward.
+const PROBLEM_CHECK: Duration = Duration::from_millis(100);
 
 /// The consistent keys of one node.
 #[derive(Debug, Default)]
@@ -74,7 +79,15 @@ impl Node {
         if self.has_replica() {
             return Ok(());
         }
-        self.within(PATIENCE, self.view().loaded()).await;
+        let start = Instant::now();
+        self.within(UPGRADE_NOTICED, self.view().loaded()).await;
+        while !self.has_replica()
+            && start.elapsed() < PATIENCE
+            && !self.view().is_stopped()
+            && self.view().problem().kind() != ErrorKind::Disabled
+        {
+            self.within(PROBLEM_CHECK, self.view().loaded()).await;
+        }
         if self.has_replica() {
             return Ok(());
         }
