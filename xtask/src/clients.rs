@@ -134,9 +134,9 @@ const MORE: [Client; 5] = [
             "dnspython==2.7.0",
             "ydiff==1.4.2",
         ]),
-        tests: &[WITH_PATRONI],
+        tests: WITH_PATRONI,
     },
-    Client { name: "postgresql", source: Source::Debian("postgres"), tests: &[WITH_PATRONI] },
+    Client { name: "postgresql", source: Source::Debian("postgres"), tests: WITH_PATRONI },
     Client {
         name: "etcd",
         source: Source::Conda("etcd"),
@@ -145,7 +145,11 @@ const MORE: [Client; 5] = [
 ];
 
 const THROUGH_COREDNS: &str = "balancers::caddy_finds_its_servers_through_coredns";
-const WITH_PATRONI: &str = "patroni::no_committed_row_is_lost_with_the_machine_of_the_primary";
+const WITH_PATRONI: &[&str] = &[
+    "patroni::no_committed_row_is_lost_with_the_machine_of_the_primary",
+    "patroni::the_primary_stays_and_can_fail_over_while_one_voter_is_cut_from_the_others",
+    "patroni::another_server_takes_over_when_the_voter_of_the_primary_is_cut_from_the_others",
+];
 
 /// A test whose client is not installed.
 #[derive(Debug)]

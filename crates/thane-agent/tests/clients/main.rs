@@ -10,6 +10,7 @@ mod support;
 mod balancers;
 mod browser;
 mod consul;
+mod firewall;
 mod nomad;
 mod page;
 mod patroni;

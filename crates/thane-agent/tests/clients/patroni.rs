@@ -1,19 +1,22 @@
 //! Patroni runs three Postgres servers as one cluster. Thane takes the place of Consul: its voters decide who is the primary.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::mpsc::{self, Sender};
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use crate::consul::agent_with_locks;
+use crate::firewall::{Network, is_root};
 use crate::installed;
 use crate::served::{Folder, get};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, wait_for};
+
+/// The lifetime of the primary's lock. It is the shortest that Patroni accepts.
+const TTL: Duration = Duration::from_secs(20);
 
 /// Where the programs are.
 struct Programs {
@@ -51,8 +54,7 @@ impl Programs {
 
 /// A command that does not run as root, which Postgres refuses.
 fn unprivileged(program: &Path) -> Command {
-    let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
-    if !is_root {
+    if !is_root() {
         return Command::new(program);
     }
     let mut command = Command::new("setpriv");
@@ -60,6 +62,16 @@ fn unprivileged(program: &Path) -> Command {
     // Python and the clients may be in a folder that only root can read.
     command.args(["--inh-caps=+dac_override", "--ambient-caps=+dac_override"]).arg(program);
     command
+}
+
+/// The store that a Patroni uses.
+#[derive(Clone)]
+struct Store {
+    /// The name of its section in Patroni's configuration.
+    kind: &'static str,
+    address: String,
+    /// The seconds that a primary keeps retrying a failed request before it demotes itself.
+    retry_timeout: u32,
 }
 
 /// A machine with a Postgres server, which Patroni starts and stops.
@@ -71,27 +83,20 @@ struct Machine<'a> {
 }
 
 impl<'a> Machine<'a> {
-    fn start(
-        name: &'static str,
-        host: &str,
-        (store, address): (&str, &str),
-        programs: &'a Programs,
-        folder: &Folder,
-    ) -> Self {
+    fn start(name: &'static str, host: &str, store: &Store, programs: &'a Programs, folder: &Folder) -> Self {
         let data = folder.path().join(name);
         let settings = json!({
             "scope": "demo",
             "name": name,
             "log": {"level": "ERROR"},
-            store: {"host": address},
+            store.kind: {"host": store.address},
             "restapi": {"listen": format!("{host}:8008"), "connect_address": format!("{host}:8008")},
             "bootstrap": {
                 "dcs": {
-                    // The shortest that Patroni accepts.
-                    "ttl": 20,
+                    "ttl": TTL.as_secs(),
                     // With 1 s, replicas poll instead of waiting for a change.
                     "loop_wait": 2,
-                    "retry_timeout": 3,
+                    "retry_timeout": store.retry_timeout,
                     "synchronous_mode": true,
                     "postgresql": {"use_pg_rewind": true},
                 },
@@ -187,13 +192,69 @@ impl Database {
     }
 }
 
+/// Three machines that form one database, and a client that keeps writing to it.
+struct Cluster<'a> {
+    machines: Vec<Machine<'a>>,
+    hosts: [String; 3],
+    database: Database,
+    committed: Receiver<u32>,
+}
+
+impl<'a> Cluster<'a> {
+    fn start(programs: &'a Programs, folder: &Folder, stores: &[Store; 3], hosts: [u8; 3]) -> Self {
+        let (names, hosts) = (["pg1", "pg2", "pg3"], hosts.map(own_host));
+        let machines =
+            (0..3).map(|at| Machine::start(names[at], &hosts[at], &stores[at], programs, folder)).collect();
+        wait_for("a leader", || leader(&hosts));
+        wait_for_all_roles(&hosts);
+
+        let address = format!(
+            "host={} port=5432 user=postgres dbname=postgres target_session_attrs=read-write connect_timeout=2",
+            hosts.join(",")
+        );
+        let database = Database { psql: programs.postgresql.join("psql"), address };
+        database.run("CREATE TABLE rows (number int PRIMARY KEY)").unwrap();
+        let (sender, committed) = mpsc::channel();
+        let writer = database.clone();
+        std::thread::spawn(move || writer.write_rows(&sender));
+        assert_eq!(committed.iter().nth(49), Some(50));
+        Self { machines, hosts, database, committed }
+    }
+
+    /// The index of the machine that accepts writes.
+    fn primary(&self) -> Result<usize, String> {
+        let host = self.database.run("SELECT host(inet_server_addr())")?;
+        self.hosts.iter().position(|known| *known == host).ok_or(host)
+    }
+
+    fn wait_for_another_primary(&self, former: usize) {
+        wait_for("another primary", || match self.primary()? {
+            primary if primary == former => Err("the primary has not changed".to_owned()),
+            _ => Ok(()),
+        });
+    }
+
+    /// Waits for more commits, and checks that the primary has every row that was ever committed.
+    fn assert_no_row_is_lost(&self) {
+        // These rows may have been committed by the previous primary.
+        while self.committed.try_recv().is_ok() {}
+        let last = self.committed.iter().nth(9).unwrap();
+        let count = format!("SELECT count(*) FROM rows WHERE number <= {last}");
+        assert_eq!(self.database.run(&count), Ok(last.to_string()), "a committed row is lost");
+    }
+}
+
+fn leader(hosts: &[String]) -> Result<String, String> {
+    roles(hosts).remove("leader").ok_or_else(|| "there is none".to_owned())
+}
+
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn no_committed_row_is_lost_with_the_machine_of_the_primary() {
     let Some(programs) = Programs::installed() else { return };
     let folder = Folder::new("patroni");
     let agent = agent_with_locks(91, &folder);
-    let took = fail_over(&programs, &folder, ("consul", &agent.http()), [92, 93, 94]);
+    let took = fail_over(&programs, &folder, ("consul", agent.http()), [92, 93, 94]);
     println!("with Thane another server takes writes after {took:.1?}");
 }
 
@@ -209,55 +270,100 @@ fn the_same_failover_is_timed_with_etcd() {
     );
     command.arg(format!("--listen-peer-urls=http://{host}:2380")).current_dir(folder.path());
     let _etcd = Reaped(command.stderr(Stdio::null()).spawn().unwrap());
-    let took = fail_over(&programs, &folder, ("etcd3", &format!("{host}:2379")), [96, 97, 98]);
+    let took = fail_over(&programs, &folder, ("etcd3", format!("{host}:2379")), [96, 97, 98]);
     println!("with etcd another server takes writes after {took:.1?}");
 }
 
 /// Returns the time from the loss of the primary to the next commit.
-fn fail_over(programs: &Programs, folder: &Folder, store: (&str, &str), hosts: [u8; 3]) -> Duration {
-    let hosts = hosts.map(own_host);
-    let mut machines: Vec<_> = ["pg1", "pg2", "pg3"]
-        .into_iter()
-        .zip(&hosts)
-        .map(|(name, host)| Machine::start(name, host, store, programs, folder))
-        .collect();
-    let leader = || roles(&hosts).remove("leader").ok_or_else(|| "there is none".to_owned());
-    wait_for("a leader", leader);
-    wait_for_all_roles(&hosts);
+fn fail_over(
+    programs: &Programs,
+    folder: &Folder,
+    (kind, address): (&'static str, String),
+    hosts: [u8; 3],
+) -> Duration {
+    let store = Store { kind, address, retry_timeout: 3 };
+    let mut cluster = Cluster::start(programs, folder, &[store.clone(), store.clone(), store], hosts);
 
-    let address = format!(
-        "host={} port=5432 user=postgres dbname=postgres target_session_attrs=read-write connect_timeout=2",
-        hosts.join(",")
-    );
-    let database = Database { psql: programs.postgresql.join("psql"), address };
-    database.run("CREATE TABLE rows (number int PRIMARY KEY)").unwrap();
-    let (sender, committed) = mpsc::channel();
-    let writer = database.clone();
-    std::thread::spawn(move || writer.write_rows(&sender));
-    assert_eq!(committed.iter().nth(49), Some(50));
-
-    let primary = leader().unwrap();
-    let lost = machines.iter_mut().find(|machine| machine.name == primary).unwrap();
-    lost.lose_power();
+    let primary = cluster.primary().unwrap();
+    cluster.machines[primary].lose_power();
     let since = Instant::now();
-    wait_for("a commit", || database.run("CREATE TABLE IF NOT EXISTS later ()"));
+    wait_for("a commit", || cluster.database.run("CREATE TABLE IF NOT EXISTS later ()"));
     let took = since.elapsed();
-    wait_for("another leader", || {
-        let leader = leader()?;
-        if leader == primary { Err(leader) } else { Ok(()) }
-    });
-    // What was committed before the takeover was sent before it too.
-    while committed.try_recv().is_ok() {}
-    let last = committed.iter().nth(9).unwrap();
-    let count = format!("SELECT count(*) FROM rows WHERE number <= {last}");
-    assert_eq!(database.run(&count), Ok(last.to_string()), "a committed row is lost");
+    cluster.wait_for_another_primary(primary);
+    cluster.assert_no_row_is_lost();
 
+    let lost = &mut cluster.machines[primary];
     lost.power_on();
-    wait_for_all_roles(&hosts);
+    wait_for_all_roles(&cluster.hosts);
     let table = programs.patronictl(&lost.data.with_extension("json"), "list");
     let is_listed = |name: &str, role: &str| {
         table.lines().any(|line| line.contains(&format!("| {name} ")) && line.contains(role))
     };
-    assert!(is_listed(&leader().unwrap(), "Leader") && !is_listed(&primary, "Leader"), "{table}");
+    assert!(
+        is_listed(&leader(&cluster.hosts).unwrap(), "Leader") && !is_listed(lost.name, "Leader"),
+        "{table}"
+    );
     took
+}
+
+/// The stores at three consecutive agents, with the longest retry timeout that Patroni allows for [`TTL`].
+fn stores_at(network: &Network, first: usize) -> [Store; 3] {
+    [0, 1, 2].map(|at| Store { kind: "consul", address: network.http(first + at), retry_timeout: 9 })
+}
+
+/// Patroni uses non-voters, which can always reach a quorum. Each voter is cut off in turn, so the test hits the Raft leader and
+/// the voter that the primary's agent follows.
+#[test]
+#[ignore = "`cargo xtask clients --all` runs it"]
+fn the_primary_stays_and_can_fail_over_while_one_voter_is_cut_from_the_others() {
+    let Some(programs) = Programs::installed() else { return };
+    let Some(network) = Network::start(3) else { return };
+    let folder = Folder::new("patroni-non-voters");
+    let mut cluster = Cluster::start(&programs, &folder, &stores_at(&network, 3), [92, 93, 94]);
+
+    // A demotion restarts the server, so its start time also reveals one that is over before the next query.
+    let identity = || cluster.database.run("SELECT inet_server_addr(), pg_postmaster_start_time()");
+    let original = identity().unwrap();
+    for voter in 0..3 {
+        network.cut_from_other_voters(voter);
+        let since = Instant::now();
+        while since.elapsed() < TTL + TTL / 4 {
+            assert_eq!(
+                identity().as_ref(),
+                Ok(&original),
+                "{:.1?} after voter {voter} was cut off",
+                since.elapsed()
+            );
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        cluster.assert_no_row_is_lost();
+        network.heal();
+    }
+
+    network.cut_from_other_voters(0);
+    let primary = cluster.primary().unwrap();
+    cluster.machines[primary].lose_power();
+    cluster.wait_for_another_primary(primary);
+    cluster.assert_no_row_is_lost();
+}
+
+/// Each Patroni uses the voter on its own machine, as in the manual.
+#[test]
+#[ignore = "`cargo xtask clients --all` runs it"]
+fn another_server_takes_over_when_the_voter_of_the_primary_is_cut_from_the_others() {
+    let Some(programs) = Programs::installed() else { return };
+    let Some(network) = Network::start(0) else { return };
+    let folder = Folder::new("patroni-voters");
+    let cluster = Cluster::start(&programs, &folder, &stores_at(&network, 0), [92, 93, 94]);
+
+    let primary = cluster.primary().unwrap();
+    let address = format!("host={} port=5432 user=postgres dbname=postgres", cluster.hosts[primary]);
+    let former = Database { address, ..cluster.database.clone() };
+    network.cut_from_other_voters(primary);
+    cluster.wait_for_another_primary(primary);
+    assert_ne!(former.run("SELECT pg_is_in_recovery()").as_deref(), Ok("f"), "there are two primaries");
+    cluster.assert_no_row_is_lost();
+
+    network.heal();
+    wait_for_all_roles(&cluster.hosts);
 }

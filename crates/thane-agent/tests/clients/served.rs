@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -61,8 +61,12 @@ impl Agent {
 
     /// The same of one that wants a token.
     pub(crate) fn start_with_token(last: u8, flags: &[&str], token: &str) -> Self {
+        Self::start_from(program(), last, flags, token)
+    }
+
+    /// Like [`Self::start_with_token`], but with a command that the caller has prepared.
+    pub(crate) fn start_from(mut command: Command, last: u8, flags: &[&str], token: &str) -> Self {
         let host = own_host(last);
-        let mut command = program();
         command.args([
             "agent",
             "-profile=local",
