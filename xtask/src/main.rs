@@ -25,7 +25,7 @@ Usage: cargo xtask CHORE [OPTIONS]
            the real Serf. Installs the Debian package `serf` if it is missing. With filters, runs only the tests and checks whose
            names contain one of them, such as `thane-core/node::probing` or `clippy`.
              --all               run everything that CI runs: adds clippy, rustdoc, the long tests, third-party clients, the
-                                 browser and containers, and installs what they need
+                                 browser, containers and a short `chaos order`, and installs what they need
              --without-peers     skip the tests against Serf, and pass without them
              --jobs N            maximum number of real-time tests that run concurrently (3 per core; 2 with --all)
              --list              print each test with the tier that runs it, and run nothing
@@ -88,10 +88,19 @@ Usage: cargo xtask CHORE [OPTIONS]
            Has Thane's core do the same work as other libraries in Rust: foca, memberlist, chitchat. Builds these first.
 
   bench order [PART...]
-           Measures what one order for everybody costs: messages a second beside real etcd (rate), locks beside it (locks), how long publishers wait when the leader
-           is killed (failover), how soon 50 members have a message (spread), and how fast a late subscriber reads (backlog).
-             --clients N         how many publish at once (500)
-             --seconds N         for how long (10)
+           Measures total order, locks and consistent keys with three voters. Runs all parts unless some are named:
+             rate                messages per second, compared with etcd
+             reads               default reads per second at a non-voter, compared with Consul
+             locks               lock and unlock cycles per second, compared with etcd
+             queue               log entries while 100 waiters pass one lock along, compared with etcd
+             delete              CPU time to delete a tree of keys, at three sizes, compared with Consul
+             replicas            bytes that the voters send while 8 new replicas load 20 MB; needs what chaos needs
+             failover            how long publishers wait when the leader is killed
+             spread              how soon 50 members have a message
+             backlog             how fast a late subscriber reads
+             --clients N         number of concurrent clients (500)
+             --seconds N         duration of each rate measurement (10)
+             --keys N            size of the largest tree to delete (60000)
              --rounds N          how often leaders are killed, and messages spread (20)
              --program PATH      another program than the release build
 
@@ -123,11 +132,16 @@ Usage: cargo xtask CHORE [OPTIONS]
              --program PATH      another program than the release build
 
   chaos order
-           Real voters and publishers, each agent in a network namespace of its own: voters are killed, stopped and cut off, and their disks
-           filled. In the end all must have one order, and all that was acknowledged. Needs what chaos needs.
-             --seconds N         for how long (60)
-             --seed N            which troubles, when (changes each time)
-             --logs FOLDER       keep what all agents log
+           A black-box test of locks, consistent keys and total order with three voters and three non-voters. Clients use Consul's
+           API, the RPC and `thane lock` while agents are killed, paused, cut off, wiped and replaced. Each check must first catch
+           a planted bug. Needs what chaos needs, and otherwise exits with status 77.
+             --short             seven faults instead of 29, as in `test --all`
+             --faults LIST       only these: kill, restart, pause, isolate, cut-outbound, cut-inbound, cut-from-voters,
+                                 fill-disk, wipe, replace-voter, kill-all
+             --seconds N         repeat the faults until this much time has passed
+             --patience N        maximum seconds without progress for a client or a watcher (20; 40 with --short)
+             --seed N            the order, targets and durations of the faults (changes each time)
+             --logs FOLDER       where the agents' logs and the history go (target/chaos-order)
              --program PATH      another program than the release build
 
   calibrate
@@ -170,9 +184,14 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
     }
 }
 
-/// Replaces this process with `xtask-lab`, whose codecs are optimized so that the load generator is not the bottleneck.
+/// Replaces this process with `xtask-lab`, which is optimized so that the load generator is not the bottleneck.
 fn exec_lab() -> Result<Outcome> {
     let mut lab = process::cargo();
-    lab.args(["run", "--package=xtask-lab", process::OPTIMIZED, "--"]).args(env::args_os().skip(1));
+    lab.args(["run", "--package=xtask-lab", process::OPTIMIZED]);
+    // The load generator, and its client for etcd.
+    lab.args(
+        ["xtask-lab", "h2", "http"].map(|name| format!("--config=profile.dev.package.{name}.opt-level=2")),
+    );
+    lab.arg("--").args(env::args_os().skip(1));
     Err(lab.exec()).context("cannot start cargo")
 }

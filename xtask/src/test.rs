@@ -24,7 +24,7 @@ use crate::{
     binaries::{self, TestBinary},
     clients::{self, WITHOUT_CLIENTS},
     compat,
-    process::{OPTIMIZED, cargo, succeeds},
+    process::{OPTIMIZED, cargo, succeeds, target_folder},
     serf, story, tidy,
 };
 use anyhow::{Result, ensure};
@@ -46,6 +46,7 @@ const CARGO_CHECKS: [(&str, &str); 4] = [
 ];
 
 const CONTAINERS: &str = "containers";
+const CHAOS: &str = "chaos order";
 
 #[derive(Debug)]
 struct Options {
@@ -146,8 +147,10 @@ fn build_and_test(options: &Options, runner: &Runner) {
         runner.note(plan::describe_left_out(&left_out));
         if options.tier == Tier::Quick {
             let checks = CARGO_CHECKS.map(|(name, _)| name).join(", ");
-            runner.note([format!("Also left to `{}`: {checks}, {CONTAINERS}", Tier::All.command())]);
+            runner.note([format!("Also left to `{}`: {checks}, {CONTAINERS}, {CHAOS}", Tier::All.command())]);
         }
+
+        let chaos = chaos_job(options, runner);
 
         println!("\n==> running {} tests", tests.len());
         let in_lane = |lane| tests.iter().filter(move |test| test.lane(options.tier) == lane);
@@ -157,7 +160,8 @@ fn build_and_test(options: &Options, runner: &Runner) {
                 scope.spawn(|| {
                     runner.run_all(jobs(Lane::RealTime), options.jobs);
                     installer.join().expect("the installer does not panic");
-                    runner.run_all(client_jobs(options, in_lane(Lane::Clients)), options.cores + 1);
+                    let jobs = chaos.into_iter().chain(client_jobs(options, in_lane(Lane::Clients)));
+                    runner.run_all(jobs.collect(), options.cores + 1);
                 });
                 scope.spawn(|| runner.run_all(jobs(Lane::Deterministic), options.cores));
                 run_cargo_commands(options, runner, &in_lane(Lane::Optimized).collect::<Vec<_>>());
@@ -195,6 +199,19 @@ fn test_job(options: &Options, test: &Test<'_>, binary: &TestBinary) -> Job {
         job.skip_reason = Some("needs `serf`".to_owned());
     }
     job
+}
+
+/// Builds `xtask-lab`, and returns the job that runs the short chaos test against the debug agent.
+fn chaos_job(options: &Options, runner: &Runner) -> Option<Job> {
+    if options.tier == Tier::Quick || !options.selects(CHAOS) {
+        return None;
+    }
+    // `cargo xtask chaos` would build optimized dependencies. Selecting the workspace reuses those of the tests.
+    let build = runner.run(cargo_job("build of xtask-lab", Kind::Check, "build --workspace --bin xtask-lab"));
+    let mut command = Command::new(target_folder().join("debug/xtask-lab"));
+    command.args(["chaos", "order", "--short", "--program"]).arg(story::built_by_tests());
+    (build.verdict == Verdict::Passed)
+        .then(|| Job { may_retry: true, ..Job::new(CHAOS, Kind::Check, command) })
 }
 
 /// The jobs that need third-party software: the container scenario and the client tests.

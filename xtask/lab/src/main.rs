@@ -9,6 +9,7 @@ mod costs;
 mod fleet;
 mod herd;
 mod memory;
+mod namespaces;
 mod order;
 mod swarm;
 

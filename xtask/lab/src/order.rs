@@ -3,7 +3,7 @@
 pub(crate) mod bench;
 pub(crate) mod chaos;
 mod etcd;
-mod keys;
+mod http;
 mod load;
 mod locks;
 
@@ -33,6 +33,10 @@ const VOTERS: usize = 3;
 /// How long an agent may take to answer.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PORT: u16 = 7373;
+/// The API token of all agents. An agent requires one to serve HTTP on an address other than loopback.
+const TOKEN: &str = "lab";
+/// The configuration file that contains the token.
+const CONFIG: &str = "agent.json";
 
 /// What voters are told beside all else, and where they keep their data. It goes with this value.
 #[derive(Debug)]
@@ -40,9 +44,13 @@ struct Folders(PathBuf);
 
 impl Folders {
     fn make(of: &str) -> Result<Self> {
-        let folder: PathBuf = std::path::absolute(crate::process::target_folder())?
-            .join(format!("order-{of}-{}", std::process::id()));
+        let target = std::path::absolute(crate::process::target_folder())?;
+        Self::at(target.join(format!("order-{of}-{}", std::process::id())))
+    }
+
+    fn at(folder: PathBuf) -> Result<Self> {
         fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::write(folder.join(CONFIG), serde_json::json!({"rpc_auth": TOKEN}).to_string())?;
         Ok(Self(folder))
     }
 
@@ -50,19 +58,28 @@ impl Folders {
         self.0.join(name(agent))
     }
 
-    /// The flags that make the first agents of a herd voters. Their RPC can be reached from here.
-    fn flags(&self, place: Place) -> Extra {
-        let folders: Vec<PathBuf> = (0..VOTERS).map(|agent: usize| self.of(agent)).collect();
-        let voters: Vec<String> = (0..VOTERS).map(name).collect();
-        Arc::new(move |agent: usize| {
-            let mut flags: Vec<String> = vec![
+    /// The flags that make the first agents of a herd voters, and give the first `disks` agents a data directory.
+    fn flags(&self, place: Place, disks: usize) -> Extra {
+        let folders: Vec<_> = (0..disks).map(|agent| self.of(agent)).collect();
+        let (voters, config): (Vec<_>, _) = ((0..VOTERS).map(name).collect(), self.0.join(CONFIG));
+        Arc::new(move |agent| {
+            let mut flags = vec![
+                format!("-config-file={}", config.display()),
                 format!("-order-voters={}", voters.join(",")),
                 format!("-rpc-addr={}:{PORT}", place.ip(agent)),
                 "-log-level=info".to_owned(),
             ];
+            flags.extend(folders.get(agent).map(|folder| format!("-data-dir={}", folder.display())));
             flags
-                .extend(folders.get(agent).map(|folder: &PathBuf| format!("-data-dir={}", folder.display())));
-            flags
+        })
+    }
+
+    /// Like [`Self::flags`], but each agent also serves the consistent keys through Consul's API.
+    fn flags_with_http(&self, place: Place, disks: usize) -> Extra {
+        let flags = self.flags(place, disks);
+        Arc::new(move |agent| {
+            let address = format!("-http-addr={}:{}", place.ip(agent), http::PORT);
+            [flags(agent), vec![address, "-http-kv=order".to_owned()]].concat()
         })
     }
 }
@@ -90,19 +107,13 @@ impl Link {
         let mut link: Self =
             Self { stream, decoder: ResponseDecoder::new(), seq: 0, buffer: vec![0; 64 << 10] };
         link.ask(&Request::Handshake { version: VERSION }).await?;
+        link.ask(&Request::Auth { key: TOKEN.to_owned() }).await?;
         Ok(link)
     }
 
     /// Connects to an agent that may not listen yet.
     async fn wait_for(ip: Ipv4Addr) -> Result<Self> {
-        let begun = tokio::time::Instant::now();
-        loop {
-            match Self::to(ip).await {
-                Ok(link) => return Ok(link),
-                Err(error) if begun.elapsed() > PATIENCE => return Err(error),
-                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
+        retry(|| Self::to(ip)).await
     }
 
     async fn ask(&mut self, request: &Request) -> Result<Response> {
@@ -193,18 +204,36 @@ impl Link {
         let begun = tokio::time::Instant::now();
         loop {
             let voters: Vec<OrderVoter> = self.voters().await.unwrap_or_default();
-            let is_whole: bool = voters.len() == VOTERS
-                && voters.iter().all(|it: &OrderVoter| {
-                    matches!(it.state.as_str(), "leads" | "follows") && it.behind <= 2 && it.behind >= 0
-                });
-            let leader = (0..VOTERS).find(|agent: &usize| {
-                voters.iter().any(|it: &OrderVoter| it.state == "leads" && it.member == name(*agent))
-            });
-            if let Some(leader) = leader.filter(|_| is_whole) {
+            if let Some(leader) = leader_among(&voters, &Vec::from_iter(0..VOTERS)) {
                 return Ok(leader);
             }
             ensure!(begun.elapsed() < 2 * PATIENCE, "the voters do not come together: {voters:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+}
+
+/// The leader, if exactly these agents are voters and all of them have caught up.
+fn leader_among(status: &[OrderVoter], agents: &[usize]) -> Option<usize> {
+    let state = |agent: usize| {
+        let voter =
+            status.iter().find(|voter| voter.member == name(agent) && (0..=2).contains(&voter.behind));
+        voter.map(|voter| voter.state.as_str())
+    };
+    let followers = agents.iter().filter(|agent| state(**agent) == Some("follows")).count();
+    let leader = agents.iter().copied().find(|agent| state(*agent) == Some("leads"));
+    leader.filter(|_| status.len() == agents.len() && followers + 1 == agents.len())
+}
+
+/// Repeats an attempt until it succeeds. Returns the last error after a minute.
+async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
+    let deadline = tokio::time::Instant::now() + 2 * PATIENCE;
+    loop {
+        match timeout(2 * PATIENCE, attempt()).await? {
+            Err(_) if tokio::time::Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(50)).await
+            }
+            result => return result,
         }
     }
 }

@@ -3,11 +3,12 @@
 
 use crate::{
     herd::{Place, name},
-    process::succeeds_quietly,
+    process::{output_of, succeeds_quietly},
 };
 use anyhow::{Context as _, Result, ensure};
 use std::{
     fmt::Write as _,
+    fs,
     io::Write as _,
     process::{Command, Stdio},
 };
@@ -31,13 +32,14 @@ impl Fault {
     fn rule(&self) -> String {
         match self {
             Self::Loss(percent) => format!("numgen random mod 100 < {percent} drop"),
-            Self::CutTo(agents) => {
-                let addresses: Vec<String> =
-                    agents.iter().map(|agent| PLACE.ip(*agent).to_string()).collect();
-                format!("ip daddr {{ {} }} drop", addresses.join(", "))
-            }
+            Self::CutTo(agents) => format!("ip daddr {} drop", address_set(agents)),
         }
     }
+}
+
+fn address_set(agents: &[usize]) -> String {
+    let addresses: Vec<_> = agents.iter().map(|agent| PLACE.ip(*agent).to_string()).collect();
+    format!("{{ {} }}", addresses.join(", "))
 }
 
 pub(crate) fn build(agents: usize) -> Result<()> {
@@ -70,13 +72,54 @@ pub(crate) fn come_in() -> Result<()> {
 /// From now on this happens to what an agent sends to others, and nothing else.
 pub(crate) fn set(agent: usize, fault: Option<&Fault>) -> Result<()> {
     let rule = fault.map(Fault::rule).unwrap_or_default();
-    let rules = format!(
-        "flush ruleset\ntable inet chaos {{\nchain output {{\ntype filter hook output priority 0;\noif lo accept\n{rule}\n}}\n}}\n"
+    replace_rules(agent, "output", &format!("oif lo accept\n{rule}"))
+}
+
+/// Drops the packets that an agent receives from these senders, until the next call to [`set`].
+///
+/// Unlike a rule at the sender, this does not return an error to the sending process.
+pub(crate) fn drop_incoming(agent: usize, senders: &[usize]) -> Result<()> {
+    replace_rules(agent, "input", &format!("ip saddr {} counter drop", address_set(senders)))
+}
+
+/// The number of packets that [`drop_incoming`] has dropped.
+pub(crate) fn dropped(agent: usize) -> Result<u64> {
+    let rules = output_of(in_namespace(agent).args(["nft", "list", "ruleset"]))?;
+    let count =
+        rules.split_once("counter packets ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+    count.with_context(|| format!("the rules of {} have no counter: {rules}", name(agent)))
+}
+
+fn replace_rules(agent: usize, hook: &str, rules: &str) -> Result<()> {
+    let script = format!(
+        "flush ruleset\ntable inet chaos {{\nchain {hook} {{\ntype filter hook {hook} priority 0;\n{rules}\n}}\n}}\n"
     );
     let mut child = in_namespace(agent).args(["nft", "-f", "-"]).stdin(Stdio::piped()).spawn()?;
-    child.stdin.take().context("nft has an input")?.write_all(rules.as_bytes())?;
-    ensure!(child.wait()?.success(), "nft refuses the rules for {}: {rule}", name(agent));
+    child.stdin.take().context("nft has an input")?.write_all(script.as_bytes())?;
+    ensure!(child.wait()?.success(), "nft refuses the rules for {}: {rules}", name(agent));
     Ok(())
+}
+
+/// Limits the rate at which an agent receives.
+pub(crate) fn limit_download(agent: usize, megabits_per_second: u32) -> Result<()> {
+    let words =
+        format!("qdisc add dev port{agent} root tbf rate {megabits_per_second}mbit burst 256k latency 100ms");
+    succeeds_quietly(Command::new("tc").args(words.split(' ')))
+}
+
+/// Undoes [`limit_download`].
+pub(crate) fn lift_download_limit(agent: usize) -> Result<()> {
+    succeeds_quietly(Command::new("tc").args(["qdisc", "del", "dev", &format!("port{agent}"), "root"]))
+}
+
+/// The number of bytes that an agent has sent, including packet headers.
+pub(crate) fn bytes_sent(agent: usize) -> Result<u64> {
+    // The first column counts the bytes that the bridge's port has received.
+    let (interfaces, port) = (fs::read_to_string("/proc/self/net/dev")?, format!("port{agent}:"));
+    let columns = interfaces.lines().find_map(|line| line.trim_start().strip_prefix(&port));
+    columns
+        .and_then(|columns| columns.split_whitespace().next()?.parse().ok())
+        .context("the port has no counters")
 }
 
 /// Whether this kernel can delay packets.

@@ -1,4 +1,10 @@
-//! `cargo xtask bench order`: what one order for everybody costs, beside etcd.
+//! `cargo xtask bench order`: total order, locks and consistent keys, compared with etcd and Consul.
+
+mod cluster;
+mod delete;
+mod queue;
+mod reads;
+mod replicas;
 
 use super::{
     Folders, Link, TOPIC, VOTERS, create, etcd,
@@ -9,6 +15,7 @@ use crate::{
     Outcome,
     arguments::Arguments,
     herd::{Herd, Place, name},
+    namespaces,
     process::Killed,
 };
 use anyhow::{Result, bail, ensure};
@@ -31,12 +38,14 @@ const BACKLOG: u64 = 1_000_000;
 /// How long a herd may take to come together.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-const PARTS: [&str; 5] = ["rate", "locks", "failover", "spread", "backlog"];
+const PARTS: [&str; 9] =
+    ["rate", "reads", "locks", "queue", "delete", "replicas", "failover", "spread", "backlog"];
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let clients: usize = arguments.value("--clients", 500)?;
     let time: Duration = Duration::from_secs(arguments.value("--seconds", 10)?);
     let rounds: usize = arguments.value("--rounds", 20)?;
+    let keys = arguments.value("--keys", 60_000)?;
     let given: String = arguments.value("--program", String::new())?;
     let mut parts: Vec<String> = Vec::new();
     while let Some(part) = arguments.word() {
@@ -44,14 +53,26 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         parts.push(part);
     }
     arguments.finish()?;
+    let runtime = runtime()?;
+    if let Some([program]) = namespaces::programs().as_deref() {
+        return runtime.block_on(replicas::run(program)).map(|()| Outcome::Held);
+    }
     let program: PathBuf = program(&given)?;
     let wants = |part: &str| parts.is_empty() || parts.iter().any(|it: &String| it == part);
-    let runtime = runtime()?;
     if wants("rate") {
         runtime.block_on(rate(&program, clients, time))?;
     }
+    if wants("reads") {
+        runtime.block_on(reads::run(&program, clients, time))?;
+    }
     if wants("locks") {
         runtime.block_on(locks(&program, clients, time))?;
+    }
+    if wants("queue") {
+        runtime.block_on(queue::run(&program))?;
+    }
+    if wants("delete") {
+        runtime.block_on(delete::run(&program, keys))?;
     }
     if wants("failover") {
         runtime.block_on(failover(&program, rounds))?;
@@ -62,12 +83,20 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     if wants("backlog") {
         runtime.block_on(backlog(&program))?;
     }
+    if wants("replicas") {
+        // Only this part needs namespaces, to limit and count each agent's traffic.
+        if !namespaces::are_available() {
+            return Ok(Outcome::Unavailable);
+        }
+        return namespaces::run(&[program], ["bench", "order"].map(str::to_owned));
+    }
     Ok(Outcome::Held)
 }
 
 fn start(program: &Path, agents: usize, number: u8, folders: &Folders) -> Result<Herd> {
     let place: Place = Place::loopback(number);
-    let mut herd: Herd = Herd::start_with(&vec![program; agents], place, None, Some(folders.flags(place)))?;
+    let mut herd: Herd =
+        Herd::start_with(&vec![program; agents], place, None, Some(folders.flags(place, VOTERS)))?;
     herd.wait_for_all(PATIENCE)?;
     Ok(herd)
 }
@@ -80,9 +109,9 @@ fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
 }
 
-fn print_rate(what: &str, Rate { each_second, median, p99 }: Rate) {
+fn print_rate(what: &str, Rate { each_second, median, p99, client_cores }: Rate) {
     println!(
-        "    {what:<26} {each_second:>8.0} a second, median {:.1} ms, p99 {:.1} ms",
+        "    {what:<26} {each_second:>8.0} a second, median {:.1} ms, p99 {:.1} ms; the clients use {client_cores:.2} cores",
         millis(median),
         millis(p99)
     );
@@ -118,10 +147,10 @@ async fn rate(program: &Path, clients: usize, time: Duration) -> Result<()> {
     let place: Place = Place::loopback(1);
     let ips: Vec<Ipv4Addr> = (0..VOTERS).map(|at: usize| place.ip(at)).collect();
     let servers: Vec<Killed> = etcd::start(&folders.0, &ips)?;
-    etcd::wait_for(ips[0]).await?;
+    let leader = etcd::leader(&ips).await?;
     let theirs: Rate = load::<etcd::Etcd>(&ips, clients, BYTES, time).await?;
     print_rate(&format!("etcd, {clients} clients"), theirs);
-    let theirs_alone: Rate = load::<etcd::Etcd>(&ips[..1], 1, BYTES, time).await?;
+    let theirs_alone: Rate = load::<etcd::Etcd>(&[leader], 1, BYTES, time).await?;
     print_rate("etcd, one client", theirs_alone);
     drop(servers);
     println!(
@@ -146,8 +175,8 @@ async fn locks(program: &Path, clients: usize, time: Duration) -> Result<()> {
     let place = Place::loopback(6);
     let ips: Vec<Ipv4Addr> = (0..VOTERS).map(|at| place.ip(at)).collect();
     let servers = etcd::start(&folders.0, &ips)?;
-    etcd::wait_for(ips[0]).await?;
-    let theirs = locks::rates::<locks::EtcdLocks>(&ips, ips[0], clients, time).await?;
+    let leader = etcd::leader(&ips).await?;
+    let theirs = locks::rates::<locks::EtcdLocks>(&ips, leader, clients, time).await?;
     drop(servers);
     for (who, [many, one]) in [("Thane", ours), ("etcd", theirs)] {
         print_rate(&format!("{who}, {clients} clients"), many);

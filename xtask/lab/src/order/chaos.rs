@@ -1,224 +1,199 @@
-//! `cargo xtask chaos order`: voters are killed, stopped, cut off, and their disks filled, while others publish.
+//! `cargo xtask chaos order`: a black-box test of locks, consistent keys and total order.
 //!
-//! Each agent lives in a network namespace of its own, and each voter has a small disk. What they have in the end is held against what one order promises, by the
-//! simulator's checker.
+//! Each agent runs in its own network namespace ([`cluster`]). Clients at every agent record their requests and responses
+//! ([`workload`], [`history`]) while one fault after another is injected and repaired ([`faults`]). The [`checks`] are pure
+//! functions of that history. Before the first fault, each check has to catch a bug that is [`planted`] in the clients.
 
-use super::{Folders, Link, TOPIC, VOTERS, create, keys, runtime};
-use crate::{
-    Outcome,
-    chaos::network::{self, Fault},
-    herd::{Herd, name},
-    process::succeeds_quietly,
+mod checks;
+mod client;
+mod cluster;
+mod faults;
+mod history;
+mod jobs;
+mod ledger;
+mod planted;
+mod workload;
+
+use self::{
+    checks::Check,
+    cluster::{AGENTS, Cluster},
+    faults::{Fault, Kind, Role},
+    history::History,
+    ledger::Ledger,
+    workload::{Setup, Workload},
 };
+use super::{VOTERS, runtime};
+use crate::{Outcome, arguments::Arguments, herd::name, namespaces, process::target_folder};
 use anyhow::{Context as _, Result};
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
+    collections::BTreeMap,
+    env, fs,
     path::{Path, PathBuf},
-    process::Command,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
+    time::{Duration, Instant, SystemTime},
 };
-use thane_sim::{
-    SimRng,
-    check::{
-        linearizability::is_linearizable,
-        order::{Heard, Wanted, one_order},
-    },
-};
-use thane_wire::rpc::Message;
-use tokio::{task::JoinSet, time::Instant};
+use thane_sim::SimRng;
 
-/// Members beside the voters. They publish too.
-const OTHERS: usize = 2;
-const PUBLISHERS: usize = 8;
-/// Clients that read and write one consistent key.
-const KEY_CLIENTS: usize = 5;
-/// How long the herd may take to come together.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The size of a voter's disk.
-const DISK_MIB: u32 = 256;
+/// Maximum number of violations that are printed for one check. A single bug tends to cause many.
+const PRINTED_MAX: usize = 8;
 
-/// What happens to a voter for a while.
-#[derive(Debug, Clone, Copy)]
-enum Trouble {
-    Killed,
-    AllKilled,
-    Stopped,
-    CutOff,
-    DiskFull,
+#[derive(Debug)]
+struct Options {
+    seed: u64,
+    /// The faults of one round.
+    plan: Vec<(Kind, Role)>,
+    /// Rounds are repeated until this time has passed.
+    duration_min: Duration,
+    /// The upper limit for a fault's random duration. A fault lasts longer if a client has not made progress yet.
+    hold_max: Duration,
+    /// Maximum time that a client may go without progress, and that a watcher may lag.
+    patience: Duration,
+    logs: PathBuf,
 }
 
-const TROUBLES: [Trouble; 5] =
-    [Trouble::Killed, Trouble::Stopped, Trouble::CutOff, Trouble::DiskFull, Trouble::AllKilled];
+pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
+    let is_short = arguments.flag("--short");
+    let kinds = arguments.value("--faults", String::new())?;
+    let mut plan = if is_short { faults::SHORT_PLAN.to_vec() } else { faults::full_plan() };
+    if !kinds.is_empty() {
+        let kinds: Vec<_> = kinds.split(',').map(Kind::named).collect::<Result<_>>()?;
+        plan = faults::full_plan().into_iter().filter(|(kind, _)| kinds.contains(kind)).collect();
+    }
+    let random = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos().into();
+    let options = Options {
+        seed: arguments.value("--seed", random)?,
+        plan,
+        duration_min: Duration::from_secs(arguments.value("--seconds", 0)?),
+        hold_max: Duration::from_secs(if is_short { 2 } else { 8 }),
+        patience: Duration::from_secs(arguments.value("--patience", if is_short { 40 } else { 20 })?),
+        logs: arguments.value("--logs", target_folder().join("chaos-order"))?,
+    };
+    let program = arguments.value("--program", String::new())?;
+    arguments.finish()?;
+    if let Some([program]) = namespaces::programs().as_deref() {
+        return runtime()?.block_on(test(program, &options));
+    }
+    if !namespaces::are_available() {
+        return Ok(Outcome::Unavailable);
+    }
+    namespaces::run(&[super::program(&program)?], env::args().skip(1))
+}
 
-/// Runs inside namespaces for networks and mounts.
-pub(crate) fn run(program: &Path, seed: u64, time: Duration, logs: Option<&Path>) -> Result<Outcome> {
+async fn test(program: &Path, options: &Options) -> Result<Outcome> {
+    let Options { seed, patience, logs, .. } = options;
     println!(
-        "==> {VOTERS} voters and {OTHERS} other members; {PUBLISHERS} publishers; troubles for {time:?} from seed {seed}"
+        "==> {VOTERS} voters and {} non-voters; seed {seed}; logs in {}",
+        AGENTS - VOTERS,
+        logs.display()
     );
-    network::build(VOTERS + OTHERS)?;
-    network::come_in()?;
-    let folders: Folders = Folders::make("chaos")?;
-    for voter in 0..VOTERS {
-        let folder: PathBuf = folders.of(voter);
-        fs::create_dir_all(&folder)?;
-        let size: String = format!("size={DISK_MIB}m");
-        succeeds_quietly(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&folder))?;
-    }
-    let flags = folders.flags(network::PLACE);
-    let programs: Vec<&Path> = vec![program; VOTERS + OTHERS];
-    let mut herd: Herd = Herd::start_with(&programs, network::PLACE, logs, Some(flags))?;
-    herd.wait_for_all(PATIENCE)?;
-    runtime()?.block_on(work(&mut herd, &folders, seed, time))
+    let mut cluster = Cluster::start(program, logs).await?;
+    let setup = Setup {
+        program: program.to_owned(),
+        directory: cluster.scratch_directory(),
+        log: logs.join(cluster::JOBS_LOG),
+        agents: (0..AGENTS).collect(),
+        patience: *patience,
+        bug: None,
+    };
+
+    println!("==> planted bugs");
+    let all_caught = planted::prove_checks(&setup).await?;
+
+    println!("==> faults");
+    let ledger = Ledger::start().await?;
+    let workload = Workload::start(setup).await?;
+    let mut fired: BTreeMap<_, _> = options.plan.iter().map(|(kind, _)| (*kind, 0)).collect();
+    let completed = inject_all(&mut cluster, &workload, options, &mut fired).await;
+    let history = workload.finish();
+    fs::write(logs.join("history"), history.to_string()).context("cannot save the history")?;
+
+    println!("==> checks");
+    let mut held = all_caught & report_checks(&history, *patience);
+    let (acknowledged, violations) = ledger.finish(*patience).await;
+    held &= report(&format!("all members have the same order ({acknowledged} messages)"), &violations);
+    held &=
+        report("the agents survive each fault", &Vec::from_iter(completed.err().map(|it| format!("{it:#}"))));
+    let counts: Vec<_> = fired.iter().map(|(kind, count)| format!("{} {count}", kind.name())).collect();
+    let idle = fired.iter().filter(|(_, count)| **count == 0);
+    let idle: Vec<_> = idle.map(|(kind, _)| format!("`{}` never took effect", kind.name())).collect();
+    held &= report(&format!("each fault took effect ({})", counts.join(", ")), &idle);
+    Ok(Outcome::held_if(held))
 }
 
-async fn work(herd: &mut Herd, folders: &Folders, seed: u64, time: Duration) -> Result<Outcome> {
-    let mut link: Link = Link::wait_for(herd.place().ip(VOTERS)).await?;
-    create(&mut link, &[("keep", "10000000"), ("keep-bytes", "1073741824")]).await?;
-    let (begun, goes_on): (Instant, Arc<AtomicBool>) = (Instant::now(), Arc::new(AtomicBool::new(true)));
-    let mut publishers: JoinSet<Vec<Wanted>> = JoinSet::new();
-    for publisher in 0..PUBLISHERS {
-        let ip = herd.place().ip(publisher % (VOTERS + OTHERS));
-        publishers.spawn(publish(publisher, ip, begun, Arc::clone(&goes_on)));
-    }
-    let mut clients = JoinSet::new();
-    for client in 0..KEY_CLIENTS {
-        let ip = herd.place().ip(client % (VOTERS + OTHERS));
-        clients.spawn(keys::use_register(client as u64, ip, begun, Arc::clone(&goes_on)));
-    }
-    let mut rng: SimRng = SimRng::new(seed, "troubles", 0);
-    while begun.elapsed() < time {
-        let trouble: Trouble = TROUBLES[rng.below(TROUBLES.len())];
-        let voter: usize = rng.below(VOTERS);
-        let lasts: Duration = Duration::from_millis(rng.between(500, 5000) as u64);
-        println!(
-            "    {:>5.1} s  {} {trouble:?} for {:.1} s",
-            begun.elapsed().as_secs_f64(),
-            name(voter),
-            lasts.as_secs_f64()
-        );
-        befall(herd, folders, voter, trouble, lasts).await?;
-        tokio::time::sleep(Duration::from_millis(rng.between(0, 3000) as u64)).await;
-    }
-    goes_on.store(false, Ordering::Relaxed);
-    let wanted: Vec<Wanted> = publishers.join_all().await.concat();
-    let acknowledged: usize = wanted.iter().filter(|it: &&Wanted| it.acknowledged.is_some()).count();
-    println!(
-        "    {acknowledged} of {} messages were acknowledged; now nothing is wrong any more",
-        wanted.len()
-    );
-    let mut heard: BTreeMap<String, Vec<Heard>> = BTreeMap::new();
-    for agent in 0..VOTERS + OTHERS {
-        let mut link: Link = Link::wait_for(herd.place().ip(agent)).await?;
-        link.leader().await?;
-        let all: Vec<Message> =
-            link.read_all().await.with_context(|| format!("{} cannot be read", name(agent)))?;
-        heard.insert(name(agent), all.into_iter().filter_map(heard_of).collect());
-    }
-    let mut wrong: Vec<String> = one_order(&wanted, &heard);
-    let most: usize = heard.values().map(Vec::len).max().unwrap_or_default();
-    wrong.extend(heard.iter().filter(|(_, it)| it.len() < most).map(|(name, it)| lacks(name, it, most)));
-    let history = clients.join_all().await.concat();
-    println!("    {} operations on a consistent key", history.len());
-    if !is_linearizable(history) {
-        wrong.push("the answers about the consistent key fit no order".to_owned());
-    }
-    for problem in &wrong {
-        println!("    WRONG: {problem}");
-    }
-    println!(
-        "    {most} messages of topic {TOPIC} at each of {} members: {}",
-        heard.len(),
-        if wrong.is_empty() { "one order" } else { "not one order" }
-    );
-    Ok(Outcome::held_if(wrong.is_empty()))
-}
-
-/// What a member lacks that others have.
-fn lacks(name: &str, heard: &[Heard], most: usize) -> String {
-    let numbers: BTreeSet<u64> = heard.iter().map(|it: &Heard| it.number).collect();
-    let mut missing = (1..=most as u64).filter(|it: &u64| !numbers.contains(it));
-    let (first, last): (Option<u64>, Option<u64>) = (missing.next(), missing.next_back());
-    format!("{name} has {} messages of {most}; it lacks {first:?} to {last:?}", heard.len())
-}
-
-fn heard_of(message: Message) -> Option<Heard> {
-    let text: String = String::from_utf8_lossy(&message.payload?).into_owned();
-    Some(Heard { number: message.number, time: message.time, text })
-}
-
-async fn befall(
-    herd: &mut Herd,
-    folders: &Folders,
-    voter: usize,
-    trouble: Trouble,
-    lasts: Duration,
+/// Runs the plan in random order, and counts the faults of each kind that demonstrably took effect.
+async fn inject_all(
+    cluster: &mut Cluster,
+    workload: &Workload,
+    options: &Options,
+    fired: &mut BTreeMap<Kind, usize>,
 ) -> Result<()> {
-    match trouble {
-        Trouble::Killed => {
-            herd.kill(voter);
-            tokio::time::sleep(lasts).await;
-            herd.revive(voter)?;
+    let (started, mut rng) = (Instant::now(), SimRng::new(options.seed, "faults", 0));
+    loop {
+        let mut remaining = options.plan.clone();
+        while !remaining.is_empty() {
+            let (kind, role) = remaining.swap_remove(rng.below(remaining.len()));
+            let fault = Fault::draw(kind, role, cluster, &mut rng);
+            let hold = rng.span(options.hold_max / 4, options.hold_max);
+            let took_effect =
+                inject(cluster, workload, &fault, hold).await.with_context(|| fault.to_string())?;
+            *fired.entry(kind).or_default() += usize::from(took_effect);
         }
-        Trouble::AllKilled => {
-            (0..VOTERS).for_each(|voter: usize| herd.kill(voter));
-            tokio::time::sleep(lasts).await;
-            (0..VOTERS).try_for_each(|voter: usize| herd.revive(voter))?;
-        }
-        Trouble::Stopped => {
-            herd.signal(voter, "STOP")?;
-            tokio::time::sleep(lasts).await;
-            herd.signal(voter, "CONT")?;
-        }
-        Trouble::CutOff => {
-            let others: Vec<usize> = (0..VOTERS + OTHERS).filter(|it: &usize| *it != voter).collect();
-            network::set(voter, Some(&Fault::CutTo(others.clone())))?;
-            for other in &others {
-                network::set(*other, Some(&Fault::CutTo(vec![voter])))?;
-            }
-            tokio::time::sleep(lasts).await;
-            (0..VOTERS + OTHERS).try_for_each(|agent: usize| network::set(agent, None))?;
-        }
-        Trouble::DiskFull => {
-            let filler: PathBuf = folders.of(voter).join("filler");
-            // It ends when nothing is left.
-            let of: String = format!("of={}", filler.display());
-            Command::new("dd").args(["if=/dev/zero", &of, "bs=1M"]).output()?;
-            tokio::time::sleep(lasts).await;
-            fs::remove_file(&filler)?;
+        if started.elapsed() >= options.duration_min {
+            return Ok(());
         }
     }
-    Ok(())
 }
 
-/// Publishes one message after the other. One that was refused is tried no more; nobody knows whether it was published.
-async fn publish(
-    publisher: usize,
-    ip: std::net::Ipv4Addr,
-    begun: Instant,
-    goes_on: Arc<AtomicBool>,
-) -> Vec<Wanted> {
-    let (mut wanted, mut link): (Vec<Wanted>, Option<Link>) = (Vec::new(), None);
-    while goes_on.load(Ordering::Relaxed) {
-        let Some(there) = &mut link else {
-            link = Link::to(ip).await.ok();
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            continue;
-        };
-        let (text, since): (String, u64) =
-            (format!("{publisher}.{}", wanted.len()), begun.elapsed().as_nanos() as u64);
-        let published: Result<u64> = there.publish(vec![text.clone().into_bytes()]).await;
-        let acknowledged: Option<(u64, u64)> =
-            published.as_ref().ok().map(|number: &u64| (begun.elapsed().as_nanos() as u64, *number));
-        if published.is_err() {
-            link = None;
+/// Injects one fault, repairs it, and waits until the cluster has recovered. Returns whether the fault took effect.
+async fn inject(cluster: &mut Cluster, workload: &Workload, fault: &Fault, hold: Duration) -> Result<bool> {
+    let served = fault.served();
+    // A job that is running when its agent fails must be stopped before the lock passes on.
+    let pin = if served.contains(&fault.target) { None } else { Some(workload.pin_job(fault.target).await?) };
+    let began = workload.now();
+    fault.inject(cluster).await?;
+    let during = workload.observe(format!("during {fault}"), &served, hold).await;
+    // The watchers that miss this write have to catch up without being woken by another one.
+    let missed = workload.announce(&served).await;
+    let took_effect = fault.has_taken_effect(cluster).await?;
+    fault.repair(cluster).await?;
+    drop(pin);
+
+    let everyone: Vec<_> = (0..AGENTS).collect();
+    let after = workload.observe(format!("after {fault}"), &everyone, Duration::ZERO).await;
+    cluster.settle().await?;
+    workload.wait_for_watchers(missed).await;
+    workload.wait_for_watchers(workload.announce(&everyone).await).await;
+    println!(
+        "    {:>5.1} s  {:<42} requests stall for {:>4.1} s, and {:>4.1} s after the repair; {} leads",
+        began.as_secs_f64(),
+        fault.to_string(),
+        during.as_secs_f64(),
+        after.as_secs_f64(),
+        name(cluster.leader()),
+    );
+    Ok(took_effect)
+}
+
+fn report_checks(history: &History, patience: Duration) -> bool {
+    let mut held = true;
+    for check in Check::ALL {
+        let (count, unit) = check.examined(history);
+        let mut violations = check.violations(history, patience);
+        if count == 0 {
+            violations.push(format!("the history has no {unit} to check"));
         }
-        wanted.push(Wanted { text, since, acknowledged });
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        held &= report(&format!("{} ({count} {unit})", check.claim()), &violations);
     }
-    wanted
+    held
+}
+
+/// Prints the result of one check, and returns whether it passed.
+fn report(claim: &str, violations: &[String]) -> bool {
+    println!("    {:<7} {claim}", if violations.is_empty() { "ok" } else { "FAILED" });
+    for violation in violations.iter().take(PRINTED_MAX) {
+        println!("              {violation}");
+    }
+    if violations.len() > PRINTED_MAX {
+        println!("              and {} more", violations.len() - PRINTED_MAX);
+    }
+    violations.is_empty()
 }

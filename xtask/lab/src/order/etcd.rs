@@ -1,25 +1,22 @@
 //! Real etcd, with as many voters, asked by its own protocol: gRPC on HTTP/2.
 
-use super::load::Client;
+use super::{http::Http, load::Client, retry};
 use crate::{
     process::{Killed, find, tied_to_us},
     serf,
 };
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::SendRequest;
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::Path,
     process::Stdio,
-    time::Duration,
 };
 use tokio::net::TcpStream;
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-/// How long servers may take to begin.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Starts servers at these addresses. They are killed when the value goes.
 pub(super) fn start(folder: &Path, ips: &[Ipv4Addr]) -> Result<Vec<Killed>> {
@@ -45,17 +42,31 @@ pub(super) fn start(folder: &Path, ips: &[Ipv4Addr]) -> Result<Vec<Killed>> {
     Ok(servers)
 }
 
-/// Waits until the servers have chosen a leader.
-pub(super) async fn wait_for(ip: Ipv4Addr) -> Result<()> {
-    let begun = tokio::time::Instant::now();
-    loop {
-        let tried = async { Etcd::connect(ip).await?.put(0, b"first").await };
-        match tokio::time::timeout(Duration::from_secs(2), tried).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) if begun.elapsed() > PATIENCE => return Err(error),
-            Err(_late) if begun.elapsed() > PATIENCE => anyhow::bail!("etcd does not begin"),
-            _ => tokio::time::sleep(Duration::from_millis(100)).await,
+/// Waits until all servers know a leader, and returns its address.
+pub(super) async fn leader(ips: &[Ipv4Addr]) -> Result<Ipv4Addr> {
+    retry(|| async {
+        let mut leader = None;
+        for &ip in ips {
+            ensure!(metric(ip, "etcd_server_has_leader").await? == 1, "etcd at {ip} has no leader");
+            if metric(ip, "etcd_server_is_leader").await? == 1 {
+                leader = Some(ip);
+            }
         }
+        leader.context("no etcd server is the leader")
+    })
+    .await
+}
+
+/// The number of entries that a server has committed.
+pub(super) async fn log_entries(ip: Ipv4Addr) -> Result<u64> {
+    metric(ip, "etcd_server_proposals_committed_total").await
+}
+
+async fn metric(ip: Ipv4Addr, name: &str) -> Result<u64> {
+    let response = Http::connect((ip, CLIENT_PORT).into()).await?.get("/metrics").await?;
+    match response.text()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')) {
+        Some(value) => Ok(value.parse::<f64>()? as u64),
+        None => bail!("etcd has no metric {name}"),
     }
 }
 
@@ -72,26 +83,33 @@ impl Client for Etcd {
         let (requests, connection) = h2::client::handshake(stream).await?;
         // It ends with the connection.
         tokio::spawn(async move { drop(connection.await) });
-        Ok(Self { requests, uri: format!("http://{to}:{CLIENT_PORT}/etcdserverpb.KV") })
+        Ok(Self { requests, uri: format!("http://{to}:{CLIENT_PORT}") })
     }
 
     async fn put(&mut self, number: u64, message: &[u8]) -> Result<()> {
         let key = format!("key/{number:012}");
         let put = [field(1, key.as_bytes()), field(2, message)].concat();
-        self.call("Put", &put).await.map(drop)
+        self.call("etcdserverpb.KV/Put", &put).await.map(drop)
     }
 }
 
 /// A field of bytes in a message of Protocol Buffers.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
-    let mut out = vec![number << 3 | 2];
-    let mut length = bytes.len();
-    while length > 127 {
-        out.push(length as u8 | 0x80);
-        length >>= 7;
+    [&[number << 3 | 2][..], &varint(bytes.len() as u64), bytes].concat()
+}
+
+/// An integer field in a Protocol Buffers message.
+fn integer_field(number: u8, value: u64) -> Vec<u8> {
+    [vec![number << 3], varint(value)].concat()
+}
+
+fn varint(mut value: u64) -> Vec<u8> {
+    let mut out = Vec::new();
+    while value > 127 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
     }
-    out.push(length as u8);
-    out.extend_from_slice(bytes);
+    out.push(value as u8);
     out
 }
 
@@ -101,17 +119,33 @@ impl Etcd {
         // The revision at which the key was created is 0.
         let compare = [&[0x10, 1][..], &field(3, key), &[0x28, 0]].concat();
         let put = field(2, &field(1, key));
-        let answer = self.call("Txn", &[field(1, &compare), field(2, &put)].concat()).await?;
+        let answer = self.call("etcdserverpb.KV/Txn", &[field(1, &compare), field(2, &put)].concat()).await?;
         // `succeeded` follows the header.
         let header = answer.get(1).map_or(0, |length| 2 + usize::from(*length));
         Ok(answer.get(header..header + 2) == Some(&[0x10, 1]))
     }
 
     pub(super) async fn delete(&mut self, key: &[u8]) -> Result<()> {
-        self.call("DeleteRange", &field(1, key)).await.map(drop)
+        self.call("etcdserverpb.KV/DeleteRange", &field(1, key)).await.map(drop)
     }
 
-    /// Calls a method of the service for keys.
+    pub(super) async fn grant_lease(&mut self, lease: u64, seconds: u64) -> Result<()> {
+        let request = [integer_field(1, seconds), integer_field(2, lease)].concat();
+        self.call("etcdserverpb.Lease/LeaseGrant", &request).await.map(drop)
+    }
+
+    /// Ends a lease, which releases its locks.
+    pub(super) async fn revoke_lease(&mut self, lease: u64) -> Result<()> {
+        self.call("etcdserverpb.Lease/LeaseRevoke", &integer_field(1, lease)).await.map(drop)
+    }
+
+    /// Waits for a lock of etcd's lock service, which is fair.
+    pub(super) async fn lock(&mut self, name: &str, lease: u64) -> Result<()> {
+        let request = [field(1, name.as_bytes()), integer_field(2, lease)].concat();
+        self.call("v3lockpb.Lock/Lock", &request).await.map(drop)
+    }
+
+    /// Calls a method, given as `SERVICE/METHOD`.
     async fn call(&mut self, method: &str, message: &[u8]) -> Result<Vec<u8>> {
         // gRPC puts a byte and a length before each message.
         let mut body: BytesMut = BytesMut::new();

@@ -1,8 +1,9 @@
 //! Clients that publish one message after the other, many at once.
 
 use super::Link;
+use crate::costs::cpu_time;
 use anyhow::{Result, bail};
-use std::{future::Future, net::Ipv4Addr, time::Duration};
+use std::{future::Future, iter, net::Ipv4Addr, process, time::Duration};
 use tokio::{task::JoinSet, time::Instant};
 
 /// Whoever can be asked to store a message, and answers when it is on the disks of a majority.
@@ -27,6 +28,8 @@ pub(super) struct Rate {
     pub(super) each_second: f64,
     pub(super) median: Duration,
     pub(super) p99: Duration,
+    /// The CPU usage of the load generator. It has one thread, so a value near 1 means that it limits the rate.
+    pub(super) client_cores: f64,
 }
 
 /// Before this, nothing is counted.
@@ -43,6 +46,8 @@ pub(super) async fn load<C: Client>(
     for client in 0..clients {
         links.push(C::connect(to[client % to.len()]).await?);
     }
+    let own_cpu_time = || cpu_time(iter::once(process::id()));
+    let before = own_cpu_time()?;
     let begin: Instant = Instant::now() + WARM_UP;
     let end: Instant = begin + time;
     let mut work: JoinSet<Result<Vec<Duration>>> = JoinSet::new();
@@ -66,11 +71,13 @@ pub(super) async fn load<C: Client>(
     while let Some(took) = work.join_next().await {
         all.extend(took??);
     }
+    let client_cores = own_cpu_time()?.saturating_sub(before).div_duration_f64(WARM_UP + time);
     all.sort_unstable();
-    let Some(median) = all.get(all.len() / 2) else { bail!("nothing was published") };
+    let Some(median) = all.get(all.len() / 2) else { bail!("no request completed") };
     Ok(Rate {
         each_second: all.len() as f64 / time.as_secs_f64(),
         median: *median,
         p99: all[all.len() * 99 / 100],
+        client_cores,
     })
 }

@@ -1,0 +1,234 @@
+//! The guarantees that a history must satisfy. Each check is a pure function that describes the violations it finds.
+
+mod linearizability;
+#[cfg(test)]
+mod tests;
+
+use super::history::{
+    Action, Announcement, Consistency, Entrance, History, Observation, Operation, Period, Source, Tick,
+};
+use crate::herd::name;
+use std::{collections::BTreeSet, time::Duration};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    Linearizable,
+    Monotonic,
+    NeverMissing,
+    WatchersCatchUp,
+    Progress,
+    Exclusion,
+    Fencing,
+}
+
+impl Check {
+    pub(super) const ALL: [Self; 7] = [
+        Self::Linearizable,
+        Self::Monotonic,
+        Self::NeverMissing,
+        Self::WatchersCatchUp,
+        Self::Progress,
+        Self::Exclusion,
+        Self::Fencing,
+    ];
+
+    pub(super) fn claim(self) -> &'static str {
+        match self {
+            Self::Linearizable => "writes and default reads are linearizable",
+            Self::Monotonic => "reads at one agent never go backward",
+            Self::NeverMissing => "an existing key is never reported missing",
+            Self::WatchersCatchUp => "every watcher gets the final value",
+            Self::Progress => "a client that can reach a quorum makes progress",
+            Self::Exclusion => "two jobs never overlap",
+            Self::Fencing => "fencing tokens increase",
+        }
+    }
+
+    /// The amount of evidence in the history, and its unit.
+    pub(super) fn examined(self, history: &History) -> (usize, &'static str) {
+        match self {
+            Self::Linearizable => {
+                (history.operations.iter().filter(|it| it.returned.is_some()).count(), "operations")
+            }
+            Self::Monotonic | Self::NeverMissing => (history.polls.len() + history.watches.len(), "reads"),
+            Self::WatchersCatchUp => (history.announcements.len(), "values"),
+            Self::Progress => (history.periods.len(), "periods"),
+            Self::Exclusion | Self::Fencing => (first_ticks(&history.ticks).len(), "jobs"),
+        }
+    }
+
+    /// `patience` is the maximum time that a client may go without progress, and that a watcher may lag.
+    pub(super) fn violations(self, history: &History, patience: Duration) -> Vec<String> {
+        match self {
+            Self::Linearizable => Vec::from_iter(linearizability::first_violation(&history.operations)),
+            Self::Monotonic => [backward_reads(&history.polls), backward_reads(&history.watches)].concat(),
+            Self::NeverMissing => missing_keys(history),
+            Self::WatchersCatchUp => {
+                history.announcements.iter().flat_map(|it| late_watchers(history, it, patience)).collect()
+            }
+            Self::Progress => {
+                history.periods.iter().flat_map(|it| stalled_clients(history, it, patience)).collect()
+            }
+            Self::Exclusion => overlapping_jobs(&history.ticks),
+            Self::Fencing => falling_tokens(&history.ticks),
+        }
+    }
+}
+
+/// Finds reads of one key that returned an older version than a read that had already completed at the same agent.
+///
+/// An agent keeps its identity when it restarts or loses its disk, and both of its entrances count as one.
+fn backward_reads(reads: &[Observation]) -> Vec<String> {
+    let mut violations = Vec::new();
+    for agent in reads.iter().map(|read| read.source.agent).collect::<BTreeSet<_>>() {
+        let mut by_call: Vec<_> =
+            reads.iter().filter(|read| read.source.agent == agent && read.version.is_some()).collect();
+        let mut by_return = by_call.clone();
+        by_call.sort_by_key(|read| read.called);
+        by_return.sort_by_key(|read| read.returned);
+        let (mut completed, mut newest) = (by_return.into_iter().peekable(), None::<&Observation>);
+        for read in by_call {
+            while let Some(earlier) = completed.next_if(|earlier| earlier.returned < read.called) {
+                newest = newest.filter(|newest| newest.version >= earlier.version).or(Some(earlier));
+            }
+            if let Some(newest) = newest.filter(|newest| newest.version > read.version) {
+                violations.push(format!(
+                    "at {:.2?}, {} returned version {}, but it had returned {} at {:.2?}",
+                    read.returned,
+                    read.source,
+                    read.version.unwrap_or_default(),
+                    newest.version.unwrap_or_default(),
+                    newest.returned,
+                ));
+            }
+        }
+    }
+    violations
+}
+
+/// Every agent had both keys before the first read was recorded, and no client deletes them.
+fn missing_keys(history: &History) -> Vec<String> {
+    let missing = history.polls.iter().chain(&history.watches).filter(|read| read.version.is_none());
+    missing
+        .map(|read| format!("at {:.2?}, {} reported a key as missing", read.returned, read.source))
+        .collect()
+}
+
+/// Finds the watchers that did not receive an announced version in time. Each agent has one for each consistency.
+pub(super) fn late_watchers(history: &History, announced: &Announcement, patience: Duration) -> Vec<String> {
+    let Announcement { version, since } = *announced;
+    let is_in_time = |read: &&Observation| read.version >= Some(version) && read.returned <= since + patience;
+    let in_time: Vec<_> =
+        history.watches.iter().filter(is_in_time).map(|read| (read.source.agent, read.consistency)).collect();
+    let watchers =
+        history.agents.iter().flat_map(|it| [(*it, Consistency::Default), (*it, Consistency::Stale)]);
+    let describe = |(agent, consistency)| {
+        let watcher = if consistency == Consistency::Stale { "stale" } else { "default" };
+        format!(
+            "the {watcher} watcher at {} did not get version {version} within {patience:?} of {since:.2?}",
+            name(agent)
+        )
+    };
+    watchers.filter(|watcher| !in_time.contains(watcher)).map(describe).collect()
+}
+
+/// The progress of one kind of request, by one client, during one period.
+#[derive(Debug)]
+pub(super) struct Progress {
+    requests: String,
+    pub(super) has_succeeded: bool,
+    /// The longest time without a success.
+    pub(super) stall: Duration,
+}
+
+impl Progress {
+    fn measure(requests: String, successes: impl Iterator<Item = Duration>, period: &Period) -> Self {
+        let mut times: Vec<_> =
+            successes.filter(|time| (period.began..=period.ended).contains(time)).collect();
+        let has_succeeded = !times.is_empty();
+        times.extend([period.began, period.ended]);
+        times.sort_unstable();
+        let stall = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or_default();
+        Self { requests, has_succeeded, stall }
+    }
+}
+
+/// The progress of the reads and writes through both entrances of each agent that can reach a quorum.
+pub(super) fn request_progress(history: &History, period: &Period) -> Vec<Progress> {
+    // A request that began earlier may have been decided before the fault.
+    let operations = &history.operations[history.operations.partition_point(|it| it.called < period.began)..];
+    let mut all = Vec::new();
+    for &agent in &period.served {
+        for source in [Entrance::Consul, Entrance::Rpc].map(|entrance| Source { agent, entrance }) {
+            let own = operations.iter().filter(|operation| operation.source == source);
+            let (reads, writes): (Vec<&Operation>, _) =
+                own.partition(|it| matches!(it.action, Action::Read(_)));
+            for (kind, operations) in [("reads", reads), ("writes", writes)] {
+                let successes = operations.into_iter().filter_map(|operation| operation.returned);
+                all.push(Progress::measure(format!("{kind} at {source}"), successes, period));
+            }
+        }
+    }
+    all
+}
+
+/// The progress of the jobs at each agent that can reach a quorum. The lock is fair, so each of them must get its turn.
+pub(super) fn job_progress(history: &History, period: &Period) -> Vec<Progress> {
+    let ticks = &history.ticks[history.ticks.partition_point(|tick| tick.at < period.began)..];
+    let measure = |&agent: &usize| {
+        let running = ticks.iter().filter(|tick| tick.agent == agent).map(|tick| tick.at);
+        Progress::measure(format!("jobs at {}", name(agent)), running, period)
+    };
+    period.served.iter().map(measure).collect()
+}
+
+fn stalled_clients(history: &History, period: &Period, patience: Duration) -> Option<String> {
+    let all = request_progress(history, period).into_iter().chain(job_progress(history, period));
+    let stalled = all.filter(|progress| progress.stall > patience);
+    let stalled: Vec<_> = stalled.map(|progress| progress.requests).collect();
+    let Period { label, began, .. } = period;
+    (!stalled.is_empty())
+        .then(|| format!("from {began:.2?}, {label}, no progress for {patience:?}: {}", stalled.join(", ")))
+}
+
+/// Finds jobs that printed a line after a later job had started. The jobs share one pipe, so this needs no clock.
+fn overlapping_jobs(ticks: &[Tick]) -> Vec<String> {
+    let (mut started, mut reported, mut latest) = (BTreeSet::new(), BTreeSet::new(), None::<&Tick>);
+    let mut violations = Vec::new();
+    for tick in ticks {
+        if started.insert(identity(tick)) {
+            latest = Some(tick);
+        } else if let Some(latest) = latest.filter(|latest| identity(latest) != identity(tick))
+            && reported.insert(identity(tick))
+        {
+            violations.push(format!(
+                "at {:.2?}, a job at {} was still running, although a job at {} had started at {:.2?}",
+                tick.at,
+                name(tick.agent),
+                name(latest.agent),
+                latest.at,
+            ));
+        }
+    }
+    violations
+}
+
+fn falling_tokens(ticks: &[Tick]) -> Vec<String> {
+    let describe = |pair: &[&Tick]| {
+        let (earlier, Tick { at, agent, fencing_token, .. }) = (pair[0].fencing_token, pair[1]);
+        format!("at {at:.2?}, a job at {} got the token {fencing_token} after {earlier}", name(*agent))
+    };
+    let jobs = first_ticks(ticks);
+    jobs.windows(2).filter(|pair| pair[0].fencing_token >= pair[1].fencing_token).map(describe).collect()
+}
+
+/// The first tick of each job.
+fn first_ticks(ticks: &[Tick]) -> Vec<&Tick> {
+    let mut started = BTreeSet::new();
+    ticks.iter().filter(|tick| started.insert(identity(tick))).collect()
+}
+
+/// Process IDs are reused in a long run, so they do not identify a job by themselves.
+fn identity(tick: &Tick) -> (u32, u64) {
+    (tick.job, tick.fencing_token)
+}

@@ -1,0 +1,150 @@
+//! The agents under test, each with its own network namespace and a small disk, and the current set of voters.
+
+use super::client::TIMEOUT;
+use crate::{
+    chaos::network::{self, PLACE},
+    herd::{Herd, name},
+    order::{Folders, Link, VOTERS, leader_among, retry},
+    process::succeeds_quietly,
+};
+use anyhow::{Context as _, Result};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+use thane_sim::SimRng;
+use thane_wire::rpc::{ChangeOrder, ConsistentEdit, OrderVoter, WriteConsistentKeys};
+use tokio::time::timeout;
+
+pub(super) const AGENTS: usize = VOTERS + 3;
+/// The number of agents that have a data directory, and can therefore become voters. The last agent has none.
+pub(super) const DISKS: usize = AGENTS - 1;
+/// The file, next to the agents' logs, with the messages of `thane lock`.
+pub(super) const JOBS_LOG: &str = "jobs";
+
+/// A restarted agent has to load this many large keys over a slow link. That takes about a second, during which its clients read.
+const BALLAST_KEYS: usize = 4;
+const BALLAST_BYTES: usize = 500_000;
+const SLOW_LINK_MEGABITS: u32 = 16;
+
+const DISK_SIZE: &str = "size=128m";
+/// Maximum time for the agents to find each other, or for one change of voters.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Cluster {
+    pub(super) herd: Herd,
+    folders: Folders,
+    voters: Vec<usize>,
+    /// The leader when the cluster last settled.
+    leader: usize,
+    /// The agents that have restarted since then, and whose links are slow.
+    restarted: Vec<usize>,
+}
+
+impl Cluster {
+    pub(super) async fn start(program: &Path, logs: &Path) -> Result<Self> {
+        network::build(AGENTS)?;
+        network::come_in()?;
+        // This mount is private, so nothing is left behind.
+        let folders = Folders::at(PathBuf::from("/run/thane"))?;
+        for disk in (0..DISKS).map(|agent| folders.of(agent)) {
+            fs::create_dir(&disk)?;
+            succeeds_quietly(
+                Command::new("mount").args(["-t", "tmpfs", "-o", DISK_SIZE, "tmpfs"]).arg(&disk),
+            )?;
+        }
+        for log in (0..AGENTS).map(name).chain([JOBS_LOG.to_owned()]) {
+            // The previous run's log, if there is one.
+            fs::remove_file(logs.join(log)).ok();
+        }
+        let flags = folders.flags_with_http(PLACE, DISKS);
+        let mut herd = Herd::start_with(&[program; AGENTS], PLACE, Some(logs), Some(flags))?;
+        herd.wait_for_all(PATIENCE)?;
+        let mut cluster =
+            Self { herd, folders, voters: (0..VOTERS).collect(), leader: 0, restarted: Vec::new() };
+        cluster.settle().await?;
+        retry(|| Self::write_ballast(0)).await?;
+        Ok(cluster)
+    }
+
+    pub(super) fn voters(&self) -> &[usize] {
+        &self.voters
+    }
+
+    pub(super) fn leader(&self) -> usize {
+        self.leader
+    }
+
+    pub(super) fn disk(&self, agent: usize) -> Option<PathBuf> {
+        (agent < DISKS).then(|| self.folders.of(agent))
+    }
+
+    pub(super) fn scratch_directory(&self) -> PathBuf {
+        self.folders.0.clone()
+    }
+
+    /// Starts an agent that is not running. Its link is slow until the cluster has settled.
+    pub(super) fn restart(&mut self, agent: usize) -> Result<()> {
+        network::limit_download(agent, SLOW_LINK_MEGABITS)?;
+        self.restarted.push(agent);
+        self.herd.revive(agent)
+    }
+
+    /// Writes the large keys through this agent. Their values cannot be compressed.
+    pub(super) async fn write_ballast(agent: usize) -> Result<()> {
+        let (mut link, mut rng) = (Link::to(PLACE.ip(agent)).await?, SimRng::new(0, "ballast", 0));
+        let value: Vec<_> = (0..BALLAST_BYTES / 8).flat_map(|_| rng.u64().to_le_bytes()).collect();
+        for key in (0..BALLAST_KEYS).map(|key| format!("ballast/{key}")) {
+            let edit =
+                ConsistentEdit { key, action: "put".to_owned(), value: value.clone(), ..Default::default() };
+            link.call(&WriteConsistentKeys { edits: vec![edit] }).await?;
+        }
+        Ok(())
+    }
+
+    /// The state of the voters, according to one agent.
+    pub(super) async fn status(agent: usize) -> Result<Vec<OrderVoter>> {
+        timeout(2 * TIMEOUT, async { Link::to(PLACE.ip(agent)).await?.voters().await }).await?
+    }
+
+    /// Waits until all voters have caught up, so that the cluster can tolerate the next fault. Fails if an agent has crashed.
+    pub(super) async fn settle(&mut self) -> Result<()> {
+        let voters = &self.voters;
+        let leader = retry(|| async {
+            let status = Self::status(voters[0]).await?;
+            leader_among(&status, voters)
+                .with_context(|| format!("the voters have not recovered: {status:?}"))
+        })
+        .await;
+        self.herd.all_run()?;
+        self.leader = leader?;
+        self.restarted.drain(..).try_for_each(network::lift_download_limit)
+    }
+
+    pub(super) async fn add_voter(&mut self, agent: usize) -> Result<()> {
+        self.voters.push(agent);
+        self.change_voters("add", agent).await
+    }
+
+    pub(super) async fn remove_voter(&mut self, agent: usize) -> Result<()> {
+        self.voters.retain(|voter| *voter != agent);
+        self.change_voters("remove", agent).await
+    }
+
+    /// Requests a change through a non-voter until the voters' status reflects it.
+    async fn change_voters(&mut self, change: &str, agent: usize) -> Result<()> {
+        let (request, voters) =
+            (ChangeOrder { change: change.to_owned(), member: name(agent) }, &self.voters);
+        self.leader = retry(|| async {
+            let response = timeout(PATIENCE, Link::to(PLACE.ip(AGENTS - 1)).await?.call(&request)).await;
+            let status = Self::status(voters[0]).await?;
+            leader_among(&status, voters)
+                .with_context(|| format!("{request:?} returned {response:?}: {status:?}"))
+        })
+        .await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,303 @@
+//! The faults: how each is injected, how it is repaired, and what shows that it took effect.
+
+use super::cluster::{AGENTS, Cluster, DISKS};
+use crate::{
+    chaos::network::{self, PLACE},
+    herd::name,
+    order::{Link, retry},
+};
+use anyhow::{Context as _, Result, ensure};
+use std::{
+    fmt,
+    fs::{self, File},
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+use thane_sim::SimRng;
+use tokio::time::{sleep, timeout};
+
+/// An agent that does not complete a handshake in this time counts as unresponsive.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(200);
+/// Maximum time that an agent may take to shut down.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    /// SIGKILL, and a restart.
+    Kill,
+    /// A graceful leave, and a restart.
+    Restart,
+    /// SIGSTOP. The kernel still accepts connections, so the agent appears to hang.
+    Pause,
+    /// All packets between the target and the other agents are lost.
+    Isolate,
+    /// The target receives packets, but the packets that it sends are lost.
+    CutOutbound,
+    /// The target's packets arrive, but it receives none.
+    CutInbound,
+    /// A voter cannot reach the other voters, while the non-voters reach all of them.
+    CutFromVoters,
+    FillDisk,
+    /// SIGKILL, and a restart with an empty data directory.
+    Wipe,
+    /// A non-voter is added to the voters, and then the target is removed. It keeps running as a non-voter.
+    ReplaceVoter,
+    /// All agents are killed. The target and the non-voters restart first, and run for a while without a quorum.
+    KillAll,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Leader,
+    Follower,
+    NonVoter,
+}
+
+const ANY_AGENT: &[Role] = &[Role::Leader, Role::Follower, Role::NonVoter];
+const ANY_VOTER: &[Role] = &[Role::Leader, Role::Follower];
+
+/// Each kind of fault, with its name and its possible targets.
+const KINDS: [(Kind, &str, &[Role]); 11] = [
+    (Kind::Kill, "kill", ANY_AGENT),
+    (Kind::Restart, "restart", ANY_AGENT),
+    (Kind::Pause, "pause", ANY_AGENT),
+    (Kind::Isolate, "isolate", ANY_AGENT),
+    (Kind::CutOutbound, "cut-outbound", ANY_AGENT),
+    (Kind::CutInbound, "cut-inbound", ANY_AGENT),
+    (Kind::CutFromVoters, "cut-from-voters", ANY_VOTER),
+    (Kind::FillDisk, "fill-disk", ANY_VOTER),
+    (Kind::Wipe, "wipe", ANY_AGENT),
+    (Kind::ReplaceVoter, "replace-voter", ANY_VOTER),
+    (Kind::KillAll, "kill-all", ANY_VOTER),
+];
+
+/// The faults of `--short`.
+pub(super) const SHORT_PLAN: [(Kind, Role); 7] = [
+    (Kind::Pause, Role::Follower),
+    (Kind::Isolate, Role::NonVoter),
+    (Kind::CutOutbound, Role::Leader),
+    (Kind::CutFromVoters, Role::Leader),
+    (Kind::Wipe, Role::Follower),
+    (Kind::ReplaceVoter, Role::Leader),
+    (Kind::KillAll, Role::Follower),
+];
+
+/// Every kind of fault, once for each role that it can hit.
+pub(super) fn full_plan() -> Vec<(Kind, Role)> {
+    KINDS.iter().flat_map(|(kind, _, roles)| roles.iter().map(|role| (*kind, *role))).collect()
+}
+
+impl Kind {
+    pub(super) fn named(name: &str) -> Result<Self> {
+        let kind = KINDS.iter().find(|(_, known, _)| *known == name).map(|(kind, ..)| *kind);
+        let names = KINDS.map(|(_, name, _)| name).join(", ");
+        kind.with_context(|| format!("unknown fault `{name}`; the faults are {names}"))
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        KINDS.iter().find(|(kind, ..)| *kind == self).map_or("", |(_, name, _)| name)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Fault {
+    kind: Kind,
+    role: Role,
+    pub(super) target: usize,
+    /// The voters other than the target.
+    other_voters: Vec<usize>,
+    /// The non-voter that [`Kind::ReplaceVoter`] adds.
+    replacement: usize,
+}
+
+impl Fault {
+    /// Chooses a target that has this role.
+    pub(super) fn draw(kind: Kind, role: Role, cluster: &Cluster, rng: &mut SimRng) -> Self {
+        let role_of = |agent: usize| match cluster.voters().contains(&agent) {
+            true if agent == cluster.leader() => Role::Leader,
+            true => Role::Follower,
+            false => Role::NonVoter,
+        };
+        let mut pick = |agents: usize, role: Role| {
+            let candidates: Vec<_> = (0..agents).filter(|agent| role_of(*agent) == role).collect();
+            candidates[rng.below(candidates.len())]
+        };
+        let target = pick(if kind == Kind::Wipe { DISKS } else { AGENTS }, role);
+        let other_voters = cluster.voters().iter().copied().filter(|voter| *voter != target).collect();
+        Self { kind, role, target, other_voters, replacement: pick(DISKS, Role::NonVoter) }
+    }
+
+    /// The agents that are running and can reach a quorum while the fault is active.
+    pub(super) fn served(&self) -> Vec<usize> {
+        match self.kind {
+            Kind::KillAll => Vec::new(),
+            Kind::FillDisk | Kind::ReplaceVoter => (0..AGENTS).collect(),
+            _ => self.others(),
+        }
+    }
+
+    fn others(&self) -> Vec<usize> {
+        (0..AGENTS).filter(|agent| *agent != self.target).collect()
+    }
+
+    /// The agents that stay down until the fault is repaired.
+    fn stopped(&self) -> Vec<usize> {
+        match self.kind {
+            Kind::Kill | Kind::Restart | Kind::Wipe => vec![self.target],
+            Kind::KillAll => self.other_voters.clone(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Each agent that loses incoming packets, with the senders of those packets.
+    fn cuts(&self) -> Vec<(usize, Vec<usize>)> {
+        let peers = if self.kind == Kind::CutFromVoters { self.other_voters.clone() } else { self.others() };
+        let outbound = peers.iter().map(|peer| (*peer, vec![self.target])).collect();
+        let inbound = vec![(self.target, peers)];
+        match self.kind {
+            Kind::CutOutbound => outbound,
+            Kind::CutInbound => inbound,
+            Kind::Isolate | Kind::CutFromVoters => [outbound, inbound].concat(),
+            _ => Vec::new(),
+        }
+    }
+
+    pub(super) async fn inject(&self, cluster: &mut Cluster) -> Result<()> {
+        match self.kind {
+            Kind::Kill => cluster.herd.kill(self.target),
+            Kind::Restart => shut_down(cluster, self.target).await?,
+            Kind::Pause => cluster.herd.signal(self.target, "STOP")?,
+            Kind::Isolate | Kind::CutOutbound | Kind::CutInbound | Kind::CutFromVoters => {
+                for (receiver, senders) in self.cuts() {
+                    network::drop_incoming(receiver, &senders)?;
+                }
+            }
+            Kind::FillDisk => self.fill_disk(cluster).await?,
+            Kind::Wipe => {
+                cluster.herd.kill(self.target);
+                wipe(&self.disk(cluster)?)?;
+            }
+            Kind::ReplaceVoter => cluster.add_voter(self.replacement).await?,
+            Kind::KillAll => {
+                (0..AGENTS).for_each(|agent| cluster.herd.kill(agent));
+                for agent in (0..AGENTS).filter(|agent| !self.other_voters.contains(agent)) {
+                    cluster.restart(agent)?;
+                }
+                // The fault's duration counts from the moment when clients can reach these agents.
+                for agent in (0..AGENTS).filter(|agent| !self.other_voters.contains(agent)) {
+                    Link::wait_for(PLACE.ip(agent)).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks for evidence of the active fault, so that a broken injector cannot make the run pass.
+    pub(super) async fn has_taken_effect(&self, cluster: &Cluster) -> Result<bool> {
+        let is_silent =
+            async |agent| !matches!(timeout(HANDSHAKE_TIMEOUT, Link::to(PLACE.ip(agent))).await, Ok(Ok(_)));
+        Ok(match self.kind {
+            Kind::Kill | Kind::Restart | Kind::Pause => is_silent(self.target).await,
+            Kind::Wipe => is_silent(self.target).await && fs::read_dir(self.disk(cluster)?)?.next().is_none(),
+            Kind::KillAll => is_silent(self.other_voters[0]).await && is_silent(self.other_voters[1]).await,
+            Kind::Isolate | Kind::CutOutbound | Kind::CutInbound | Kind::CutFromVoters => {
+                self.cuts().iter().map(|(receiver, _)| network::dropped(*receiver)).sum::<Result<u64>>()? > 0
+            }
+            // `inject` fails unless the voters' status shows these.
+            Kind::FillDisk | Kind::ReplaceVoter => true,
+        })
+    }
+
+    pub(super) async fn repair(&self, cluster: &mut Cluster) -> Result<()> {
+        for (receiver, _) in self.cuts() {
+            network::set(receiver, None)?;
+        }
+        for agent in self.stopped() {
+            cluster.restart(agent)?;
+        }
+        match self.kind {
+            Kind::Pause => cluster.herd.signal(self.target, "CONT"),
+            Kind::FillDisk => Ok(fs::remove_file(self.filler(cluster)?)?),
+            Kind::ReplaceVoter => cluster.remove_voter(self.target).await,
+            _ => Ok(()),
+        }
+    }
+
+    fn disk(&self, cluster: &Cluster) -> Result<PathBuf> {
+        cluster.disk(self.target).context("the target has no disk")
+    }
+
+    fn filler(&self, cluster: &Cluster) -> Result<PathBuf> {
+        Ok(self.disk(cluster)?.join("filler"))
+    }
+
+    /// Fills the target's disk, and writes until the voter has used up its preallocated journal and reports that it is suspended.
+    async fn fill_disk(&self, cluster: &Cluster) -> Result<()> {
+        let filled = io::copy(&mut io::repeat(0), &mut File::create(self.filler(cluster)?)?);
+        ensure!(filled.is_err_and(|error| error.kind() == ErrorKind::StorageFull), "cannot fill the disk");
+        retry(|| async {
+            Cluster::write_ballast(self.other_voters[0]).await?;
+            let status = Cluster::status(self.other_voters[0]).await?;
+            let is_resting =
+                status.iter().any(|voter| voter.member == name(self.target) && voter.state == "rests");
+            ensure!(is_resting, "the voter has not noticed that its disk is full: {status:?}");
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let role = match self.role {
+            Role::Leader => "leader",
+            Role::Follower => "follower",
+            Role::NonVoter => "non-voter",
+        };
+        write!(f, "{} of {role} {}", self.kind.name(), name(self.target))
+    }
+}
+
+async fn shut_down(cluster: &mut Cluster, agent: usize) -> Result<()> {
+    cluster.herd.signal(agent, "INT")?;
+    let started = Instant::now();
+    while !cluster.herd.ended().contains(&agent) {
+        ensure!(started.elapsed() < SHUTDOWN_TIMEOUT, "the agent has not exited after {SHUTDOWN_TIMEOUT:?}");
+        sleep(Duration::from_millis(50)).await;
+    }
+    // Marks the exit as intended.
+    cluster.herd.kill(agent);
+    Ok(())
+}
+
+/// Empties a data directory, which is a mount point.
+fn wipe(disk: &Path) -> Result<()> {
+    for entry in fs::read_dir(disk)? {
+        let path = entry?.path();
+        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cuts_drop_packets_only_between_the_intended_agents() {
+        let cuts = |kind| {
+            Fault { kind, role: Role::Leader, target: 1, other_voters: vec![0, 2], replacement: 3 }.cuts()
+        };
+        assert_eq!(cuts(Kind::CutFromVoters), [(0, vec![1]), (2, vec![1]), (1, vec![0, 2])]);
+        assert_eq!(cuts(Kind::CutInbound), [(1, vec![0, 2, 3, 4, 5])]);
+        assert_eq!(cuts(Kind::CutOutbound), [0, 2, 3, 4, 5].map(|peer| (peer, vec![1])));
+        assert_eq!(cuts(Kind::Isolate), [cuts(Kind::CutOutbound), cuts(Kind::CutInbound)].concat());
+        assert_eq!(cuts(Kind::Kill), []);
+    }
+
+    #[test]
+    fn the_short_plan_is_part_of_the_full_one() {
+        assert!(SHORT_PLAN.iter().all(|fault| full_plan().contains(fault)));
+    }
+}

@@ -1,0 +1,114 @@
+//! One planted bug for each check, which shows that the clients record enough for the check to fail.
+//!
+//! The bugs sit between a healthy agent and the recorder, and imitate a faulty agent. The agent itself has no switch for them.
+
+use super::{
+    checks::Check,
+    client::Entry,
+    history::Consistency,
+    workload::{Setup, Workload},
+};
+use crate::order::VOTERS;
+use anyhow::Result;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// Replaces the run's patience, because two of the bugs are only detected once it has passed.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Maximum time for a check to catch its bug.
+const DEADLINE: Duration = Duration::from_secs(60);
+/// An intermittent bug affects one read in this many.
+const INTERVAL: usize = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Bug {
+    CachedReads,
+    RewoundReplica,
+    EmptyReplica,
+    LostNotifications,
+    FailingWrites,
+    LockPerAgent,
+    TruncatedTokens,
+}
+
+impl Bug {
+    /// The bug that a check must catch, and its description.
+    fn caught_by(check: Check) -> (Self, &'static str) {
+        match check {
+            Check::Linearizable => (Self::CachedReads, "default reads come from a cache"),
+            Check::Monotonic => (Self::RewoundReplica, "a replica returns to an earlier state"),
+            Check::NeverMissing => (Self::EmptyReplica, "a replica is briefly empty"),
+            Check::WatchersCatchUp => (Self::LostNotifications, "blocking queries are never woken"),
+            Check::Progress => (Self::FailingWrites, "writes fail although a quorum exists"),
+            Check::Exclusion => (Self::LockPerAgent, "each agent has its own lock"),
+            Check::Fencing => (Self::TruncatedTokens, "fencing tokens lose their high bits"),
+        }
+    }
+}
+
+/// Alters the responses that one client receives. Without a bug, it passes them through.
+#[derive(Debug)]
+pub(super) struct Proxy {
+    bug: Option<Bug>,
+    reads: usize,
+    first: Option<Entry>,
+}
+
+impl Proxy {
+    pub(super) fn new(bug: Option<Bug>) -> Self {
+        Self { bug, reads: 0, first: None }
+    }
+
+    pub(super) fn read(&mut self, consistency: Consistency, entry: Option<Entry>) -> Option<Entry> {
+        self.reads += 1;
+        self.first = self.first.or(entry);
+        match (self.bug, consistency) {
+            _ if !self.reads.is_multiple_of(INTERVAL) => entry,
+            (Some(Bug::CachedReads), Consistency::Default)
+            | (Some(Bug::RewoundReplica), Consistency::Stale) => self.first,
+            (Some(Bug::EmptyReplica), Consistency::Stale) => None,
+            _ => entry,
+        }
+    }
+
+    pub(super) fn passes_writes(&self) -> bool {
+        self.bug != Some(Bug::FailingWrites)
+    }
+
+    pub(super) fn passes_notifications(&self) -> bool {
+        self.bug != Some(Bug::LostNotifications)
+    }
+}
+
+/// Runs a separate workload for each bug, at one voter and one non-voter. Returns whether every bug was caught.
+pub(super) async fn prove_checks(setup: &Setup) -> Result<bool> {
+    let mut proofs = JoinSet::new();
+    for check in Check::ALL {
+        let (bug, description) = Bug::caught_by(check);
+        let setup = Setup { agents: vec![0, VOTERS], patience: PATIENCE, bug: Some(bug), ..setup.clone() };
+        proofs.spawn(async move { (description, first_violation(setup, check).await) });
+    }
+    let mut all_caught = true;
+    for (description, violation) in proofs.join_all().await {
+        if let Some(violation) = violation? {
+            println!("    caught  {description}: {violation}");
+        } else {
+            println!("    MISSED  {description}");
+            all_caught = false;
+        }
+    }
+    Ok(all_caught)
+}
+
+async fn first_violation(setup: Setup, check: Check) -> Result<Option<String>> {
+    let agents = setup.agents.clone();
+    let workload = Workload::start(setup).await?;
+    while workload.now() < DEADLINE {
+        workload.observe("without faults".to_owned(), &agents, Duration::ZERO).await;
+        workload.wait_for_watchers(workload.announce(&agents).await).await;
+        if let Some(violation) = workload.violations(check).into_iter().next() {
+            return Ok(Some(violation));
+        }
+    }
+    Ok(None)
+}
