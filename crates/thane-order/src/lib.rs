@@ -48,6 +48,7 @@ mod leases;
 mod log;
 mod member;
 mod network;
+mod predecessor;
 mod raft_group;
 mod recovery;
 mod sequencer;

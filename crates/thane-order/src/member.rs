@@ -54,6 +54,16 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Refuses all proposals with this reason, until an operator has decided what to do. `None` ends that.
     fn suspend_publishing(&self, why: Option<String>);
 
+    /// Whether other members remember a log from before this group's current one.
+    fn lineage(&self, _group: u32) -> impl Future<Output = Lineage> + Send {
+        std::future::ready(Lineage::First)
+    }
+
+    /// Accepts the messages that the earlier log has signed, as all other members do.
+    fn trust_predecessor(&self, _group: u32) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
     /// Whether a simulation has planted this bug. Real members have none.
     fn has_bug(&self, _bug: PlantedBug) -> bool {
         false
@@ -67,6 +77,16 @@ pub(crate) enum Absence {
     Failed,
     /// It is not in the member list. It vanished while this voter was down, or has not rejoined yet.
     Unknown,
+}
+
+/// The relation of a group's log to what the cluster remembers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lineage {
+    /// No member that has called this one remembers another log.
+    First,
+    /// A comparison with a member is still in progress.
+    Unknown,
+    HasPredecessor,
 }
 
 /// Fail points: bugs that simulations plant, to prove that they would find them.
@@ -177,6 +197,19 @@ impl Member for Node {
 
     fn suspend_publishing(&self, why: Option<String>) {
         self.hold_authority(why);
+    }
+
+    async fn lineage(&self, group: u32) -> Lineage {
+        match self.tell_from_authority(Request::Past(group)).await {
+            Ok(Reply::Past(past)) if past.has_begun => Lineage::HasPredecessor,
+            Ok(Reply::Past(past)) if past.is_certain => Lineage::First,
+            _ => Lineage::Unknown,
+        }
+    }
+
+    async fn trust_predecessor(&self, group: u32) {
+        // This fails if the key is already trusted.
+        _ = self.trust_member_key(&thane::topics::authority::name(group), None).await;
     }
 }
 

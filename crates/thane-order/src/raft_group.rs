@@ -5,6 +5,7 @@ mod client_write;
 mod confirmation;
 mod consistent_keys;
 mod election;
+mod first_use;
 mod followers;
 mod membership;
 mod proposals;
@@ -80,6 +81,8 @@ pub(crate) struct RaftGroup<M> {
     pending_writes: Arc<()>,
     /// Set during a leadership transfer: no heartbeats, no new proposals.
     transfers_leadership: AtomicBool,
+    /// Whether this member's topics are known to have the group's signing keys.
+    has_shared_keys: AtomicBool,
     callers: Callers,
     keys: KeysState,
     confirmations: Confirmations,
@@ -148,6 +151,7 @@ impl<M: Member> RaftGroup<M> {
             waiting_callers: Mutex::default(),
             pending_writes: Arc::default(),
             transfers_leadership: AtomicBool::new(false),
+            has_shared_keys: AtomicBool::new(false),
             callers: Callers::default(),
             keys: KeysState::default(),
             confirmations: Confirmations::default(),

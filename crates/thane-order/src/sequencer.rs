@@ -76,6 +76,11 @@ impl Sequencer {
         &self.keys
     }
 
+    /// Whether no number has been assigned or reserved.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.topics.is_empty() && self.reserved == 0
+    }
+
     pub(crate) fn next_number(&self, topic: u64) -> u64 {
         self.topics.get(&topic).map_or(self.reserved + 1, |(next, _)| *next)
     }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::disk::{Content, Disk, FILE, File, OpenToken, Store as _, Write};
 use crate::member::{IncomingCall, Member};
 use crate::network::{LastContact, VoterNetwork, service};
+use crate::predecessor;
 use crate::raft_group::{RaftGroup, is_voter_elsewhere};
 use crate::recovery::reset_incomplete_disk;
 use crate::state_machine::SNAPSHOT;
@@ -128,6 +129,11 @@ pub(crate) async fn run<M: Member>(
         };
         let groups = open_disk.setup.groups;
         let problem = run_groups(&member, open_disk).await;
+        let problem = match predecessor::discard_unused_log(&member, folder, groups).await {
+            Ok(true) => continue,
+            Ok(false) => problem,
+            Err(problem) => problem,
+        };
         log_failure(&problem);
         explain_and_wait(&member, groups, &problem).await;
     }
@@ -182,12 +188,14 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
         tasks.spawn(bootstrap(member.clone(), own, setup, raft_groups.clone()));
     }
     let mut failures = JoinSet::new();
+    failures.spawn(predecessor::discovered(raft_groups.clone()));
     for raft_group in &raft_groups {
         let raft_group = Arc::clone(raft_group);
         failures.spawn(async move { raft_group.failed().await });
     }
     let problem =
         failures.join_next().await.and_then(Result::ok).unwrap_or_else(|| "it has stopped".to_owned());
+    failures.shutdown().await;
     tasks.shutdown().await;
     for raft_group in raft_groups {
         _ = raft_group.raft.shutdown().await;

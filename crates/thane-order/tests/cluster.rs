@@ -184,6 +184,86 @@ async fn voters_come_and_go_and_one_that_lost_its_disk_is_taken_in_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_can_be_removed_immediately_after_the_leader() {
+    let (folder, settings) = (Folder::new("shrink"), Order::voters(["a", "b", "c"]));
+    let members = three(&folder, &settings).await;
+    members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
+    members[0].node.topic("ledger").publish("1").await.unwrap();
+    let leader = members[0].status().await.unwrap().leader.unwrap();
+    let others: Vec<&Member> = members.iter().filter(|it| it.node.name() != leader).collect();
+    others[1].knows("ledger").await;
+    others[1].wait_for(|status| status.leader.is_some()).await;
+    for name in [&leader, others[0].node.name()] {
+        let removal = Question::Change(Change::Remove(name.to_owned()));
+        assert_eq!(others[1].node.ask_authority(0, &removal).await, Ok(Answer::Done), "{name}");
+    }
+    for member in members {
+        member.stop().await;
+    }
+}
+
+/// Starts three voters with empty disks, and returns them with the only member that remembers their earlier log.
+async fn reinstalled_voters(folder: &Folder, settings: &Settings) -> ([Member; 3], Member) {
+    let voters = three(folder, settings).await;
+    let witness = Member::start(folder, "d", settings, Some(&voters[0].node)).await;
+    witness.node.create_topic("ledger", [("order", "total")]).await.unwrap();
+    witness.wait_for(|status| status.leader.is_some()).await;
+    witness.node.topic("ledger").publish("old").await.unwrap();
+    witness.read("ledger", 1).await;
+    for voter in voters {
+        let directory = folder.of(voter.node.name());
+        // The new voters have other addresses.
+        voter.node.leave().await.unwrap();
+        voter.stop().await;
+        std::fs::remove_dir_all(directory).unwrap();
+    }
+    let voters = three(folder, settings).await;
+    voters[0].wait_for(|status| status.leader.is_some()).await;
+    (voters, witness)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reinstalled_voters_discard_their_new_log_when_a_member_remembers_the_old_one() {
+    let (folder, settings) = (Folder::new("reinstalled"), Order::voters(["a", "b", "c"]));
+    let (voters, witness) = reinstalled_voters(&folder, &settings).await;
+    witness.node.join(voters[0].node.local_addr()).await.unwrap();
+    witness.node.topic("ledger").publish("new").await.unwrap_err();
+    for voter in &voters {
+        voter.knows("ledger").await;
+        assert_eq!(voter.read("ledger", 1).await, [(1, "old".into())]);
+        let until = Instant::now() + PATIENCE;
+        while !voter.node.held_authority().is_some_and(|why| why.contains("-above=")) {
+            assert!(Instant::now() < until, "{} gives no advice", voter.node.name());
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+    for member in voters.into_iter().chain([witness]) {
+        member.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() {
+    let (folder, settings) = (Folder::new("reused"), Order::voters(["a", "b", "c"]));
+    let (voters, witness) = reinstalled_voters(&folder, &settings).await;
+    voters[0].node.create_topic("jobs", [("order", "total")]).await.unwrap();
+    voters[0].node.topic("jobs").publish("1").await.unwrap();
+    witness.node.join(voters[0].node.local_addr()).await.unwrap();
+    witness.knows("jobs").await;
+    let until = Instant::now() + PATIENCE;
+    while witness.node.member_keys().await.unwrap().iter().filter(|it| it.member == "(order)").count() < 2 {
+        assert!(Instant::now() < until, "the new key does not arrive");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let error = witness.node.topic("ledger").publish("new").await.unwrap_err();
+    assert!(error.to_string().contains("an earlier message already has"), "{error}");
+    assert_eq!(voters[0].node.topic("jobs").publish("2").await.unwrap().first, 2);
+    for member in voters.into_iter().chain([witness]) {
+        member.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_voter_goes_on_when_the_others_are_lost_for_good() {
     let (folder, settings) = (Folder::new("lost"), Order::voters(["a", "b", "c"]));
     let members = three(&folder, &settings).await;

@@ -4,7 +4,7 @@
 //! publisher of all batches, which name the authors of the messages. From there on, gossip, signatures and anti-entropy are those of any
 //! other batch.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use thane_wire::wire::{Form, Most, Reader, Unbounded, Wire, Writer, wire};
 
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, messages_of};
 use super::commands::{detached, no_such};
-use super::keys::{Claim, Claimed, KeySeed, OwnKey, Signed};
+use super::keys::{Claim, Claimed, KeySeed, OwnKey, PublicKey, Signed};
 use super::limits::BATCH_MESSAGES_MAX;
 use super::messages::{DO_NOT_FORWARD, Part};
 use super::registry::Definition;
@@ -255,6 +255,19 @@ const ASKED_TIME: Duration = Duration::from_secs(5);
 const ALONE_TIME: Duration = Duration::from_secs(1);
 const SEEKING_TIME: Duration = Duration::from_secs(5);
 
+/// Maximum number of callers that a voter compares its keys with.
+const CALLERS_MAX: usize = 256;
+/// How long that may take. Keys are exchanged at the start of a comparison, even if messages keep differing.
+const CALLER_TIME: Duration = Duration::from_secs(2);
+
+/// The comparison with a member that has called this one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    Due,
+    Since(Time),
+    Done,
+}
+
 /// A voter with an empty disk asks others for an earlier authority.
 #[derive(Debug, Default)]
 pub(super) struct Inquiry {
@@ -262,6 +275,9 @@ pub(super) struct Inquiry {
     since: Option<Time>,
     /// Members with the same digests as this one.
     same: BTreeSet<String>,
+    /// The key with which each of this voter's groups began.
+    first_keys: BTreeMap<u32, PublicKey>,
+    callers: BTreeMap<String, Comparison>,
 }
 
 impl Inquiry {
@@ -270,6 +286,28 @@ impl Inquiry {
         if self.since.is_some() && self.same.len() < ASKED_MAX {
             self.same.insert(member.to_owned());
         }
+        if let Some(comparison) = self.callers.get_mut(member) {
+            *comparison = Comparison::Done;
+        }
+    }
+
+    fn called_by(&mut self, member: &str) {
+        if self.callers.len() < CALLERS_MAX && !self.callers.contains_key(member) {
+            self.callers.insert(member.to_owned(), Comparison::Due);
+        }
+    }
+
+    /// Returns the callers that may still know of a key that this member does not.
+    fn unconfirmed_callers(&mut self, now: Time) -> Vec<String> {
+        for comparison in self.callers.values_mut() {
+            *comparison = match *comparison {
+                Comparison::Due => Comparison::Since(now),
+                Comparison::Since(since) if now.since(since) >= CALLER_TIME => Comparison::Done,
+                other => other,
+            };
+        }
+        let unconfirmed = self.callers.iter().filter(|(_, comparison)| **comparison != Comparison::Done);
+        unconfirmed.map(|(member, _)| member.clone()).collect()
     }
 }
 
@@ -308,6 +346,7 @@ impl Topics {
             Request::Unproven => Ok(Reply::Members(cx.without(Capabilities::SIGNED_CALLS))),
             Request::Prove(to) => Ok(Reply::Proof(self.proof_for(cx, &to))),
             Request::Check { by, proof } => {
+                self.inquiry.called_by(&by);
                 let caller = self.check_caller(cx, &by, &proof);
                 Ok(Reply::Caller(caller.unwrap_or(Caller::False)))
             }
@@ -320,14 +359,20 @@ impl Topics {
         let sender = Sender::authority(group);
         let ends = self.by_id.values().map(|it| it.log.end_of(&sender));
         let highest = ends.max().map_or(0, |end| end.saturating_sub(1));
-        let is_ours = self.authority.contains_key(&group);
-        let has_begun = !is_ours && self.members.knows(&sender.member);
-        Past {
-            is_certain: is_ours || self.has_asked(cx),
-            has_begun,
-            highest,
-            is_doubted: self.members.is_doubted(&sender.member),
+        let (is_certain, has_begun) = match self.inquiry.first_keys.get(&group).copied() {
+            Some(ours) => (self.has_asked_callers(cx), self.members.has_unrelated_key(&sender.member, &ours)),
+            None => (self.has_asked(cx), self.members.knows(&sender.member)),
+        };
+        Past { is_certain, has_begun, highest, is_doubted: self.members.is_doubted(&sender.member) }
+    }
+
+    /// Whether this member has compared with every member that has called it. The remaining ones are asked.
+    fn has_asked_callers(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        let unconfirmed = self.inquiry.unconfirmed_callers(cx.now());
+        for member in unconfirmed.iter().take(ASKED_MAX) {
+            say(cx, member, &[Part::Compare(self.digests())]);
         }
+        unconfirmed.is_empty()
     }
 
     /// Whether enough others have the same digests. Those that have not answered are asked.
@@ -477,6 +522,9 @@ impl Topics {
             let key = OwnKey::new(*seed, &name, *made, last.as_ref())
                 .ok_or_else(|| Error::invalid("this is no seed of a key"))?;
             self.take_claim(cx, &key.claim, last.is_none());
+            if last.is_none() {
+                self.inquiry.first_keys.insert(group, key.claim.key);
+            }
             // Gossip brings it to most members before the first message. If packets are too short for it, anti-entropy does.
             _ = cx.spread(&Packet::claim(&key.claim));
             last = Some(key);

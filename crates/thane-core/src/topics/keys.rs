@@ -320,6 +320,12 @@ impl KeyDirectory {
         self.0.get(member).is_none_or(|keys| own_key.is_some_and(|own| keys.claims == [own.claim.clone()]))
     }
 
+    /// Whether a member has started a chain of keys other than the one that begins with `first`.
+    pub(crate) fn has_unrelated_key(&self, member: &str, first: &PublicKey) -> bool {
+        let mut claims = self.0.get(member).into_iter().flat_map(|keys| &keys.claims);
+        claims.any(|claim| claim.before.is_none() && claim.key != *first)
+    }
+
     /// Whether a member's latest key is neither trusted nor revoked.
     pub(crate) fn is_doubted(&self, member: &str) -> bool {
         let keys = self.0.get(member);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft::{BasicNode, ChangeMembers};
 use thane::Error;
 use thane::consistent::ConsistentStore;
-use thane::topics::authority::{Card, Change, Reply, Request};
+use thane::topics::authority::{Answer, Card, Change, Question, Reply, Request, service};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -20,6 +20,8 @@ use crate::types::{ANY_DISK, COMMANDS, DiskId, LogCommand, VoterRequest, VoterRe
 const CATCH_UP: Duration = Duration::from_secs(25);
 /// For committing a change of the membership.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Maximum time that a leader which has removed itself waits for the election of its successor.
+const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A learner has caught up when it replicates all new entries of a round within this time (section 4.2.1 of Ongaro's dissertation).
 const ROUND: Duration = Duration::from_secs(1);
 /// A log with more entries or bytes is compacted.
@@ -64,7 +66,15 @@ impl<M: Member> RaftGroup<M> {
                     Some(_) if voters.len() == 1 => {
                         Err(Error::conflict(format!("{name} is the only voter; add another one first")))
                     }
-                    Some(disk) => self.change_voters(|voters| _ = voters.remove(&disk)).await,
+                    Some(disk) => {
+                        let others = self.others(&metrics);
+                        self.change_voters(|voters| _ = voters.remove(&disk)).await?;
+                        if disk == self.own {
+                            // The removal is committed either way.
+                            _ = timeout(SUCCESSION_TIMEOUT, self.successor_elected(&others)).await;
+                        }
+                        Ok(())
+                    }
                     None => Ok(()),
                 }
             }
@@ -75,6 +85,20 @@ impl<M: Member> RaftGroup<M> {
                 }
                 self.transfer_leadership(disk, &name).await
             }
+        }
+    }
+
+    /// Waits until one of these voters leads, so that the operator's next command does not run into the election.
+    async fn successor_elected(&self, voters: &[(DiskId, String)]) {
+        for (_, name) in voters.iter().cycle() {
+            let status =
+                self.member.call(name, service(self.group), Question::Status.encode(), RPC_TIMEOUT).await;
+            if let Ok(Ok(Answer::Status(status))) = status.as_deref().map(Answer::decode)
+                && status.leader.is_some_and(|leader| voters.iter().any(|(_, name)| *name == leader))
+            {
+                return;
+            }
+            tokio::time::sleep(TICK).await;
         }
     }
 

@@ -90,7 +90,8 @@ impl<M: Member> RaftGroup<M> {
         let leader = metrics.current_leader.filter(|_| has_leader);
         let leader =
             leader.and_then(|it| Some(metrics.membership_config.membership().get_node(&it)?.addr.clone()));
-        let is_cut_off = leader.is_none() && reached <= voters / 2 && self.is_voter(&metrics);
+        // A leader that has removed itself is no longer in the configuration.
+        let is_cut_off = !has_leader && reached <= voters / 2 && self.is_voter(&metrics);
         Some(if is_cut_off { Answer::NoQuorum { reached, voters } } else { Answer::Led(leader) })
     }
 

@@ -35,6 +35,10 @@ impl<M: Member> RaftGroup<M> {
                 }
             };
             self.note_reported(hints.highest_revision);
+            if let Some(response) = self.check_first_use(&question).await {
+                answer(response.encode());
+                continue;
+            }
             if let Some(leader) = self.relay_target(&question, &hints).filter(|_| original.is_none()) {
                 tasks.spawn(Arc::clone(&self).relay(leader, body, answer));
                 continue;

@@ -601,6 +601,11 @@ async fn order(
 ) {
     let since = all.iter().map(|it| it.from.since).min().unwrap_or_else(Instant::now);
     let (mut may_be_there, mut failures, mut hints) = (false, 0, 0);
+    let known_ends = if standing.is_doubted(node, way.group).await {
+        node.ends(way.group, &all).await
+    } else {
+        BTreeMap::new()
+    };
     standing.next_number();
     while !all.is_empty() {
         // The first request has no messages, so nothing is lost if its number was used before.
@@ -620,7 +625,8 @@ async fn order(
             }
             Ok(Answer::Published { firsts, .. }) if firsts.len() == all.len() => {
                 standing.outage = None;
-                return end_published(node, standing, way.group, &sender, all.into_iter().zip(firsts)).await;
+                let numbered = reject_reused(node, &known_ends, all.into_iter().zip(firsts));
+                return end_published(node, standing, way.group, &sender, numbered.into_iter()).await;
             }
             Err(Failed::Refused(error)) if error.kind() == ErrorKind::Disabled => {
                 let why = "the voters run a version of thane without locks and consistent keys; upgrade them";
@@ -692,6 +698,24 @@ async fn order(
     }
 }
 
+/// Fails the publishers whose messages got numbers that this member already has, and returns the others. This happens if
+/// reinstalled voters used a new log before they met any member that remembers the earlier one.
+fn reject_reused(
+    node: &Node,
+    known_ends: &BTreeMap<u64, u64>,
+    all: impl Iterator<Item = (Routed, u64)>,
+) -> Vec<(Routed, u64)> {
+    let (reused, others): (Vec<_>, _) =
+        all.partition(|(routed, first)| known_ends.get(&routed.item.topic).is_some_and(|end| first < end));
+    for (routed, first) in reused {
+        let why = format!(
+            "the voters assigned number {first}, which an earlier message already has: they started a new log after losing their disks; recover them with 'thane order recover -above'"
+        );
+        end_all(node, vec![routed], Error::in_doubt(why));
+    }
+    others
+}
+
 /// Answers publishers with the sequence numbers of their messages.
 async fn end_published(
     node: &Node,
@@ -732,6 +756,18 @@ impl Node {
         let life = u32::from_le_bytes(life).max(1);
         self.tell_from_authority(Request::Renew { before: before.life, life }).await?;
         Ok(self.routes(Vec::new()).await?.0)
+    }
+
+    /// Returns the number after the last message that this member has, for each topic of these messages.
+    async fn ends(&self, group: u32, all: &[Routed]) -> BTreeMap<u64, u64> {
+        let topics: Vec<u64> = all.iter().map(|it| it.item.topic).collect();
+        let request = Request::Progress(topics.iter().map(|topic| (group, *topic)).collect());
+        match self.tell_from_authority(request).await {
+            Ok(Reply::Progress(progress)) => {
+                topics.into_iter().zip(progress.iter().map(|it| it.told)).collect()
+            }
+            _ => BTreeMap::new(),
+        }
     }
 
     /// Waits until this member has all messages of the group before this number. False if it takes too long.

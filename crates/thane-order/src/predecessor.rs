@@ -1,0 +1,102 @@
+//! Protection against a second log after all voters have lost their disks.
+//!
+//! Voters with empty disks start a log only if no member remembers an earlier one. But they may find each other before
+//! they find such a member, and they cannot tell that from a new cluster. So the check continues until the log is first
+//! used: a member's first request waits until its signing keys have been compared, and voters that learn of an earlier
+//! log discard the unused one. That puts them in the state in which they would have been had they known in time.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::entry::EntryPayload;
+use tokio::time::{Instant, sleep};
+
+use crate::disk::{Content, FILE, File};
+use crate::forms::decode;
+use crate::member::{Lineage, Member};
+use crate::raft_group::RaftGroup;
+use crate::state_machine::SNAPSHOT;
+use crate::types::{Entry, LogCommand};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum time for the disk's thread to close the file after the groups have stopped.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The reason that members are given.
+pub(crate) const SUPERSEDED: &str = "the voters have lost their disks, and other members remember the earlier log; \
+    nothing is ordered until you recover them: see 'thane order status'";
+
+/// Returns once an unused log turns out to have a predecessor. Never returns after any group has been used.
+pub(crate) async fn discovered<M: Member>(groups: Vec<Arc<RaftGroup<M>>>) -> String {
+    // A new voter of a used log also looks unused, for the moment in which it replays the first entries.
+    let mut was_suspected = false;
+    while groups.iter().all(|group| group.is_unused()) {
+        let mut is_suspected = false;
+        for group in &groups {
+            is_suspected |= group.lineage().await == Lineage::HasPredecessor;
+        }
+        if is_suspected && was_suspected {
+            return SUPERSEDED.to_owned();
+        }
+        was_suspected = is_suspected;
+        sleep(CHECK_INTERVAL).await;
+    }
+    drop(groups);
+    std::future::pending().await
+}
+
+/// Deletes a stopped voter's log if it is unused and has a predecessor. Returns whether it did.
+///
+/// This is always safe: the voter has acknowledged no request, and to the others it is a voter that lost its disk.
+pub(crate) async fn discard_unused_log<M: Member>(
+    member: &M,
+    folder: &Path,
+    groups: u32,
+) -> Result<bool, String> {
+    let mut superseded = Vec::new();
+    for group in 0..groups {
+        if member.lineage(group).await == Lineage::HasPredecessor {
+            superseded.push(group);
+        }
+    }
+    if superseded.is_empty() {
+        return Ok(false);
+    }
+    let deadline = Instant::now() + CLOSE_TIMEOUT;
+    let content = loop {
+        match File::open(folder) {
+            Ok(mut file) => break file.read()?,
+            Err(problem) if Instant::now() >= deadline => return Err(problem),
+            Err(_in_use) => sleep(CLOSE_CHECK_INTERVAL).await,
+        }
+    };
+    if !is_unused(&content) {
+        return Ok(false);
+    }
+    // Before the deletion, so that a crash in between repeats both.
+    for group in superseded {
+        member.trust_predecessor(group).await;
+    }
+    let path = folder.join(FILE);
+    std::fs::remove_file(&path).map_err(|error| format!("cannot delete {}: {error}", path.display()))?;
+    tracing::warn!(target: "thane::order", kind = "order_log_discarded", "discarded this voter's new and unused log, because other members remember an earlier one");
+    Ok(true)
+}
+
+/// Whether a disk has a log in which nothing was ever proposed.
+fn is_unused(content: &Content) -> bool {
+    let is_housekeeping = |row| match decode::<Entry>(row).map(|entry| entry.payload) {
+        Ok(EntryPayload::Blank | EntryPayload::Membership(_)) => true,
+        Ok(EntryPayload::Normal(command)) if matches!(&*command, LogCommand::Decide { own, .. } if !own.is_empty()) => {
+            false
+        }
+        // A member's first proposal only registers it.
+        Ok(EntryPayload::Normal(command)) => command.proposals().iter().all(|it| it.items.is_empty()),
+        Err(_) => false,
+    };
+    !content.log.is_empty()
+        && content.state.keys().all(|(_, name)| name != SNAPSHOT)
+        && content.log.values().all(is_housekeeping)
+}
