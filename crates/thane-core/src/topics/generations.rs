@@ -38,6 +38,8 @@ pub(super) struct Generations {
     all: Vec<Generation>,
     /// The ordinal of the next one.
     next: u32,
+    /// Whether the latest one belongs to this process, so that its clock is the current one.
+    is_running: bool,
 }
 
 /// The mark of a topic in cursors; never 0.
@@ -58,7 +60,10 @@ pub(super) fn position(cursor: &Cursor) -> u64 {
 impl Generations {
     /// Begins a generation, and returns its ordinal.
     pub(super) fn begin(&mut self, number: u32, clock: u64) -> u32 {
-        self.runs_at(clock);
+        // The last generation of an earlier process had a different clock, which may have been days behind.
+        if std::mem::replace(&mut self.is_running, true) {
+            self.runs_at(clock);
+        }
         let ordinal = self.next;
         self.next += 1;
         self.all.push(Generation { ordinal, number, began: clock, last: clock });
@@ -193,6 +198,24 @@ mod tests {
             (Generations::is_of(&first_form, 2), generations.generation_of(&first_form, 2)),
             (true, Some(0))
         );
+    }
+
+    #[test]
+    fn a_clock_that_is_corrected_between_two_runs_does_not_age_messages() {
+        const DAY: u64 = 86_400_000;
+        let mut before = Generations::default();
+        before.begin(7, DAY);
+        let mut bytes = Vec::new();
+        before.write(&mut Writer::rpc(&mut bytes));
+
+        let mut after = Generations::default();
+        after.restore(&mut Reader::new(&bytes)).unwrap();
+        after.restore_last(DAY + 5_000);
+        after.begin(8, 3 * DAY);
+        assert_eq!(after.age(0, DAY + 1_000), 4_000);
+        // A disk failure starts a generation within one process, whose running time does count.
+        after.begin(9, 3 * DAY + 500);
+        assert_eq!(after.age(0, DAY + 1_000), 4_500);
     }
 
     #[test]
