@@ -30,10 +30,13 @@ use crate::events::filter::EventFilter;
 use crate::events::hub::{News, Subscriber};
 use crate::troubles;
 pub(crate) use children::reap_orphans;
+use invoke::Payload;
 use lane::{Lane, Mark};
 
 /// Among the filters of a handler: it waits for no other.
 const OWN_LANE: &str = "own-lane";
+/// Among the filters of a handler: its standard input is the exact payload or value.
+const RAW_INPUT: &str = "raw-input";
 
 /// A handler as configured: `FILTER[,FILTER...]=SCRIPT` or `SCRIPT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +44,7 @@ pub(crate) struct HandlerSpec {
     filters: Vec<EventFilter>,
     script: Arc<str>,
     own_lane: bool,
+    payload: Payload,
 }
 
 /// A handler whose filter is none.
@@ -54,7 +58,7 @@ impl fmt::Display for InvalidHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "Invalid event script: Event '{}' invoking '{}'; an event is {}; {OWN_LANE} beside them lets the script wait for no other",
+            "Invalid event script: Event '{}' invoking '{}'; an event is {}; {OWN_LANE} beside them lets the script wait for no other, and {RAW_INPUT} passes it payloads without a trailing newline",
             self.filter,
             self.script,
             EventFilter::SYNTAX
@@ -70,10 +74,13 @@ impl HandlerSpec {
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidHandler> {
         let (filters, script) = text.split_once('=').unwrap_or(("", text));
         let own_lane = filters.split(',').any(|part| part == OWN_LANE);
-        let events: Vec<&str> = filters.split(',').filter(|part| *part != OWN_LANE).collect();
+        let is_raw = filters.split(',').any(|part| part == RAW_INPUT);
+        let payload = if is_raw { Payload::Exact } else { Payload::WithNewline };
+        let events: Vec<&str> =
+            filters.split(',').filter(|part| ![OWN_LANE, RAW_INPUT].contains(part)).collect();
         let filters = EventFilter::parse_list(&events.join(","))
             .map_err(|filter| InvalidHandler { filter, script: script.to_owned() })?;
-        Ok(Self { filters, script: script.into(), own_lane })
+        Ok(Self { filters, script: script.into(), own_lane, payload })
     }
 
     /// `TYPE:NAME` and the script, for each filter, as `stats` lists them.

@@ -12,6 +12,7 @@ pub(crate) mod near;
 mod packets;
 pub(crate) mod queues;
 pub(crate) mod recent_intents;
+pub(crate) mod search;
 pub(crate) mod send_rate;
 pub(crate) mod spread;
 pub(crate) mod streams;
@@ -89,6 +90,7 @@ pub(crate) struct Context {
     pub(crate) has_cluster: bool,
     /// Whether the driver has names to find others by.
     pub(crate) has_seeds: bool,
+    pub(crate) search: search::Search,
     pub(crate) fleet: Fleet,
     /// Members that went in this input. Queries do not wait for their answers any more.
     pub(crate) gone: Vec<Arc<str>>,
@@ -167,6 +169,7 @@ impl Context {
             mixed_packets: 0,
             has_cluster: false,
             has_seeds: false,
+            search: search::Search::default(),
             fleet: Fleet::default(),
             counters: Counters::default(),
             measurements: None,

@@ -10,6 +10,7 @@
 //!   deleted.
 //! * Changes travel by gossip until a [rule](crate::stop) ends it. Long values are fetched. Anti-entropy
 //!   repairs what gossip lost (`anti_entropy`): replicas compare hash trees of their keys.
+//! * A replica knows whether it is loading, current or stale (`freshness`).
 //! * With storage, replicas survive restarts (`persistence`).
 //!
 //! Applications write with [commands](command), and read through a [`View`].
@@ -19,6 +20,7 @@ pub mod command;
 mod contents;
 mod entry;
 mod execute;
+mod freshness;
 #[cfg(test)]
 mod golden;
 mod hash_tree;
@@ -34,12 +36,15 @@ mod watches;
 mod write;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
+use thane_wire::wire::{self, wire};
 
 use self::command::KvCommand;
 use self::contents::Contents;
 pub use self::entry::{Entry, Value};
+use self::freshness::PeerState;
 use self::identity::Identity;
 pub(crate) use self::messages::Digests;
 use self::replica::Replica;
@@ -63,6 +68,23 @@ mod timer {
 
     pub(super) const END: u64 = crate::replication::timer::OWN;
     pub(super) const IDENTITY: u64 = END + 1;
+    pub(super) const FRESHNESS: u64 = END + 2;
+}
+
+/// Commands of the driver. They are numbered apart from [`KvCommand`], which is a closed set.
+#[derive(Debug)]
+enum DriverCommand {
+    ExpectJoin { patience_ms: u64 },
+}
+
+wire! {
+    enum DriverCommand { 64 ExpectJoin { patience_ms } }
+}
+
+/// Encodes the command which announces that the application is about to join a cluster. The store is loading until
+/// that join has ended or `patience` has passed, as if the node had seeds.
+pub fn expect_join(patience: Duration) -> Bytes {
+    wire::encode(&DriverCommand::ExpectJoin { patience_ms: contents::milliseconds(patience) }).into()
 }
 
 /// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
@@ -124,7 +146,8 @@ impl Kv {
     pub fn start_from(&mut self, memory: &Memory) {
         *self.view.change() = memory.contents.clone();
         (self.replica.seen, self.replica.latest) = (memory.seen.clone(), memory.latest);
-        self.caught_up();
+        self.replica.anti_entropy.complete();
+        self.replica.judge.compared("", PeerState::Current);
     }
 
     /// Disables the detection of reused dots, to prove that a checker finds what is lost then.
@@ -147,6 +170,8 @@ impl Kv {
         contents.epoch = self.replica.epoch;
         self.replica.forget_oldest_writers(cx);
         self.replica.keep(cx, contents);
+        self.replica.review_comparisons(cx);
+        self.view.freshness.set(self.replica.judge.verdict());
         result
     }
 }
@@ -169,6 +194,7 @@ impl Layer for Kv {
             timer::ROUND => replica.round(cx),
             timer::DISK => replica.retry_disk(),
             timer::IDENTITY => replica.ask_for_fingerprints(cx, contents),
+            timer::FRESHNESS => replica.freshness_round(cx, contents),
             timer::END => {
                 replica.end(cx, contents);
                 Replica::schedule_expiry(cx, contents);
@@ -178,6 +204,12 @@ impl Layer for Kv {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        if let Ok(DriverCommand::ExpectJoin { patience_ms }) = wire::decode(&Bytes::copy_from_slice(command))
+        {
+            let deadline = cx.now() + Duration::from_millis(patience_ms);
+            cx.cx.search.seeds.begin(deadline);
+            return Ok(Bytes::new());
+        }
         execute_encoded::<KvCommand>(self, cx, command)
     }
 
@@ -187,9 +219,21 @@ impl Layer for Kv {
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
-        if matches!(event, Event::Joined(_)) {
-            self.replica.members_joined(cx);
+        match event {
+            Event::Joined(_) => {
+                self.replica.members_joined(cx);
+                self.replica.review_arrival(cx);
+            }
+            Event::Updated(_) => self.replica.review_arrival(cx),
+            Event::Left(_) => self.replica.review_departure(cx),
+            _ => self.replica.review_freshness(cx),
         }
+        self.view.freshness.set(self.replica.judge.verdict());
+    }
+
+    fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
+        self.replica.review_freshness(cx);
+        self.view.freshness.set(self.replica.judge.verdict());
     }
 
     fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {

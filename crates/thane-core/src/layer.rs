@@ -133,4 +133,8 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// A join has led to a member of another cell of the fleet.
     #[doc(hidden)]
     fn other_cell_met(&mut self, _cx: &mut LayerContext<'_>, _addr: SocketAddr) {}
+
+    /// The first search for the cluster has begun, advanced or ended.
+    #[doc(hidden)]
+    fn search_changed(&mut self, _cx: &mut LayerContext<'_>) {}
 }

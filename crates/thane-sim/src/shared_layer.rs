@@ -55,6 +55,10 @@ impl<L: Layer> Layer for SharedLayer<L> {
         self.lock().member_changed(cx, event);
     }
 
+    fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
+        self.lock().search_changed(cx);
+    }
+
     fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
         self.lock().talk(cx, stream, what);
     }

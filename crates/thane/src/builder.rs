@@ -223,6 +223,14 @@ impl Builder {
         self
     }
 
+    /// Announces that the application is about to call [`Node::join`] instead of using [`Builder::seeds`]. The store then
+    /// reports [`Freshness::Loading`](crate::Freshness::Loading) from the start, rather than claiming to be current and
+    /// empty. If the join fails or has not ended within `patience`, the store is stale until it reaches another member.
+    pub fn expect_join(mut self, patience: Duration) -> Self {
+        self.layers.join_patience = Some(patience);
+        self
+    }
+
     /// DNS servers for the names of members, instead of the system's: IP addresses, with a port if it is not 53, such as
     /// Consul's `127.0.0.1:8600`; at most 8. The first is asked first, the others if it does not help. They are not asked for names
     /// without a dot (`localhost`), and the system's hosts file and search domains do not count for the others.

@@ -41,14 +41,21 @@ pub use thane_core::kv::{Entry, Kind, Update, Value, limits};
 use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use crate::Error;
 use crate::driver::Told;
 use crate::node::Node;
 use crate::topics::now;
+use crate::{Error, Freshness};
 
 /// How long a write waits for a disk that does not answer.
 const DISK_MAX: Duration = Duration::from_secs(10);
+
+/// Maximum time that [`Kv::loaded`] waits. Consul holds a request equally long while it has no leader.
+pub const LOADING_WAIT_MAX: Duration = Duration::from_secs(7);
+/// The first and the longest interval at which it checks.
+const LOADING_CHECK_MIN: Duration = Duration::from_millis(1);
+const LOADING_CHECK_MAX: Duration = Duration::from_millis(50);
 
 /// What the handles of a node share to reach its store.
 #[derive(Debug, Clone)]
@@ -115,6 +122,50 @@ impl Node {
 }
 
 impl Kv {
+    /// Returns whether the local replica is loading, current or stale. This takes no lock.
+    ///
+    /// * `Loading` lasts from the start until the first copy from another member is complete. A node without
+    ///   [seeds](crate::Builder::seeds) is `Current` until it meets another replica.
+    /// * `Stale` means that the seeds were unreachable, or that this member has lost at least half of the replicas
+    ///   in one outage. It ends with the next completed comparison after the partition has healed.
+    ///
+    /// Reads and writes work in every state. Call [`Kv::loaded`] first if a missing key would be misleading.
+    pub fn freshness(&self) -> Freshness {
+        self.store().view.freshness(self.node.now())
+    }
+
+    /// Waits until the local replica is no longer loading, for at most [`LOADING_WAIT_MAX`].
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the node has stopped.
+    pub async fn loaded(&self) -> Result<(), Error> {
+        let (mut deadline, mut pause) = (None, LOADING_CHECK_MIN);
+        while !self.freshness().is_loaded() {
+            let now = Instant::now();
+            if now >= *deadline.get_or_insert(now + LOADING_WAIT_MAX) {
+                return Err(self.still_loading());
+            }
+            self.node.pause_until(now + pause).await.ok_or(CommandError::Stopped)?;
+            pause = (pause * 2).min(LOADING_CHECK_MAX);
+        }
+        Ok(())
+    }
+
+    /// Like [`Kv::loaded`], but does not wait.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) while the local replica is loading.
+    pub fn ensure_loaded(&self) -> Result<(), Error> {
+        if self.freshness().is_loaded() { Ok(()) } else { Err(self.still_loading()) }
+    }
+
+    fn still_loading(&self) -> Error {
+        let (store, member) = (if self.is_shared { "shared store" } else { "store" }, self.node.name());
+        Error::unavailable(format!(
+            "the {store} is still loading on {member}, so its keys may be incomplete; retry shortly, or use another agent"
+        ))
+    }
+
     /// The value of a key.
     pub fn get(&self, key: &str) -> Option<Entry> {
         self.store().view.get(key)

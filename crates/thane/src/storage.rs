@@ -157,6 +157,11 @@ pub(crate) fn begin(
             tell(KvCommand::Keep)?;
         }
     }
+    let store =
+        if has_kv { Some(kv::NUMBER) } else { core.config().cell.as_ref().map(|_| kv::SHARED_NUMBER) };
+    if let (Some(layer), Some(patience)) = (store, layers.join_patience) {
+        tell(&mut core, Input::Layer { layer, command: kv::expect_join(patience) })?;
+    }
     Ok(Begun { core, view, shared, services: directory, keep: layers.keep, storage })
 }
 

@@ -31,6 +31,10 @@ use crate::rpc_server::RpcServer;
 
 /// Room that the leave's time limit has beyond what the node itself may take.
 const LEAVE_MARGIN: Duration = Duration::from_secs(2);
+/// Maximum time that the store waits for the first attempt to join, before it serves its local copy.
+const JOIN_PATIENCE: Duration = Duration::from_secs(15);
+/// The same for multicast DNS, where the lack of a response is the only sign that there is no other agent.
+const DISCOVERY_PATIENCE: Duration = Duration::from_secs(1);
 
 /// An agent that is up, and what keeps it so.
 pub(super) struct Running {
@@ -122,7 +126,7 @@ pub(super) async fn start(
     agent.hub.subscribe(Timing::Coalesced, Arc::clone(&handlers) as _);
     let mut followed: Followed = Followed::default();
     followed.follow(&HandlerSpec::topics(&settings.handlers), &agent.node, &agent.hub);
-    let mut watched: Watched = Watched::default();
+    let mut watched = Watched::new(settings.data_dir.as_deref());
     watched.watch(&HandlerSpec::keys(&settings.handlers), &agent.node, &agent.hub);
     let mut delivery = JoinSet::new();
     let (own_name, catalog) = (agent.node.name().to_owned(), agent.node.services().catalog().clone());
@@ -312,6 +316,11 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
     if settings.has_cell() && !settings.replay_on_join {
         // From the first moment on, so that an early command to all cells waits for the fleet.
         builder = builder.seeds(settings.start_join.iter().chain(&settings.retry_join));
+    }
+    if !(settings.start_join.is_empty() && settings.retry_join.is_empty()) {
+        builder = builder.expect_join(JOIN_PATIENCE);
+    } else if settings.discovery.is_some() {
+        builder = builder.expect_join(DISCOVERY_PATIENCE);
     }
     let broadcast_timeout = settings.broadcast_timeout;
     let tuning = settings.tuning.clone();

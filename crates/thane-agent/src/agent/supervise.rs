@@ -411,7 +411,16 @@ impl Supervisor<'_> {
 
     async fn stop(self) {
         let Running {
-            agent, mut server, mut events, discovery, handlers, mut lanes, order, followed, ..
+            agent,
+            mut server,
+            mut events,
+            discovery,
+            handlers,
+            mut lanes,
+            order,
+            followed,
+            watched,
+            ..
         } = self.running;
         // No more joins and no more events for handlers from now on.
         drop((discovery, handlers, followed));
@@ -433,6 +442,7 @@ impl Supervisor<'_> {
                 warn!(target: "agent", "Handlers are still running, and nobody waits for them any longer");
             }
         }
+        watched.stop().await;
         // Scripts that have a time limit end here; the others outlive the agent, as with Serf.
         lanes.shutdown().await;
         info!(target: "agent", "shutdown complete");

@@ -33,7 +33,10 @@ pub(crate) enum View {
     Cluster,
     /// Topics, the members' signing keys, and the voters.
     Topics,
+    /// The keys of a store.
     Store(Store),
+    /// The status of a store, which is available while its keys are loading.
+    StoreStatus(Store),
     /// Consistent keys, sessions and locks.
     ConsistentKeys,
     /// Services and their checks.
@@ -126,17 +129,20 @@ impl Backend {
             View::ConsistentKeys if !self.layers().await?.has_topics => {
                 "this agent has no consistent keys: it runs with disable_topics"
             }
-            View::Store(Store::Own) if !self.layers().await?.has_store => {
+            View::Store(Store::Own) | View::StoreStatus(Store::Own) if !self.layers().await?.has_store => {
                 "this agent has no store: it runs with disable_kv"
             }
-            View::Store(Store::Shared) if !has_cell => "this member has no cell, and so no shared keys",
+            View::Store(Store::Shared) | View::StoreStatus(Store::Shared) if !has_cell => {
+                "this member has no cell, and so no shared keys"
+            }
+            View::Store(store) => return store.of(node).loaded().await,
             View::Cells if !has_cell => "this agent has no cell: start it with -cell",
             View::Catalog => return self.agent.registry().map(drop),
             View::ConsistentKeys if consistency == Consistency::Linearizable => {
                 // Boxed, so that the futures of all other operations stay small.
                 return Box::pin(consistent::catch_up(node)).await;
             }
-            View::Cluster | View::Topics | View::Store(_) | View::ConsistentKeys | View::Cells => {
+            View::Cluster | View::Topics | View::StoreStatus(_) | View::ConsistentKeys | View::Cells => {
                 return Ok(());
             }
         };

@@ -31,12 +31,20 @@ const WATCHES_MAX: usize = 64;
 pub(crate) trait StoreOperation: Send {
     type Output: Send;
 
+    /// Whether it has to wait until the store has loaded. Writes do too: a deletion, a counter or a
+    /// compare-and-set acts on the keys that are present.
+    const NEEDS_KEYS: bool = true;
+
     fn apply(self, kv: Kv, cx: Context<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+}
+
+const fn view<O: StoreOperation>(store: Store) -> View {
+    if O::NEEDS_KEYS { View::Store(store) } else { View::StoreStatus(store) }
 }
 
 impl<O: StoreOperation> Operation for O {
     type Output = O::Output;
-    const VIEW: View = View::Store(Store::Own);
+    const VIEW: View = view::<O>(Store::Own);
 
     async fn run(self, cx: Context<'_>) -> Result<O::Output, Error> {
         self.apply(cx.node().kv(), cx).await
@@ -45,7 +53,7 @@ impl<O: StoreOperation> Operation for O {
 
 impl<O: StoreOperation> Operation for Shared<O> {
     type Output = O::Output;
-    const VIEW: View = View::Store(Store::Shared);
+    const VIEW: View = view::<O>(Store::Shared);
 
     async fn run(self, cx: Context<'_>) -> Result<O::Output, Error> {
         self.0.apply(cx.node().shared(), cx).await
@@ -129,6 +137,7 @@ impl StoreOperation for WatchKeys {
 
 impl StoreOperation for KeysStatus {
     type Output = BTreeMap<String, String>;
+    const NEEDS_KEYS: bool = false;
 
     async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Self::Output, Error> {
         Ok(numbers(&kv.status().await?))

@@ -1,24 +1,14 @@
 //! Keys of the store in the form of clients, and their changes for handlers.
-//!
-//! Each pattern that a handler names has a task that watches it. A handler runs for each key that changes, but not
-//! for keys that the agent has or copies when it starts. If a key changes often, the handler gets its latest state.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+mod handled;
+mod watched;
 
 use bytes::Bytes;
 use thane::Node;
-use thane::kv::{Entry, Update, Value, Watch};
+use thane::kv::{Entry, Value};
 use thane_wire::rpc::{KeyEntry, KeyValue};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::{AbortHandle, JoinSet};
-use tracing::warn;
 
-use super::event::AgentEvent;
-use super::hub::{Hub, News, Timing};
-
-/// Changes of one pattern that wait for scripts.
-const WAITING_MAX: usize = 64;
+pub(crate) use self::watched::{KeyChange, Watched};
 
 /// One of the two instances of the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,86 +93,10 @@ pub(crate) fn matches(pattern: &str, key: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == key, |prefix: &str| key.starts_with(prefix))
 }
 
-/// A key that has changed, on its way to scripts.
-#[derive(Debug, Clone)]
-pub(crate) struct KeyChange {
-    pub(crate) key: Arc<str>,
-    /// The pattern that was watched.
-    pub(crate) pattern: Arc<str>,
-    /// The present value; `None` if the key was deleted.
-    pub(crate) value: Option<KeyValue>,
-    /// Given back when all scripts are done with it.
-    _place: Arc<OwnedSemaphorePermit>,
-}
-
-impl PartialEq for KeyChange {
-    fn eq(&self, other: &Self) -> bool {
-        (&self.key, &self.pattern, &self.value) == (&other.key, &other.pattern, &other.value)
-    }
-}
-
-/// The patterns that are watched for handlers. Their tasks end with this.
-#[derive(Debug, Default)]
-pub(crate) struct Watched {
-    tasks: JoinSet<()>,
-    by_pattern: BTreeMap<String, AbortHandle>,
-}
-
-impl Watched {
-    /// Watches these patterns from now on, and no others. Those that were watched before go on.
-    pub(crate) fn watch(&mut self, patterns: &BTreeSet<String>, node: &Node, hub: &Arc<Hub>) {
-        self.by_pattern.retain(|pattern: &String, task: &mut AbortHandle| {
-            let goes_on: bool = patterns.contains(pattern);
-            if !goes_on {
-                task.abort();
-            }
-            goes_on
-        });
-        for pattern in
-            patterns.iter().filter(|it: &&String| !self.by_pattern.contains_key(*it)).collect::<Vec<_>>()
-        {
-            let (store, keys) = Store::split(pattern);
-            match store.of(node).watch_changes(keys.trim_end_matches('*')) {
-                Ok(watch) => {
-                    let follows = follow(pattern.as_str().into(), watch, store.of(node), Arc::clone(hub));
-                    self.by_pattern.insert(pattern.clone(), self.tasks.spawn(follows));
-                }
-                Err(refused) => {
-                    warn!(target: "agent", "The handler of {pattern} will never run: {refused}");
-                }
-            }
-        }
-        while self.tasks.try_join_next().is_some() {}
-    }
-}
-
-/// Passes each changed key to the hub, as long as the node runs.
-async fn follow(pattern: Arc<str>, mut watch: Watch, kv: thane::kv::Kv, hub: Arc<Hub>) {
-    let (store, keys) = Store::split(&pattern);
-    if kv.status().await.is_err() {
-        let why = if store == Store::Shared { "this agent has no cell" } else { "disable_kv is set" };
-        warn!(target: "agent", "The handler of {pattern} will never run: {why}");
-        return;
-    }
-    let places: Arc<Semaphore> = Arc::new(Semaphore::new(WAITING_MAX));
-    loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-        let (key, value): (Arc<str>, Option<KeyValue>) = match watch.next().await {
-            None => return,
-            Some(Update::Complete | Update::Again) => continue,
-            Some(Update::Is(it)) => (Arc::clone(&it.key), Some(entry(&it).value)),
-            Some(Update::Gone(key)) => (key, None),
-        };
-        if matches(keys, &key) {
-            let change: KeyChange =
-                KeyChange { key, pattern: Arc::clone(&pattern), value, _place: Arc::new(place) };
-            hub.tell(&News::new(AgentEvent::Key(change)), Timing::Coalesced);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     #[test]

@@ -58,6 +58,14 @@ pub(super) enum Run {
     OutOfTime,
 }
 
+/// How a script receives a payload or a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Payload {
+    /// Terminated by a newline unless it is empty, as in Serf, so that a shell's `read` accepts it.
+    WithNewline,
+    Exact,
+}
+
 /// Runs a script for an event, and logs the result. With a `limit`, the script and all processes with its output are
 /// ended after that time, and its output is not used.
 ///
@@ -66,13 +74,14 @@ pub(super) enum Run {
 pub(super) async fn run(
     script: &str,
     event: &AgentEvent,
+    payload: Payload,
     own_name: &str,
     own_tags: &Tags,
     limit: Option<Duration>,
 ) -> Run {
     let mut command = Command::new("/bin/sh");
     command.arg("-c").arg(script).envs(environment(event, own_name, own_tags));
-    let input = standard_input(event);
+    let input = standard_input(event, payload);
     let run = run_command(command, &input, limit);
     tokio::pin!(run);
     let ended = match timeout(SLOW, &mut run).await {
@@ -356,15 +365,19 @@ fn tag_variable(key: &str) -> String {
 }
 
 /// The standard input of a script: a line for each member, or the payload of a user event or a query.
-fn standard_input(event: &AgentEvent) -> Vec<u8> {
+fn standard_input(event: &AgentEvent, payload: Payload) -> Vec<u8> {
+    let input = match payload {
+        Payload::WithNewline => with_newline,
+        Payload::Exact => <[u8]>::to_vec,
+    };
     match event {
         AgentEvent::Members { members, .. } => {
             members.iter().map(member_line).collect::<String>().into_bytes()
         }
-        AgentEvent::User(user) => with_newline(&user.payload),
-        AgentEvent::Query(query) => with_newline(&query.payload),
-        AgentEvent::Message(message) => with_newline(&message.payload),
-        AgentEvent::Key(change) => with_newline(&change.value.as_ref().map(shown).unwrap_or_default()),
+        AgentEvent::User(user) => input(&user.payload),
+        AgentEvent::Query(query) => input(&query.payload),
+        AgentEvent::Message(message) => input(&message.payload),
+        AgentEvent::Key(change) => input(&change.value.as_ref().map(shown).unwrap_or_default()),
     }
 }
 
@@ -447,7 +460,7 @@ mod tests {
             member("gamma", "127.0.0.1", &[]),
         ];
         let event = AgentEvent::Members { event: EventName::MemberJoin, members, by: None };
-        let lines = String::from_utf8(standard_input(&event)).unwrap();
+        let lines = String::from_utf8(standard_input(&event, Payload::WithNewline)).unwrap();
         assert_eq!(
             lines,
             "be ta\t127.0.0.1\td\\tb\tcomma=a,b=c\\,note=line1\\nline2\\tx,role=d\\tb\ngamma\t127.0.0.1\t\t\n"
@@ -463,7 +476,8 @@ mod tests {
             (b"a\tb\nc", b"a\tb\nc\n"),
             (b"\0\xff", b"\0\xff\n"),
         ] {
-            assert_eq!(standard_input(&user(payload)), input);
+            assert_eq!(standard_input(&user(payload), Payload::WithNewline), input);
+            assert_eq!(standard_input(&user(payload), Payload::Exact), payload);
         }
     }
 

@@ -203,19 +203,23 @@ impl Runner {
             for spec in &*specs {
                 // Each filter is a handler of its own: an event that passes two runs the script twice, as in Serf.
                 for _match in spec.filters.iter().filter(|filter| event.passes(filter)) {
-                    self.run_script(&spec.script, &event).await;
+                    self.run_script(spec, &event).await;
                 }
+            }
+            if let AgentEvent::Key(change) = &*event {
+                change.handler_ran();
             }
         }
     }
 
-    async fn run_script(&mut self, script: &Arc<str>, event: &AgentEvent) {
+    async fn run_script(&mut self, spec: &HandlerSpec, event: &AgentEvent) {
+        let script = &spec.script;
         let own_tags = self.node.tags().await;
         let limit = *self.limit.borrow_and_update();
         *self.load.running() = Some(Arc::clone(script));
         let start = Instant::now();
         let ended = {
-            let run = invoke::run(script, event, self.node.name(), &own_tags, limit);
+            let run = invoke::run(script, event, spec.payload, self.node.name(), &own_tags, limit);
             let too_late = out_of_new_time(self.limit.clone());
             tokio::pin!(run, too_late);
             let mut looks = interval_at((start + NOTICE_INTERVAL).into(), NOTICE_INTERVAL);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use crate::handlers::Scratch;
 use crate::harness::{Agent, DEADLINE};
 use crate::topics::agent;
+use crate::topics_kept::Folder;
 
 /// How often an agent is killed while so many write to it.
 const KILLS: u64 = 10;
@@ -227,4 +228,63 @@ fn a_write_can_ask_that_nobody_was_faster() {
     wait_for(&agent, &["list"], "lock\n");
     let (code, _, text): (i32, String, String) = kv(&agent, &["count", "lock"]);
     assert!(code == 1 && text.contains("is a value and no counter"), "{text}");
+}
+
+#[test]
+fn a_handler_runs_for_the_changes_that_its_agent_missed_and_for_no_others() {
+    let (handled, data) = (Scratch::new("kv-missed"), Folder::new("kv-missed"));
+    let script = format!(
+        "-event-handler=kv:config/*=echo \"$SERF_KV_ACTION $SERF_KV_KEY $(cat)\" >> {}",
+        handled.path()
+    );
+    let first = agent("first", None, &[]);
+    for key in ["config/changed", "config/deleted", "config/same"] {
+        assert_eq!(kv(&first, &["put", key, "old"]), done(""));
+    }
+    let second = agent("second", Some(&first), &[&script, &data.flag()]);
+    assert_eq!(kv(&second, &["put", "config/live", "1"]), done(""));
+    handled.wait_for("config/live");
+    assert!(crate::topics::thane(&second, &["leave"]).0);
+    second.wait();
+    for words in [
+        &["put", "config/changed", "new"][..],
+        &["put", "config/added", "new"],
+        &["delete", "config/deleted"],
+    ] {
+        assert_eq!(kv(&first, words), done(""));
+    }
+    let second = agent("second", Some(&first), &[&script, &data.flag()]);
+    handled.wait_for("delete");
+    assert_eq!(kv(&second, &["put", "config/last", "1"]), done(""));
+    assert_eq!(
+        handled.wait_for("config/last").lines().collect::<Vec<_>>(),
+        [
+            "put config/live 1",
+            "put config/added new",
+            "put config/changed new",
+            "delete config/deleted ",
+            "put config/last 1"
+        ]
+    );
+}
+
+#[test]
+fn a_handler_can_ask_for_the_exact_bytes() {
+    let handled = Scratch::new("kv-raw");
+    let script = format!("-event-handler=raw-input,kv:key=(cat; echo '|') >> {}", handled.path());
+    let agent = agent("first", None, &[&script]);
+    assert_eq!(kv(&agent, &["put", "key", "value"]), done(""));
+    assert_eq!(handled.wait_for("|"), "value|\n");
+}
+
+#[test]
+fn keys_are_unavailable_until_the_agent_has_tried_its_seeds() {
+    // The seed accepts the connection and never responds.
+    let seed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let agent = agent("first", None, &[&format!("-retry-join={}", seed.local_addr().unwrap())]);
+    assert!(kv(&agent, &["status", "-format=json"]).1.contains("\"complete\": false"));
+    let (code, _, error) = kv(&agent, &["list"]);
+    assert!(code != 0 && error.contains("still loading"), "{code}: {error}");
+    drop(seed);
+    assert_eq!(kv(&agent, &["put", "key", "value"]), done(""));
 }

@@ -10,14 +10,14 @@ use crate::harness::{Agent, DEADLINE};
 use crate::topics::{agent, thane, wait_for_topic};
 
 /// A folder of an agent's own, gone with the test.
-struct Folder(PathBuf);
+pub(crate) struct Folder(PathBuf);
 
 impl Folder {
-    fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         Self(std::env::temp_dir().join(format!("thane-kept-{}-{name}", std::process::id())))
     }
 
-    fn flag(&self) -> String {
+    pub(crate) fn flag(&self) -> String {
         format!("-data-dir={}", self.0.display())
     }
 }

@@ -127,7 +127,9 @@ impl Cells {
         stream: StreamId,
         reply: Option<Message>,
     ) {
-        match (self.federation.greetings.remove(&stream), reply) {
+        let intent = self.federation.greetings.remove(&stream);
+        cx.fleet().has_looked_up_cell |= matches!(intent, Some(Intent::LookUp)) && reply.is_some();
+        match (intent, reply) {
             (Some(Intent::LookUp), Some(Message::Summary(text))) => {
                 heal(cx, &Summary::parse(text.as_bytes()).unwrap_or_default());
             }
@@ -140,7 +142,7 @@ impl Cells {
                     cx.hand_over(stream, kv::SHARED_NUMBER);
                     return store(cx, |kv, cx| kv.open_session(cx, stream, &cell));
                 }
-                store(cx, |kv, _| kv.caught_up());
+                store(cx, |kv, cx| kv.caught_up(cx, &cell));
             }
             (_, Some(Message::Refused(reason))) => {
                 cx.notice(Level::Info, Subsystem::Serf, "cell_refuses", || {

@@ -18,6 +18,8 @@ pub(crate) struct Fleet {
     pub(crate) withholds_gossip: bool,
     /// A seed or a join has led to another cell of the fleet.
     pub(crate) has_met_other_cell: bool,
+    /// That cell has responded to the request for the contacts of the local cell.
+    pub(crate) has_looked_up_cell: bool,
     /// This member has found or founded its cell, and has the directory.
     pub(crate) is_placed: bool,
     /// Requests of the layer, which the node carries out at the end of the input.
@@ -61,5 +63,12 @@ impl Context {
         if self.config.cell.is_some() {
             self.fleet.quarantine_until = self.now + self.config.gossip_to_the_dead_time * 2;
         }
+    }
+}
+
+impl Fleet {
+    /// Whether a join that the layer of cells has requested is pending.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.joining.is_some() || self.errands.iter().any(|errand| matches!(errand, Errand::Join(_)))
     }
 }

@@ -13,10 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::contents::{Contents, hash_of};
+use super::freshness::PeerState;
 use super::hash_tree::HashRange;
 use super::limits::{FETCHES_MAX, LISTED_MAX, TURN_BYTES_MAX};
 use super::messages::{self, ChangeId, Digests, Message, Part, SHORT, WriteRef};
-use super::replica::{Replica, send_part};
+use super::replica::Replica;
 use super::timer;
 use super::write::{Dot, Write};
 use crate::interval_set::IntervalSet;
@@ -92,6 +93,8 @@ struct Session {
     fruitless: u32,
     /// Paused until the disk has caught up.
     rests: bool,
+    /// The state of the other side at its first reply.
+    peer_state: Option<PeerState>,
 }
 
 #[derive(Debug, Default)]
@@ -190,44 +193,63 @@ impl Replica {
         if self.anti_entropy.schedule.is_due(cx.now()) {
             let asked = if self.anti_entropy.is_complete { cx.choose(1) } else { cx.choose_near(1) };
             match asked.first() {
-                Some(other) => {
-                    let mut question = Message::by(&cx.own_name());
-                    self.identity.compares();
-                    question.push(&Part::Compare(self.digests(contents)));
-                    if let Some(sample) = self.identity.sample(cx) {
-                        question.push(&sample);
-                    }
-                    // If that member has gone, the next round asks another one.
-                    _ = cx.send(other, &question.into_bytes());
-                }
+                Some(other) => self.send_digests(cx, contents, other),
                 None => self.anti_entropy.schedule.stop(),
             }
         }
         self.anti_entropy.schedule.schedule(cx);
     }
 
+    pub(super) fn send_digests(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, to: &str) {
+        let mut question = Message::by(&cx.own_name());
+        self.identity.compares();
+        question.push(&Part::Compare(self.digests(contents)));
+        if let Some(sample) = self.identity.sample(cx) {
+            question.push(&sample);
+        }
+        self.report_state(&mut question);
+        // If that member has gone, the next round asks another one.
+        _ = cx.send(to, &question.into_bytes());
+    }
+
     pub(super) fn handle_compare(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &Contents,
-        by: &str,
+        (by, state): (&str, PeerState),
         theirs: Digests,
     ) {
         let ours = self.digests(contents);
-        if theirs == ours {
-            send_part(cx, by, &Part::Same);
+        let result = if theirs == ours {
             self.identity.compares();
-            self.is_same();
+            self.is_same(by, state);
+            Part::Same
         } else if theirs == Digests::default() {
             // It is empty, and copies everything at its own pace.
-            send_part(cx, by, &Part::Differ(ours));
+            self.judge.compared(by, PeerState::Behind);
+            Part::Differ(ours)
+        } else if state == PeerState::Behind {
+            // Only the side that opens a session learns that it has caught up.
+            Part::Differ(ours)
         } else {
-            self.begin(cx, contents, by, theirs);
-        }
+            return self.begin(cx, contents, by, theirs);
+        };
+        let mut reply = Message::by(&cx.own_name());
+        reply.push(&result);
+        self.report_state(&mut reply);
+        // The other side asks again if the reply is lost.
+        _ = cx.send(by, &reply.into_bytes());
+    }
+
+    /// Whether a full comparison with a member of this cluster is in progress.
+    pub(super) fn is_comparing(&self) -> bool {
+        let mut sessions = self.anti_entropy.sessions.iter();
+        sessions.any(|(stream, it)| it.about == Purpose::All && !self.imports.is_from_other_cell(*stream))
     }
 
     /// Another replica has the same digests.
-    pub(super) fn is_same(&mut self) {
+    pub(super) fn is_same(&mut self, peer: &str, state: PeerState) {
+        self.judge.compared(peer, state);
         self.anti_entropy.schedule.matched();
         (self.anti_entropy.differs, self.anti_entropy.without_vector) = (None, 0);
         self.anti_entropy.is_complete = true;
@@ -242,8 +264,10 @@ impl Replica {
         heard: Option<&[u8]>,
     ) -> Option<Vec<u8>> {
         let heard = heard.map(messages::read);
-        if let Some(Ok((_, parts))) = &heard {
+        let mut state = PeerState::Current;
+        if let Some(Ok((by, parts))) = &heard {
             self.check_identity(cx, contents, parts);
+            state = self.peer_state(by, parts);
         }
         let ours = self.digests(contents);
         let mut aside = None;
@@ -257,7 +281,7 @@ impl Replica {
                 Part::Compare(_) if self.objects(&parts, &mut aside) => Part::Differ(ours),
                 Part::Compare(theirs) if *theirs == ours => {
                     self.identity.compares();
-                    self.is_same();
+                    self.is_same(by, state);
                     Part::Same
                 }
                 Part::Compare(_) => Part::Differ(ours),
@@ -266,7 +290,7 @@ impl Replica {
                     return None;
                 }
                 Part::Same => {
-                    self.is_same();
+                    self.is_same(by, state);
                     return None;
                 }
                 _ => return None,
@@ -281,6 +305,8 @@ impl Replica {
         if let Some(aside) = &aside {
             message.push(aside);
         }
+        self.review_comparisons(cx);
+        self.report_state(&mut message);
         Some(message.into_bytes())
     }
 
@@ -304,9 +330,7 @@ impl Replica {
         theirs: Digests,
     ) {
         self.anti_entropy.differs.get_or_insert(cx.now());
-        let mut sessions = self.anti_entropy.sessions.iter();
-        if sessions.any(|(stream, it)| it.about == Purpose::All && !self.imports.is_from_other_cell(*stream))
-        {
+        if self.is_comparing() {
             return;
         }
         let wants_vector = theirs.contents == contents.digest()
@@ -372,6 +396,7 @@ impl Replica {
     ) {
         let mut session = Session::new(with, about, todo);
         session.write_next(contents, &mut first);
+        self.report_state(&mut first);
         // If the member has gone or has too many sessions, another one is asked later.
         if let Ok(stream) = cx.open(with, &first.into_bytes()) {
             self.anti_entropy.sessions.insert(stream, session);
@@ -422,6 +447,10 @@ impl Replica {
         if session.about == Purpose::Identity {
             self.handle_fingerprints(cx, contents, &session.with, &parts);
             return None;
+        }
+        if session.about == Purpose::All && session.peer_state.is_none() {
+            session.peer_state = Some(self.peer_state(&session.with, &parts));
+            self.judge.copy_began();
         }
         let (before, left) = (contents.digest(), session.wanted.len() + session.todo.len());
         for part in parts {
@@ -509,6 +538,7 @@ impl Replica {
         if session.about != Purpose::All {
             return;
         }
+        self.judge.compared(&session.with, session.peer_state.unwrap_or(PeerState::Behind));
         let has_all = !self.leaves_out;
         // The writes that were left out may be those of a session that still runs.
         self.leaves_out &= self.anti_entropy.sessions.values().any(|other| other.about == Purpose::All);
@@ -537,11 +567,12 @@ impl Replica {
         contents: &mut Contents,
         said: &[u8],
     ) -> Option<Vec<u8>> {
-        let Ok((_, parts)) = messages::read(said) else {
+        let Ok((by, parts)) = messages::read(said) else {
             drop_malformed(cx);
             return None;
         };
         self.check_identity(cx, contents, &parts);
+        self.peer_state(by, &parts);
         let mut message = Message::by(&cx.own_name());
         let mut steps = VecDeque::new();
         for part in parts {
@@ -589,6 +620,7 @@ impl Replica {
         if !offered.is_empty() {
             message.push(&Part::Offer(offered));
         }
+        self.report_state(&mut message);
         Some(message.into_bytes())
     }
 
@@ -703,6 +735,7 @@ impl Session {
             to_come: 0,
             fruitless: 0,
             rests: false,
+            peer_state: None,
         }
     }
 

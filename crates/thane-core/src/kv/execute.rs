@@ -8,6 +8,7 @@ use super::Kv;
 use super::command::{Action, Edit, KvAnswer, KvCommand, Status};
 use super::contents::{Contents, milliseconds};
 use super::entry::version;
+use super::freshness::Verdict;
 use super::limits::{COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PARTS_MAX, WRITE_COST};
 use super::messages::{Change, is_key};
 use super::replica::Replica;
@@ -50,6 +51,7 @@ impl Replica {
                 KvAnswer::Done
             }
             KvCommand::Restore { rows } => {
+                self.judge.has_own_data |= !rows.is_empty();
                 self.restore(cx, contents, &rows).map_err(Error::internal)?;
                 KvAnswer::Done
             }
@@ -74,7 +76,7 @@ impl Replica {
             writers: self.seen.writers() as u64,
             watches: contents.watches.len() as u64,
             spreading: self.rumors.len() as u64,
-            is_complete: self.anti_entropy.is_complete(cx),
+            is_complete: self.anti_entropy.is_complete(cx) && self.judge.verdict() != Verdict::Loading,
             to_come: self.anti_entropy.to_come(),
             differs: self.anti_entropy.differs(cx.now()).as_secs(),
             is_kept: self.persistence.is_well(),
@@ -275,6 +277,7 @@ impl Replica {
                 mix(random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)) >> 16;
             self.identity.author.writer = day.min(u64::from(u16::MAX)) << 48 | chance;
         }
+        self.judge.has_own_data = true;
         let author = &mut self.identity.author;
         author.last += 1;
         Dot { writer: author.writer, number: author.last }

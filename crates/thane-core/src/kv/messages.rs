@@ -75,6 +75,8 @@ pub(crate) enum Part {
     Fingerprints { writer: u64, prints: Vec<(u64, u64)> },
     /// Fingerprints of a writer's writes, as the sender knows them.
     Known { writer: u64, prints: Vec<(u64, u64)> },
+    /// The sender is loading or stale. Without data of its own, it has only copied from other members.
+    Behind { has_own_data: bool },
     // ---- in sessions ----
     /// Hashes of the parts of the version vector. The reply has the parts that differ.
     VersionVectorHashes(Vec<u64>),
@@ -124,7 +126,8 @@ wire! {
         16 Writes { key: Key, writes: Unbounded, left: Last<Unbounded> },
         17 Differ(digests),
         18 Fingerprints { writer, prints: Flat<2> },
-        19 Known { writer, prints: Flat<2> }
+        19 Known { writer, prints: Flat<2> },
+        20 Behind { has_own_data }
     }
 }
 
@@ -286,6 +289,7 @@ mod tests {
         };
         let parts = vec![
             change(Some(write.clone()), &[], &[]),
+            Part::Behind { has_own_data: true },
             change(None, &[dot, dot], &[]),
             change(None, &[dot, dot], &[0, u32::MAX]),
             Part::Notice { hops: 1, id, hash: None },

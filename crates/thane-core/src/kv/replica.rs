@@ -10,6 +10,7 @@ use thane_wire::wire;
 
 use super::anti_entropy::AntiEntropy;
 use super::contents::{Contents, hash_of, milliseconds};
+use super::freshness::Judge;
 use super::identity::{Identity, print_of, short};
 use super::limits::WRITERS_MAX;
 use super::messages::{self, Change, ChangeId, Digests, Message, Part};
@@ -68,6 +69,7 @@ pub(super) struct Replica {
     pub(super) epoch: u64,
     pub(super) rumors: Rumors<News>,
     pub(super) anti_entropy: AntiEntropy,
+    pub(super) judge: Judge,
     pub(super) persistence: Persistence,
     /// Some writes were refused since the store is full.
     pub(super) leaves_out: bool,
@@ -380,6 +382,7 @@ impl Replica {
     ) -> Heard {
         let Ok((by, parts)) = messages::read(message) else { return Heard::Malformed };
         self.check_identity(cx, contents, &parts);
+        let state = self.peer_state(by, &parts);
         for part in parts {
             match part {
                 Part::Change { hops, change } => {
@@ -396,15 +399,15 @@ impl Replica {
                         send_part(cx, by, &part);
                     }
                 }
-                Part::Compare(theirs) => self.handle_compare(cx, contents, by, theirs),
+                Part::Compare(theirs) => self.handle_compare(cx, contents, (by, state), theirs),
                 Part::Differ(theirs) => self.begin(cx, contents, by, theirs),
-                Part::Same => self.is_same(),
+                Part::Same => self.is_same(by, state),
                 Part::Fingerprints { writer, prints } => {
                     if let Some(objection) = self.identity.objection(writer, &prints) {
                         send_part(cx, by, &objection);
                     }
                 }
-                Part::Known { .. } => {}
+                Part::Known { .. } | Part::Behind { .. } => {}
                 _ => return Heard::Malformed,
             }
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::command::Action;
+use super::freshness::PeerState;
 use super::limits::{BYTES_MAX, KEYS_MAX, VALUE_BYTES_MAX};
 use super::limits::{SHARED_BYTES_MAX, SHARED_KEYS_MAX, SHARED_VALUE_BYTES_MAX};
 use super::messages::{Change, Digests};
@@ -133,9 +134,10 @@ impl Kv {
         !self.replica.anti_entropy.is_new()
     }
 
-    /// Another replica has the same contents.
-    pub(crate) fn caught_up(&mut self) {
+    /// A replica in this cell of the fleet has the same contents.
+    pub(crate) fn caught_up(&mut self, cx: &mut LayerContext<'_>, cell: &str) {
         self.replica.anti_entropy.complete();
+        self.with(cx, |replica, _, _| replica.judge.compared(cell, PeerState::Current));
     }
 
     /// Whether a session with another cell is running.

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use super::contents::Contents;
 use super::entry::Entry;
+use super::freshness::Published;
 use super::limits::WATCHES_MAX;
 use super::watches::{Changed, Wanted};
+use crate::freshness::Freshness;
 use crate::time::Time;
 
 /// Entries that are read under one lock.
@@ -19,15 +21,23 @@ const AT_ONCE: usize = 256;
 ///
 /// Only [`super::Kv`] writes to it. Readers block it for a moment, so nothing here holds the lock for long.
 #[derive(Debug, Clone, Default)]
-pub struct View(Arc<RwLock<Contents>>);
+pub struct View {
+    contents: Arc<RwLock<Contents>>,
+    pub(super) freshness: Published,
+}
 
 impl View {
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Contents> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.contents.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn change(&self) -> RwLockWriteGuard<'_, Contents> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.contents.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether this replica is loading, current or stale. `now` is on the node's clock.
+    pub fn freshness(&self, now: Time) -> Freshness {
+        self.freshness.at(now)
     }
 
     /// The value of a key.

@@ -42,8 +42,7 @@ impl LayerContext<'_> {
     }
 
     pub(crate) fn is_joining(&self) -> bool {
-        let Fleet { joining, errands, .. } = &self.cx.fleet;
-        joining.is_some() || errands.iter().any(|errand| matches!(errand, Errand::Join(_)))
+        self.cx.fleet.is_joining()
     }
 
     /// Has the node exchange state with a random member.

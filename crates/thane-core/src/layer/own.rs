@@ -2,13 +2,16 @@
 
 use thane_wire::Keyring;
 
+use super::registry::has_layer;
 use super::{Layer, LayerContext};
 use crate::capabilities::Capabilities;
 use crate::config::Config;
+use crate::entry::Entry;
 use crate::measure::Measure;
 use crate::member::Member;
 use crate::notice::{Level, Subsystem};
 use crate::stats::Counters;
+use crate::time::Time;
 
 impl LayerContext<'_> {
     pub(crate) fn config(&self) -> &Config {
@@ -46,6 +49,18 @@ impl LayerContext<'_> {
     /// The number of live members.
     pub(crate) fn live(&self) -> usize {
         self.cx.table.live()
+    }
+
+    /// The other live members that have the same layer.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = &Entry> {
+        let others = self.cx.table.iter().filter(|(id, _)| *id != self.cx.own).map(|(_, entry)| entry);
+        others.filter(|entry| entry.is_live() && has_layer(entry, self.number))
+    }
+
+    /// When each failed member with the same layer was declared failed.
+    pub(crate) fn peer_failures(&self) -> Vec<Time> {
+        let failed = self.cx.table.failed().iter().map(|id| &self.cx.table[*id]);
+        failed.filter(|entry| has_layer(entry, self.number)).map(Entry::gone_since).collect()
     }
 
     /// All members that applications see, in any status.

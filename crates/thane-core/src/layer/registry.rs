@@ -155,11 +155,17 @@ impl Layers {
         self.call(cx, number, |it, cx| it.talk(cx, stream, what));
     }
 
-    /// The end of every input: passes membership changes to the layers.
+    /// The end of every input: passes changes of the membership and of the search for the cluster to the layers.
     pub(crate) fn tell_changes(&mut self, cx: &mut Context) {
         for event in cx.changes.as_mut().map(std::mem::take).unwrap_or_default() {
             for number in self.numbers() {
                 self.call(cx, number, |it, cx| it.member_changed(cx, &event));
+            }
+        }
+        let progress = cx.search_progress();
+        if std::mem::replace(&mut cx.search.reported, progress) != progress {
+            for number in self.numbers() {
+                self.call(cx, number, |it, cx| it.search_changed(cx));
             }
         }
     }

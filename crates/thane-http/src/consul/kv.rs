@@ -63,13 +63,14 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// The store of the node. Without one, all keys would seem to be missing.
+    /// The store of the node, once it has loaded. Otherwise keys would seem to be missing.
     async fn store(&self, api: &Api) -> Result<Kv, ApiError> {
         let store = api.node().kv();
         if !self.has_store.load(Ordering::Relaxed) {
             store.status().await.map_err(refused)?;
             self.has_store.store(true, Ordering::Relaxed);
         }
+        store.loaded().await.map_err(ApiError::internal)?;
         Ok(store)
     }
 }
@@ -134,6 +135,8 @@ async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result
     let waiting = if blocking::waits(&params)? { Some(keys.waiting.watch(&store, &key)?) } else { None };
     let known = params.get("index").and_then(|it| it.parse().ok());
     blocking::respond(&params, waiting, || {
+        // A member that started alone is loading again when it meets other replicas.
+        store.ensure_loaded().map_err(ApiError::internal)?;
         let found = match wanted {
             Wanted::Pair | Wanted::Raw => one(&store, &key, wanted)?,
             Wanted::Tree => tree(&store, &key)?,

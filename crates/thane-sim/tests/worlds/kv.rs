@@ -1,5 +1,7 @@
 //! The store in simulated clusters: whatever happens, members end with the same, nothing deleted returns, and nothing written is lost.
 
+mod freshness;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::panic::{self, AssertUnwindSafe};

@@ -170,7 +170,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "event_handlers",
         Kind::List,
-        "Command to run on events: 'COMMAND' or 'EVENT[,EVENT...]=COMMAND'. With 'own-lane' among the events it waits for no other.",
+        "Command to run on events: 'COMMAND' or 'EVENT[,EVENT...]=COMMAND'. With 'own-lane' among the events it waits for no other. With 'raw-input', no newline is appended to its input.",
     )
     .flag("event-handler")
     .also(&["handlers"])

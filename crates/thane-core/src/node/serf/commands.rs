@@ -122,7 +122,11 @@ impl Node {
                 self.cx.timers.cancel(timer);
             }
             let is_errand = self.cx.fleet.joining.take_if(|ours| *ours == id).is_some();
-            if is_errand || self.rejoin_over(id, &outcome) || self.seeds_over(id, &outcome) {
+            if is_errand || self.rejoin_over(id, &outcome) {
+                return;
+            }
+            self.seeds_tried(&outcome);
+            if self.seeds_over(id, &outcome) {
                 return;
             }
             self.cx.outputs.push_back(Output::Done { op: id, outcome });

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::context::LifeState;
+use crate::context::search::SEARCH_MAX;
 use crate::event::{Cause, Path};
 use crate::lamport::LAMPORT_JUMP_MAX;
 use crate::member::Status;
@@ -64,6 +65,7 @@ impl Node {
         self.rejoin.known.append(&mut failed);
         if !self.rejoin.known.is_empty() {
             self.rejoin.missed_until = Time::NEVER;
+            self.cx.search.rejoin.begin(self.cx.now + SEARCH_MAX);
         }
         let earlier = self.rejoin.known.iter().map(|peer| (Arc::clone(&peer.name), peer.addr));
         self.rejoin.earlier = earlier.collect();
@@ -173,6 +175,7 @@ impl Node {
     pub(in crate::node) fn rejoin_step(&mut self) {
         if self.cx.life != LifeState::Alive || self.cx.detector_has_company() {
             self.rejoin.known = Vec::new();
+            self.cx.search.rejoin.succeed();
         }
         if self.rejoin.known.is_empty() || self.rejoin.trying.is_some() {
             return;
@@ -197,6 +200,7 @@ impl Node {
     }
 
     fn rejoin_pause(&mut self) {
+        self.cx.search.rejoin.fail();
         self.rejoin.next = 0;
         self.shuffle_known();
         self.rejoin.pause = (self.rejoin.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
@@ -228,6 +232,7 @@ impl Node {
             // node itself.
             Outcome::Join { contacted: 1.., failed } if self.cx.detector_has_company() => {
                 self.rejoin.known = Vec::new();
+                self.cx.search.rejoin.succeed();
                 let has_failed = |peer: &Peer| failed.iter().any(|failure| failure.addr == peer.addr);
                 if let Some(peer) = tried.into_iter().find(|peer| !has_failed(peer)) {
                     self.cx.notice(

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use crate::capabilities::Capabilities;
 use crate::context::LifeState;
+use crate::context::search::SEARCH_MAX;
 use crate::entry::Entry;
 use crate::member_id::MemberId;
 use crate::node::{Node, Replay};
@@ -75,6 +76,7 @@ impl Node {
         self.advance(now);
         self.cx.has_seeds = count > 0;
         if count > 0 {
+            self.cx.search.seeds.begin(self.cx.now + SEARCH_MAX);
             // New names may stand for others, so this node no longer counts as the only seed.
             let Self { seeds, cx, .. } = self;
             seeds.places.retain(|addr| !cx.is_own_address(*addr));
@@ -103,6 +105,11 @@ impl Node {
             // The names often stand for all members, this one included.
             let others: Vec<SocketAddr> =
                 addrs.iter().copied().filter(|addr| !self.cx.is_own_address(*addr)).collect();
+            if addrs.is_empty() {
+                self.cx.search.seeds.fail();
+            } else if others.is_empty() {
+                self.cx.search.seeds.succeed();
+            }
             let replay = if self.seeds.has_met_others { Replay::Old } else { Replay::Ignore };
             if self.cx.config.cell.is_some() {
                 self.visit_seeds(others);
@@ -194,6 +201,7 @@ impl Node {
         if has_company {
             self.seeds.has_met_others = true;
             if self.knows_a_seed() {
+                self.cx.search.seeds.succeed();
                 self.seeds.is_astray = false;
                 self.seeds.pause = Duration::ZERO;
                 self.seeds_wait(COMPANY_CHECK_INTERVAL);
@@ -227,6 +235,17 @@ impl Node {
     /// The time in which all members that may have lost the seeds with this node take their turn.
     fn seeds_turn(&self) -> Duration {
         Duration::from_secs(1) * self.cx.table.live() as u32 / SEEKERS_A_SECOND
+    }
+
+    /// Records the result of a join to seeds, whether this search or the application has begun it.
+    pub(in crate::node) fn seeds_tried(&mut self, outcome: &Outcome) {
+        let Outcome::Join { contacted, failed } = outcome else { return };
+        // A list of seeds often includes this node, which always responds.
+        if *contacted > 0 && (failed.is_empty() || self.cx.detector_has_company()) {
+            self.cx.search.seeds.succeed();
+        } else {
+            self.cx.search.seeds.fail();
+        }
     }
 
     /// Handles the end of a join that this search has begun. Returns whether it was one.
@@ -322,6 +341,9 @@ impl Node {
             !self.cx.live_members().any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(seed))
         });
         if seeds.is_empty() {
+            if self.cx.detector_has_company() {
+                self.cx.search.seeds.succeed();
+            }
             return self.seeds_visited(&[]);
         }
         let replay = if self.cx.table.with_status() > 1 { Replay::Old } else { Replay::Ignore };

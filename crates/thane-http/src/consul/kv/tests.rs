@@ -140,3 +140,18 @@ async fn what_is_too_large_is_refused() {
     assert_eq!(agent.put(&long, "1").await.status, 400);
     assert_eq!(agent.put("/v1/kv/a%0Ab", "1").await.status, 400);
 }
+
+#[tokio::test]
+async fn writing_the_same_value_wakes_no_blocking_query() {
+    let agent = Agent::start().await;
+    set(&agent, "/v1/kv/d/a?flags=7", "blue").await;
+    for query in ["d/a?", "d/a?raw&", "d/?recurse&", "d/?keys&"] {
+        let index = agent.get(&format!("/v1/kv/{query}")).await.index();
+        let target = format!("/v1/kv/{query}index={index}&wait=200ms");
+        let began = tokio::time::Instant::now();
+        let (answer, ()) = tokio::join!(agent.get(&target), set(&agent, "/v1/kv/d/a?flags=7", "blue"));
+        assert_eq!(answer.index(), index, "{query}");
+        assert!(began.elapsed().as_millis() >= 200, "{query}");
+        assert_eq!(agent.get(&format!("/v1/kv/{query}")).await.index(), index, "{query}");
+    }
+}

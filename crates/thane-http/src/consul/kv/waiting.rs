@@ -30,7 +30,7 @@ impl Waiting {
             places.is_followed = true;
         }
         let changes = places.prefixes.entry(prefix.to_owned()).or_default().subscribe();
-        Ok(Place { changes, prefix: prefix.to_owned(), waiting: Arc::clone(self) })
+        Ok(Place { changes, prefix: prefix.to_owned(), waiting: Arc::clone(self), store: store.clone() })
     }
 
     fn lock(&self) -> MutexGuard<'_, Places> {
@@ -73,11 +73,14 @@ pub(super) struct Place {
     changes: watch::Receiver<u64>,
     prefix: String,
     waiting: Arc<Waiting>,
+    store: Kv,
 }
 
 impl Changes for Place {
     async fn changed(&mut self) {
         Changes::changed(&mut self.changes).await;
+        // If the copy takes longer, the query reports the error.
+        _ = self.store.loaded().await;
     }
 }
 

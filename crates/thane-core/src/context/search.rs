@@ -1,0 +1,93 @@
+//! The first search for the cluster after a start.
+//!
+//! A replica without peers has to know whether peers are still expected, were unreachable, or do not exist.
+
+use std::time::Duration;
+
+use super::Context;
+use crate::time::Time;
+
+/// Maximum duration of a first attempt. Seeds that drop packets use up a connection timeout each.
+pub(crate) const SEARCH_MAX: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Default)]
+pub(crate) struct Search {
+    /// Through seeds, or through a join that the application has announced.
+    pub(crate) seeds: Attempt,
+    /// Through the members of the previous run.
+    pub(crate) rejoin: Attempt,
+    /// The progress that the layers were last notified of.
+    pub(crate) reported: Progress,
+}
+
+/// The first attempt to find the cluster in one particular way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Attempt {
+    #[default]
+    NotConfigured,
+    Pending {
+        deadline: Time,
+    },
+    Failed,
+    Succeeded,
+}
+
+impl Attempt {
+    pub(crate) fn begin(&mut self, deadline: Time) {
+        if *self == Self::NotConfigured {
+            *self = Self::Pending { deadline };
+        }
+    }
+
+    pub(crate) fn succeed(&mut self) {
+        if *self != Self::NotConfigured {
+            *self = Self::Succeeded;
+        }
+    }
+
+    pub(crate) fn fail(&mut self) {
+        if self.deadline().is_some() {
+            *self = Self::Failed;
+        }
+    }
+
+    fn deadline(self) -> Option<Time> {
+        if let Self::Pending { deadline } = self { Some(deadline) } else { None }
+    }
+}
+
+/// The state of the search, as layers see it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Progress {
+    /// Set while an attempt is pending. After this time, the attempt counts as failed.
+    pub(crate) deadline: Option<Time>,
+    /// An attempt has failed.
+    pub(crate) has_failed: bool,
+    /// Set if a seed was in another cell, until this member has its place in the fleet.
+    pub(crate) placing: Option<Placing>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Placing {
+    /// Looking up or joining the other members of the local cell.
+    FindingCell,
+    /// Waiting for the shared keys.
+    FindingFleet,
+}
+
+impl Context {
+    pub(crate) fn search_progress(&self) -> Progress {
+        let (Search { seeds, rejoin, .. }, fleet) = (&self.search, &self.fleet);
+        let placing = if fleet.has_looked_up_cell && !fleet.is_joining() {
+            Placing::FindingFleet
+        } else {
+            Placing::FindingCell
+        };
+        Progress {
+            deadline: seeds.deadline().max(rejoin.deadline()),
+            // A seed in another cell refuses the join, but it was reached.
+            has_failed: [seeds, rejoin].contains(&&Attempt::Failed) && !fleet.has_met_other_cell,
+            placing: (fleet.has_met_other_cell && !fleet.is_placed).then_some(placing),
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! A replica is loading until it has every key, and stale while it is cut off.
+
+use std::time::Duration;
+
+use thane_core::{Config, Freshness, Replay};
+use thane_sim::{Crash, HostId, Quality, World};
+
+use super::{Cluster, put};
+
+const KEYS: usize = 400;
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn freshness(world: &World, host: HostId) -> Freshness {
+    world.store(host).unwrap().freshness(world.node(host).unwrap().now())
+}
+
+fn all_current(world: &World, hosts: &[HostId]) -> bool {
+    hosts.iter().all(|host| freshness(world, *host) == Freshness::Current)
+}
+
+/// Starts a member as the agent does with `-join`, without joining yet.
+fn newcomer(world: &mut World, name: &str) -> HostId {
+    let config = Config::lan(name, world.next_addr());
+    let host = world.add_host(Config { kv: true, ..config });
+    world.start(host);
+    let command = thane_core::kv::expect_join(Duration::from_secs(15));
+    world.command(host, |node, now| node.command_layer(now, thane_core::kv::NUMBER, &command).unwrap());
+    host
+}
+
+fn join(world: &mut World, host: HostId, seeds: &[HostId]) {
+    let seeds: Vec<_> = seeds.iter().map(|seed| world.addr(*seed)).collect();
+    world.command(host, |node, now| node.join(now, &seeds, Replay::Ignore).unwrap());
+}
+
+/// One member with enough data that a copy takes several round trips.
+fn founder(seed: u64) -> Cluster {
+    let mut cluster = Cluster::new(seed, Quality::good(), &[false]);
+    assert_eq!(freshness(&cluster.world, cluster.hosts[0]), Freshness::Current);
+    for key in 0..KEYS {
+        cluster.write(0, vec![put(&format!("key/{key}"), &"v".repeat(4000))]).unwrap();
+    }
+    cluster.world.run_for(MINUTE);
+    cluster
+}
+
+#[test]
+fn members_that_join_together_never_serve_a_partial_copy() {
+    for seed in 0..4 {
+        let Cluster { mut world, hosts, .. } = founder(seed);
+        let newcomers: Vec<_> = (0..5).map(|at| newcomer(&mut world, &format!("new{at}"))).collect();
+        for host in &newcomers {
+            // They find each other as soon as they find the keys.
+            join(&mut world, *host, &[&newcomers[..], &hosts[..]].concat());
+        }
+        let mut has_seen_partial_copy = false;
+        let deadline = world.now() + Duration::from_secs(10);
+        while !all_current(&world, &newcomers) {
+            for host in &newcomers {
+                let (keys, freshness) = (world.store(*host).unwrap().len(), freshness(&world, *host));
+                assert!(
+                    keys == KEYS || freshness == Freshness::Loading,
+                    "seed {seed}: {freshness}, {keys} keys"
+                );
+                has_seen_partial_copy |= (1..KEYS).contains(&keys);
+            }
+            assert!(world.now() < deadline, "seed {seed}: still loading");
+            world.run_for(Duration::from_micros(200));
+        }
+        assert!(has_seen_partial_copy, "seed {seed}: the copy was too fast to observe");
+        assert!(newcomers.iter().all(|host| world.store(*host).unwrap().len() == KEYS), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_seed_does_not_wait_for_the_copy_of_a_newcomer() {
+    let Cluster { mut world, hosts, .. } = founder(0);
+    let host = newcomer(&mut world, "new");
+    join(&mut world, host, &hosts);
+    while world.store(host).unwrap().is_empty() {
+        world.run_for(Duration::from_micros(200));
+    }
+    assert_eq!(
+        (freshness(&world, hosts[0]), freshness(&world, host)),
+        (Freshness::Current, Freshness::Loading)
+    );
+}
+
+#[test]
+fn a_cluster_that_starts_from_nothing_is_current_within_a_second() {
+    for seed in 0..10 {
+        let mut world: World = World::new(seed, Quality::good());
+        let hosts: Vec<_> = (0..8).map(|at| newcomer(&mut world, &format!("n{at}"))).collect();
+        for host in &hosts {
+            join(&mut world, *host, &hosts[..3]);
+        }
+        world.run_for(Duration::from_secs(1));
+        assert!(all_current(&world, &hosts), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_member_that_reaches_no_seed_serves_what_it_has() {
+    let Cluster { mut world, hosts, .. } = founder(0);
+    let host = newcomer(&mut world, "new");
+    world.partition(&[host]);
+    join(&mut world, host, &hosts);
+    assert_eq!(freshness(&world, host), Freshness::Loading);
+    world.run_for(Duration::from_secs(16));
+    assert!(matches!(freshness(&world, host), Freshness::Stale { .. }));
+
+    world.network_mut().heal();
+    join(&mut world, host, &hosts);
+    world.run_until(MINUTE, |world: &World| all_current(world, &[host]));
+    assert_eq!((freshness(&world, host), world.store(host).unwrap().len()), (Freshness::Current, KEYS));
+}
+
+#[test]
+fn the_minority_of_a_partition_is_stale_until_it_has_caught_up() {
+    for seed in 0..4 {
+        let mut cluster = Cluster::new(seed, Quality::good(), &[false; 5]);
+        let hosts = cluster.hosts.clone();
+        cluster.world.run_for(Duration::from_secs(5));
+        cluster.cut(&[0, 1]);
+        cluster.world.run_for(2 * MINUTE);
+        cluster.write(4, vec![put("missed", "value")]).unwrap();
+        cluster.world.run_for(Duration::from_secs(10));
+        assert!(all_current(&cluster.world, &hosts[2..]), "seed {seed}");
+        for host in &hosts[..2] {
+            let age = freshness(&cluster.world, *host).age();
+            assert!((MINUTE..3 * MINUTE).contains(&age), "seed {seed}: {age:?}");
+        }
+        cluster.heal();
+        let has_healed = |world: &World| {
+            for host in hosts.iter().filter(|host| all_current(world, &[**host])) {
+                assert!(world.store(*host).unwrap().get("missed").is_some(), "seed {seed}");
+            }
+            all_current(world, &hosts)
+        };
+        cluster.world.run_until(5 * MINUTE, has_healed);
+        assert!(has_healed(&cluster.world), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_survivor_is_current_again_once_its_failed_peer_is_removed() {
+    let Cluster { mut world, hosts, .. } = Cluster::new(0, Quality::good(), &[false; 2]);
+    world.run_for(Duration::from_secs(5));
+    world.crash(hosts[1], Crash::Machine);
+    world.run_for(MINUTE);
+    assert!(matches!(freshness(&world, hosts[0]), Freshness::Stale { .. }));
+    world.command(hosts[0], |node, now| node.force_leave(now, "n1", thane_core::Prune::Keep).unwrap());
+    assert_eq!(freshness(&world, hosts[0]), Freshness::Current);
+}
