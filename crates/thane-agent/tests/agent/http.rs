@@ -1,6 +1,7 @@
 //! What the RPC can do, over HTTP: each route as a user asks it.
 
 mod errors;
+mod freshness;
 mod locks;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
