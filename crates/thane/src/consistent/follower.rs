@@ -96,6 +96,8 @@ struct Failures {
     /// The first confirmation of this round. Reads up to this ticket have been tried at every voter when the round ends.
     first_ticket: Option<u64>,
     has_unreachable: bool,
+    /// Whether a voter has responded in this round. Its reason says more than another voter's silence.
+    has_response: bool,
 }
 
 #[derive(Debug)]
@@ -272,9 +274,13 @@ impl Follower {
         }
         let response = match result {
             Ok(response) => response,
-            Err(error) => {
-                self.failures.has_unreachable |= !matches!(error, CallError::Busy(_));
+            Err(error @ CallError::Busy(_)) => {
                 return self.fail(Error::unavailable(error.to_string()), None, now);
+            }
+            Err(CallError::NoAnswer(_)) => return self.fail_unreachable("did not respond", now),
+            Err(CallError::NoService(_)) => return self.fail_unreachable("is not running as a voter", now),
+            Err(CallError::NotSent(reason)) => {
+                return self.fail_unreachable(&format!("is unreachable: {reason}"), now);
             }
         };
         let voter = self.source.clone().unwrap_or_default();
@@ -307,6 +313,7 @@ impl Follower {
             (_, Ok(_)) => Error::unavailable(format!("{voter} sent an unexpected response")),
             (_, Err(error)) => Error::unavailable(format!("{voter}: {error}")),
         };
+        self.failures.has_response = true;
         self.fail(problem, hint, now);
     }
 
@@ -458,11 +465,19 @@ impl Follower {
             self.poll_timeouts = (self.poll_timeouts + 1).min(POLL_DOUBLINGS_MAX);
         }
         if is_poll_lost || is_past(self.confirm_deadline()) {
-            let voter = self.source.as_deref().unwrap_or_default();
-            let problem = Error::unavailable(format!("voter {voter} did not respond in time"));
-            self.failures.has_unreachable = true;
-            self.fail(problem, None, now);
+            self.fail_unreachable("did not respond", now);
         }
+    }
+
+    fn fail_unreachable(&mut self, what: &str, now: Instant) {
+        self.failures.has_unreachable = true;
+        let voter = self.source.as_deref().unwrap_or_default();
+        let problem = if self.failures.has_response {
+            self.problem.clone()
+        } else {
+            Error::unavailable(format!("voter {voter} {what}"))
+        };
+        self.fail(problem, None, now);
     }
 
     /// Leaves the source for the voter that it named, or for the next one.
