@@ -108,13 +108,18 @@ impl Operation for ReadSessions {
     }
 }
 
+/// Maximum time that [`ListSessions`] waits for the replica. The status of the voters matters most when it cannot load.
+const STATUS_WAIT: Duration = Duration::from_secs(3);
+
 /// Reads the local replica, so that `thane order status` can show the holders during an outage.
 impl Operation for ListSessions {
     type Output = Vec<SessionEntry>;
     const VIEW: View = View::ConsistentKeys;
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        ReadSessions(Consistency::Local).run(cx).await
+        let loading = || Error::unavailable("this agent has not loaded the consistent keys since it started");
+        let read = tokio::time::timeout(STATUS_WAIT, ReadSessions(Consistency::Local).run(cx));
+        read.await.unwrap_or_else(|_late| Err(loading()))
     }
 }
 

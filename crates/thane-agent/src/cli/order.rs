@@ -2,12 +2,16 @@
 
 use std::path::Path;
 
+use thane::ErrorKind;
+
 use super::across::with_cell;
 use super::connection::{call, connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Command, Failure, Output, Run};
 use crate::api::order::{MissingVoter, OrderDocument, Outlook};
-use crate::client::{ChangeOrder, Explain, ListSessions, LockEntry, OrderStatus, OrderVoter, SessionEntry};
+use crate::client::{
+    ChangeOrder, Explain, ListSessions, LockEntry, OrderStatus, OrderVoter, RpcError, SessionEntry,
+};
 use crate::goflags::{FlagSet, Parsed};
 
 /// The commands of the group, sorted by name.
@@ -75,8 +79,13 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         let why = client.call(&Explain { node: voter.member.clone() }).ok();
         missing.push(MissingVoter::of(voter, why.as_ref()));
     }
-    // An agent of an earlier version has none.
-    let sessions = client.call(&ListSessions).unwrap_or_default();
+    let sessions = match client.call(&ListSessions) {
+        Err(RpcError::Agent(error)) if error.kind() == ErrorKind::Unavailable => Err(error),
+        // Agents and voters of an earlier release have no sessions.
+        Err(RpcError::Agent(_)) => Ok(Vec::new()),
+        Err(error) => Err(thane::Error::unavailable(error.to_string())),
+        Ok(sessions) => Ok(sessions),
+    };
     match format {
         Format::Json => {
             output.line(&as_json(&OrderDocument::of(&voters, &outlook, &missing, &sessions))?)?;
@@ -89,7 +98,10 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             for it in &missing {
                 output.line(&it.sentence())?;
             }
-            let sessions: Vec<[String; 3]> = sessions.iter().flat_map(locks).collect();
+            if let Err(error) = &sessions {
+                output.line(&format!("The holders of locks are unknown: {error}."))?;
+            }
+            let sessions: Vec<[String; 3]> = sessions.iter().flatten().flat_map(locks).collect();
             if !sessions.is_empty() {
                 output.line("")?;
                 output.table(&sessions, 1, |_column, _cell| None)?;

@@ -20,7 +20,7 @@ pub(super) async fn status(mut caller: Caller, request: Request) -> Reply {
         missing.push(MissingVoter::of(voter, why.as_ref()));
     }
     // Without a majority, these are the sessions that this agent last knew.
-    let sessions = caller.call(ListSessions).await.unwrap_or_default();
+    let sessions = caller.call(ListSessions).await;
     document(&OrderDocument::of(&voters, &outlook, &missing, &sessions))
 }
 

@@ -41,8 +41,9 @@ const CONFIRM_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_
 const CONFIRM_AFTER: Duration = Duration::from_millis(2500);
 /// The age at which the replica is stale. An election or a switch to another voter takes less.
 pub(super) const STALE_AFTER: Duration = Duration::from_secs(5);
-/// The pause after every voter has failed: the first, which also applies while requests are waiting, and the longest.
-const PAUSES: [Duration; 2] = [Duration::from_millis(40), Duration::from_millis(500)];
+/// The pause after every voter has failed. It doubles with each round: up to twice while reads are waiting, and otherwise four times.
+const PAUSE: Duration = Duration::from_millis(30);
+const PAUSE_DOUBLINGS_MAX: [u32; 2] = [2, 4];
 /// How often the list of voters is read while nothing fails.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -236,7 +237,7 @@ impl Follower {
         } else if self.voters.is_empty() {
             let problem = "there are no voters; start agents with -order-voters and a -data-dir";
             self.fail(Error::unavailable(problem), None, now);
-            self.review_at = now + PAUSES[0];
+            self.review_at = now + PAUSE;
         }
     }
 
@@ -437,8 +438,10 @@ impl Follower {
     }
 
     fn paused_until(&self) -> Option<Instant> {
-        let doublings = if self.waiting_since.is_some() { 0 } else { self.failures.rounds.clamp(1, 8) - 1 };
-        self.paused_since.map(|since| since + (PAUSES[0] * (1 << doublings)).min(PAUSES[1]))
+        let doublings_max =
+            if self.waiting_since.is_some() { PAUSE_DOUBLINGS_MAX[0] } else { PAUSE_DOUBLINGS_MAX[1] };
+        self.paused_since
+            .map(|since| since + PAUSE * (1 << self.failures.rounds.saturating_sub(1).min(doublings_max)))
     }
 
     fn next_deadline(&self, now: Instant) -> Option<Instant> {

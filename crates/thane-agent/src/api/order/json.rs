@@ -22,6 +22,9 @@ pub(crate) struct OrderDocument<'a> {
     voters: Vec<VoterEntry<'a>>,
     /// Sessions, which can hold locks.
     sessions: Vec<SessionDocument<'a>>,
+    /// Why the sessions are unknown. The list above is then empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sessions_error: Option<&'a str>,
 }
 
 impl<'a> OrderDocument<'a> {
@@ -29,12 +32,13 @@ impl<'a> OrderDocument<'a> {
         voters: &'a [OrderVoter],
         outlook: &Outlook,
         missing: &'a [MissingVoter],
-        sessions: &'a [SessionEntry],
+        sessions: &'a Result<Vec<SessionEntry>, thane::Error>,
     ) -> Self {
         let Outlook { works, may_fail, needed, .. } = *outlook;
         let voters = voters.iter().map(VoterEntry::of).collect();
-        let sessions = sessions.iter().map(SessionDocument::of).collect();
-        Self { works, may_fail, needed, missing, voters, sessions }
+        let sessions_error = sessions.as_ref().err().map(thane::Error::message);
+        let sessions = sessions.iter().flatten().map(SessionDocument::of).collect();
+        Self { works, may_fail, needed, missing, voters, sessions, sessions_error }
     }
 }
 

@@ -34,7 +34,8 @@ fn schemas(api: &mut Document) {
             .field("needed", integer(), "The size of a quorum.")
             .field("missing", list(missing), "The unavailable voters, if there is no quorum.")
             .field("voters", list(named("Voter")), "")
-            .field("sessions", list(named("LockSession")), ""),
+            .field("sessions", list(named("LockSession")), "")
+            .optional("sessions_error", string(), "Why the sessions are unknown."),
     );
     api.schema(
         "Voter",

@@ -152,7 +152,7 @@ fn only_a_voter_that_has_asked_the_leader_can_take_the_replica_back() {
 fn reads_wait_for_an_election_and_fail_promptly_in_an_outage() {
     let mut script = Script::loaded(3);
     let fail_round = |script: &mut Script| {
-        script.after(PAUSES[1]);
+        script.after(16 * PAUSE);
         for _ in 0..3 {
             script.respond(Lane::Confirm, Answer::NoQuorum { reached: 1, voters: 3 }.encode());
         }
