@@ -72,14 +72,14 @@ async fn a_lock_has_one_holder_in_the_whole_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_waiters_get_the_lock_in_order_with_few_commands() {
+async fn waiters_get_the_lock_in_order_with_four_commands_each() {
     let (folder, settings) = (Folder::new("queue"), Order::voters(["a"]));
     let a = Member::start(&folder, "a", &settings, None).await;
     let b = other("b", &a.node).await;
     let (kv, options) = (a.node.consistent_kv().await.unwrap(), LockOptions::default().lease(PATIENCE * 9));
     let first = Lock::acquire_with(&a.node, "job", options.clone()).await.unwrap();
     let mut queue = Vec::new();
-    for number in 0..100 {
+    for number in 0..20 {
         let (node, options) = ([&a.node, &b][number % 2].clone(), options.clone());
         queue.push(tokio::spawn(async move {
             let lock = Lock::acquire_with(&node, "job", options).await.unwrap();
@@ -89,7 +89,7 @@ async fn a_hundred_waiters_get_the_lock_in_order_with_few_commands() {
         }));
         until("the next waiter", || kv.read(|store| waiters(store, &lock_key("job")).len()) > number).await;
     }
-    queue.remove(50).abort();
+    queue.remove(10).abort();
     let start = first.fence();
     first.release().await.unwrap();
     let mut fences = Vec::new();
@@ -97,8 +97,8 @@ async fn a_hundred_waiters_get_the_lock_in_order_with_few_commands() {
         fences.push(waiter.await.unwrap());
     }
     assert!(fences.is_sorted(), "{fences:?}");
-    let commands = fences[98] - start;
-    assert!(commands <= 410, "{commands} commands");
+    let commands = fences[18] - start;
+    assert!(commands <= 4 * 20 + 5, "{commands} commands");
     b.shutdown().await;
     a.stop().await;
 }

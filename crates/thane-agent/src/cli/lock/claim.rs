@@ -7,8 +7,10 @@ use thane::{ErrorCode, ErrorKind};
 use super::earliest;
 use crate::client::{LockTaken, RpcError};
 
-/// Number of renewals per lease.
+/// Number of renewals per lease while the lock is held.
 const RENEWALS: u32 = 3;
+/// The time that a waiter leaves for a renewal, if its lease is long enough. It covers a leader election.
+const RENEWAL_MARGIN: Duration = Duration::from_secs(5);
 /// The pause after a failed request.
 const RETRY: Duration = Duration::from_millis(250);
 /// How often the holder checks that the lock's key is still its own.
@@ -196,7 +198,7 @@ impl Claim {
 
     fn succeeded(&mut self, request: &Request, reply: Reply, sent: Instant, now: Instant) {
         self.problem = None;
-        let renew_at = Some(sent + self.lease / RENEWALS);
+        let renew_at = Some(sent + self.renewal_interval());
         match (reply, &mut self.session) {
             (Reply::Session(id), _) => {
                 self.session = Some(Session { id, renewed: sent, renew_at, fence: None });
@@ -213,11 +215,19 @@ impl Claim {
             }
             (Reply::Lock(LockTaken { fence, .. }), Some(session)) => {
                 (session.fence, self.step_at) = (Some(fence), Some(now + VERIFY));
+                session.renew_at = session.renew_at.and(Some(session.renewed + self.lease / RENEWALS));
             }
             (Reply::NotHeld, _) if self.is_holding => self.is_revoked = true,
             (Reply::NotHeld, Some(session)) => (session.fence, self.step_at) = (None, Some(now)),
             _ => self.step_at = Some(now + VERIFY),
         }
+    }
+
+    /// A waiter has no job to stop, so it renews less often than a holder. In a long queue, renewals are most of the voters' work.
+    fn renewal_interval(&self) -> Duration {
+        let part = self.lease / RENEWALS;
+        let is_waiting = self.session.as_ref().is_none_or(|session| session.fence.is_none());
+        if is_waiting { self.lease.saturating_sub(part.max(RENEWAL_MARGIN)).max(part) } else { part }
     }
 
     /// A waiter starts over in a new session, and a holder has lost its lock.

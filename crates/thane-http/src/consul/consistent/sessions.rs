@@ -144,13 +144,13 @@ impl Fields {
 
 async fn create(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {
     let session = requested(&api, &Fields::read(&body)?).await?;
-    let kv = keys_of(&api).await?;
     let mark = *api.registry().failures().borrow();
     let verify = || match failed_check(&api, &session, mark) {
         Some(check) => Err(ApiError::internal(format!("Check '{check}' is missing, or in critical state"))),
         None => Ok(()),
     };
     verify()?;
+    let kv = keys_of(&api).await?;
     let id = kv.open_session(session.clone()).await.map_err(undecided)?;
     // A check that failed in the meantime had no session to invalidate yet.
     if let Err(error) = verify() {

@@ -76,6 +76,18 @@ fn a_waiter_survives_an_outage_and_renews_before_it_starts() {
 }
 
 #[test]
+fn a_waiter_renews_less_often_than_a_holder() {
+    let (mut script, take) = Script::waiting(None);
+    let opened = script.now;
+    assert_eq!(script.claim.poll_timeout(), Some(opened + LEASE - RENEWAL_MARGIN));
+    script.now += LEASE / 2;
+    assert!(script.respond(take, Ok(lock(7))).is_none());
+    assert!(matches!(script.answer(Ok(Reply::Done)), Some(Outcome::Acquired(7))));
+    assert_eq!(script.now, opened + LEASE / 2, "the renewal was sent immediately");
+    assert_eq!(script.claim.session.unwrap().renew_at, Some(script.now + LEASE / RENEWALS));
+}
+
+#[test]
 fn a_waiter_whose_session_has_ended_opens_another() {
     let (mut script, take) = Script::waiting(None);
     assert!(script.answer(Err(ended())).is_none());
