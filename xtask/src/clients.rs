@@ -37,9 +37,11 @@ enum Source {
     Conda(&'static str),
     /// A Debian package with this program.
     Debian(&'static str),
+    /// A program of the client's name, which is part of this Debian package.
+    InDebian(&'static str),
 }
 
-const CLIENTS: [Client; 11] = [
+const CLIENTS: [Client; 12] = [
     Client {
         name: "serfclient",
         source: Source::Python(&["serfclient==1.2.0", "msgpack==1.2.0"]),
@@ -85,6 +87,12 @@ const CLIENTS: [Client; 11] = [
         source: Source::Conda("prometheus=2.34.0"),
         tests: &["prometheus::prometheus_finds_targets_by_consuls_api_by_http_and_by_dns"],
     },
+    // The package of conda-forge has only the server.
+    Client {
+        name: "promtool",
+        source: Source::InDebian("prometheus"),
+        tests: &["alerts::promtool_accepts_the_alert_rules_and_the_metrics"],
+    },
     Client {
         name: "nomad",
         source: Source::Conda("nomad=1.11.3"),
@@ -97,11 +105,16 @@ const CLIENTS: [Client; 11] = [
     },
     Client { name: "chromium", source: Source::Debian("chromium"), tests: PAGE },
     // It has axe-core, which looks for barriers in pages.
-    Client { name: "axe", source: Source::Python(&["axe-playwright-python==0.1.8"]), tests: &[PAGE[0]] },
+    Client {
+        name: "axe",
+        source: Source::Python(&["axe-playwright-python==0.1.8"]),
+        tests: &[PAGE[0], PAGE[1]],
+    },
 ];
 
 const PAGE: &[&str] = &[
     "page::the_live_page_tells_what_happens_and_why",
+    "page::the_locks_view_shows_holders_waiters_and_stale_data_as_text",
     "page::the_live_page_takes_its_token_from_the_address_and_hides_it",
     "page::the_picture_of_the_readme_is_made_of_real_agents",
 ];
@@ -233,6 +246,7 @@ impl Client {
             Source::Python(packages) => install_python(packages, &partial)?,
             Source::Conda(package) => install_conda(package, &partial)?,
             Source::Debian(program) => install_debian(self.name, program, &partial)?,
+            Source::InDebian(package) => install_debian(package, self.name, &partial)?,
             Source::Crate(_) => false,
         };
         if is_installed {

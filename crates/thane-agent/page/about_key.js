@@ -9,13 +9,7 @@ export function aboutKey(app, name) {
   return { looks: found, make };
 
   function make() {
-    if (!found)
-      return h(
-        'div',
-        {},
-        h('h2', {}, name),
-        h('p', {}, found === null ? 'There is no such key.' : 'Asking the agent …'),
-      );
+    if (!found) return missing(name, found);
     return h(
       'div',
       {},
@@ -30,4 +24,29 @@ export function aboutKey(app, name) {
       h('p.command', {}, 'The same in a terminal: ', h('code', {}, `thane kv get -all ${shell(name)}`)),
     );
   }
+}
+
+/** @param {import('./app.js').App} app @param {string} name */
+export function aboutConsistentKey(app, name) {
+  const found = app.detail;
+  return { looks: found, make };
+
+  function make() {
+    if (!found) return missing(name, found);
+    return h(
+      'div',
+      {},
+      h('h2', {}, name),
+      h('p.quiet', {}, `Version ${found.version} in this agent's replica`),
+      h('pre', {}, found.value),
+      found.session && h('p.command', {}, 'Locked by session ', h('code', {}, found.session)),
+      h('p.command', {}, 'The same in a terminal: ', h('code', {}, `thane kv -consistent get ${shell(name)}`)),
+    );
+  }
+}
+
+/** @param {string} name @param {null|false|undefined} found */
+function missing(name, found) {
+  const failed = found === null ? 'This agent has no such key.' : 'The agent cannot read this key right now.';
+  return h('div', {}, h('h2', {}, name), h('p', {}, found === undefined ? 'Asking the agent …' : failed));
 }

@@ -6,6 +6,9 @@ import { ask } from './stream.js';
 /** What the address can say, and what holds if it does not. */
 const USUAL = { view: 'map', show: '', find: '', prefix: '', cell: '' };
 
+/** The route that has the detail of each kind of `show`. */
+const DETAILS = { member: 'explain', key: 'key', consistent: 'consistent' };
+
 /** As `URLSearchParams` writes it, but for what people can read as it is. */
 const query = (pairs) => new URLSearchParams(pairs).toString().replaceAll('%2F', '/').replaceAll('%3D', '=');
 
@@ -19,7 +22,7 @@ export class App {
     /** When the agent was last heard. */
     this.heard = 0;
     this.view = USUAL.view;
-    /** `member/web-3`, `service/checkout`, `key/config/color` or nothing */
+    /** `member/web-3`, `service/checkout`, `key/config/color`, `consistent/locks/backup` or nothing */
     this.show = USUAL.show;
     /** Words by which members are filtered. */
     this.find = USUAL.find;
@@ -29,8 +32,10 @@ export class App {
     this.cell = USUAL.cell;
     /** @type {number|null} an earlier time that is looked at */
     this.at = null;
-    /** @type {any} what the agent says of the member or key that is shown, beyond the stream; null if it knows nothing */
+    /** @type {any} what the agent says of the member or key that is shown, beyond the stream: a result of `ask` */
     this.detail = undefined;
+    /** The value of `show` that the detail belongs to. */
+    this.inquired = '';
     addEventListener('hashchange', () => this.read());
   }
 
@@ -76,26 +81,26 @@ export class App {
     this.changed();
   }
 
-  /** Asks the agent for what the stream does not bring. Null if it has no answer. */
+  /** Asks the agent for what the stream does not bring. Null if it does not exist, and false if the request failed. */
   async ask(path) {
     try {
       const response = await ask(path);
-      return response.ok ? await response.json() : null;
+      return response.ok ? await response.json() : response.status === 404 && null;
     } catch {
-      return null;
+      return false;
     }
   }
 
   /** Asks for the detail of what is shown. */
   async inquire() {
     const { show } = this;
-    const [member, key] = [this.chosen('member'), this.chosen('key')];
-    if (this.detail?.show !== show) this.detail = undefined;
-    if (!member && !key) return;
-    const path = (name) => name.split('/').map(encodeURIComponent).join('/');
-    const detail = await this.ask(member ? `explain/${path(member)}` : `key/${path(key)}`);
+    const kind = Object.keys(DETAILS).find((it) => this.chosen(it));
+    if (this.inquired !== show) [this.detail, this.inquired] = [undefined, show];
+    if (!kind) return;
+    // Slashes are encoded too, or the browser would resolve `..` in a name.
+    const detail = await this.ask(`${DETAILS[kind]}/${encodeURIComponent(this.chosen(kind))}`);
     if (this.show !== show) return;
-    this.detail = detail && { ...detail, show };
+    this.detail = detail;
     this.changed();
   }
 }

@@ -4,6 +4,7 @@ import { App } from './app.js';
 import { cells } from './cells.js';
 import { each, h, say } from './dom.js';
 import { happened } from './happened.js';
+import { locks } from './locks.js';
 import { map } from './map.js';
 import { members } from './members.js';
 import { overview } from './overview.js';
@@ -32,6 +33,7 @@ const views = {
   services: services(app),
   topics: topics(app),
   store: store(app),
+  locks: locks(app),
   cells: cells(app),
 };
 const sides = { now: both(wrong(app), happened(app)), why: why(app) };
@@ -99,7 +101,8 @@ function drawSoon() {
 
 function navigation() {
   const { members, services, topics, store } = app.model;
-  const numbers = { members: members.size, services: services.size, topics: topics.size, store: store?.keys };
+  const keys = store?.freshness === 'loading' ? null : store?.keys;
+  const numbers = { members: members.size, services: services.size, topics: topics.size, store: keys };
   each(
     nav,
     Object.keys(views).filter((view) => view !== 'cells' || app.model.agent.cell),
@@ -109,7 +112,8 @@ function navigation() {
       h(
         'a',
         {
-          href: app.href({ view }),
+          // A directory of one key space means nothing in another.
+          href: app.href({ view, prefix: '' }),
           'aria-current': app.view === view ? 'page' : null,
         },
         view[0].toUpperCase() + view.slice(1),

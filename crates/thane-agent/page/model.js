@@ -12,7 +12,7 @@ const HISTORY_MAX = 5000;
  * @typedef {{number: number, at: number, kind: string, members?: string[], why?: string, by?: string[], [more: string]: any}} Change
  * @typedef {{group: number, member: string, state: string, behind?: number, write_100us: number, problem?: string}} Voter
  * @typedef {{name: string, order: string, messages: number, bytes: number, differs: number}} Topic
- * @typedef {{keys: number, bytes: number, conflicts: number, to_come: number, differs: number, kept: boolean}} Store
+ * @typedef {{keys: number, bytes: number, conflicts: number, to_come: number, differs: number, kept: boolean, freshness: string, age_s: number}} Store
  * @typedef {{severity: string, kind: string, subject: string, what: string, remedy: string, since?: number}} Finding
  */
 

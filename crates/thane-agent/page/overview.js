@@ -61,7 +61,7 @@ export function overview(app) {
       const leader = order.voters.find((voter) => voter.state === 'leads')?.member;
       const spare = order.may_fail ? `${many(order.may_fail, 'voter')} may fail` : 'no voter may fail';
       found.push({
-        view: 'topics',
+        view: 'locks',
         level: order.works ? 'ok' : 'bad',
         words: order.works ? `${leader} leads the order; ${spare}` : 'nothing can be ordered',
       });
@@ -72,7 +72,9 @@ export function overview(app) {
         level: apart.length ? 'warn' : 'ok',
         words: apart.length ? `${names(apart)}: members differ` : `${many(topics.size, 'topic')} in step`,
       });
-    if (store?.keys)
+    if (store && store.freshness !== 'current')
+      found.push({ view: 'store', level: 'warn', words: `the store is ${store.freshness}` });
+    else if (store?.keys)
       found.push({
         view: 'store',
         level: store.differs ? 'warn' : 'ok',

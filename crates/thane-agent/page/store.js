@@ -1,66 +1,44 @@
-// The keys of the store, folder by folder. Values are shown one at a time.
+// The keys of the store, one directory at a time. Values are shown only on request.
 
-import { each, h, say } from './dom.js';
-import { ago, many, size } from './words.js';
+import { directory } from './directory.js';
+import { h, say } from './dom.js';
+import { many, size, span } from './words.js';
 
 /** @param {import('./app.js').App} app */
 export function store(app) {
   const { model } = app;
   const summary = h('p');
-  const path = h('p.path');
-  const list = h('ul.keys');
-  const more = h('p.quiet', { hidden: true }, 'There are more. ', h('code', {}, 'thane kv list'), ' has all.');
-  const element = h('section.list', { 'aria-label': 'Store' }, summary, path, list, more);
+  const keys = directory(app, 'key', 'thane kv list');
+  const element = h('section.list', { 'aria-label': 'Store' }, summary, keys.element);
   let loaded = '';
 
   async function draw() {
     say(summary, model.store ? sentences(model.store) : 'This agent has no store.');
-    if (!model.store) return;
+    keys.element.hidden = !model.store || model.store.freshness === 'loading';
+    if (keys.element.hidden) return;
+    const { prefix } = app;
     const changed = model.history.findLast((change) => change.kind === 'key')?.number;
-    const sign = `${app.prefix} ${changed}`;
+    const sign = `${prefix} ${changed} ${model.store?.keys}`;
     if (sign === loaded) return;
     loaded = sign;
-    const found = await app.ask(`keys?prefix=${encodeURIComponent(app.prefix)}`);
+    const found = await app.ask(`keys?prefix=${encodeURIComponent(prefix)}`);
     if (!found) loaded = '';
-    if (!found || sign !== loaded) return;
-    const parts = app.prefix.split('/').slice(0, -1);
-    path.replaceChildren(
-      ...[['all keys', ''], ...parts.map((part, index) => [part, `${parts.slice(0, index + 1).join('/')}/`])].flatMap(
-        ([name, prefix], index) => [index ? ' / ' : '', h('a', { href: app.href({ prefix }) }, name)],
-      ),
-    );
-    more.hidden = !found.more;
-    each(
-      list,
-      [...found.folders, ...found.keys],
-      (it) => it.name ?? it.key,
-      JSON.stringify,
-      (it) =>
-        it.name
-          ? h(
-              'li',
-              {},
-              h('a', { href: app.href({ prefix: it.name }) }, it.name.slice(app.prefix.length)),
-              h('span.quiet', {}, it.keys == null ? '' : many(it.keys, 'key')),
-            )
-          : h(
-              'li',
-              {},
-              h('a', { href: app.href({ show: `key/${it.key}` }) }, it.key.slice(app.prefix.length)),
-              h('span.quiet', {}, size(it.bytes)),
-              h('span.quiet', {}, ago(model.now() - it.at)),
-            ),
-    );
+    else if (sign === loaded) keys.draw(prefix, found);
   }
 
   return { element, draw };
 }
 
-function sentences({ keys, bytes, conflicts, differs, to_come: coming }) {
-  const state = coming
-    ? `${many(coming, 'key')} are on their way.`
-    : differs
-      ? `Others have had something else for ${differs} s.`
-      : 'Every member has the same.';
+/** @param {import('./model.js').Store} store */
+function sentences({ keys, bytes, conflicts, differs, to_come: coming, freshness, age_s: age }) {
+  if (freshness === 'loading') return 'Loading. This agent is still copying the store from another member.';
+  const state =
+    freshness === 'stale'
+      ? `Stale for ${span(age * 1000)}: this agent has lost contact with other replicas, and may be missing changes.`
+      : coming
+        ? `${many(coming, 'key')} are on their way.`
+        : differs
+          ? `Other members have had different keys for ${differs} s.`
+          : 'Every member has the same.';
   return `${many(keys, 'key')}, ${size(bytes)}. ${state}${conflicts ? ` ${many(conflicts, 'conflict')}.` : ''}`;
 }

@@ -57,5 +57,6 @@ function target({ kind, subject }) {
   if (kind.startsWith('service-')) return { show: `service/${subject}` };
   if (kind.startsWith('place-')) return { view: 'map', find: subject };
   if (kind.startsWith('kv-')) return { view: 'store' };
+  if (/^(consistent|sessions|order|http-kv)-/.test(kind)) return { view: 'locks' };
   return { view: 'topics' };
 }

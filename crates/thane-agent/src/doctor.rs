@@ -7,6 +7,7 @@ mod finding;
 mod order;
 mod own;
 mod places;
+mod replicas;
 mod sealed;
 mod services;
 mod view;

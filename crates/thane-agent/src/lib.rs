@@ -37,6 +37,7 @@ mod output;
 mod own_network;
 mod page;
 mod places;
+mod replicas;
 mod rpc_server;
 mod seats;
 mod terminal;

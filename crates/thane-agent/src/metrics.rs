@@ -8,6 +8,9 @@
 //! differences. So a counter arrives as one sum a second, not once for each packet. Durations and sizes, whose sum
 //! says little, are passed on one by one. The agent's own events arrive at once.
 //!
+//! The state of Raft, the replicas and the health checks, and the counts of HTTP and DNS requests, are only served to
+//! Prometheus. [`Metrics::scrape`] reads them on demand, so they cost nothing between scrapes.
+//!
 //! No sink can slow down or stop the agent. Each has a queue of [`QUEUE_MAX`] metrics, and drops and counts those
 //! that find it full. Names that others choose, those of user events and queries, are limited in number.
 
@@ -16,7 +19,12 @@ mod interval;
 mod library;
 mod names;
 mod prometheus;
+mod raft;
+mod replicas;
+mod requests;
+mod scrape;
 mod sinks;
+mod text;
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,6 +45,7 @@ pub(crate) use http::page;
 use interval::Intervals;
 use library::Reading;
 use names::{Family, Known, Name};
+use scrape::Sources;
 
 use crate::events::event::AgentEvent;
 use crate::events::hub::{News, Subscriber};
@@ -77,6 +86,7 @@ struct Shared {
     started: Instant,
     sinks: Vec<Sink>,
     state: Mutex<State>,
+    sources: Sources,
 }
 
 struct Sink {
@@ -143,7 +153,8 @@ impl Metrics {
             reading: Reading::default(),
             measurements_lost: 0,
         };
-        let shared = Shared { gauge_prefix, started: Instant::now(), sinks, state: Mutex::new(state) };
+        let (state, sources) = (Mutex::new(state), Sources::default());
+        let shared = Shared { gauge_prefix, started: Instant::now(), sinks, state, sources };
         let metrics = Self { shared: Arc::new(shared) };
         if let Some(address) = config.metrics_addr.as_deref().filter(|address| !address.is_empty()) {
             let failed = |reason: String| format!("Error starting metrics listener on {address}: {reason}");
@@ -167,6 +178,7 @@ impl Metrics {
 
     /// Reads the library's counters from now on, in a task in `tasks`.
     pub(crate) fn watch(&self, node: &Node, tasks: &mut JoinSet<()>) {
+        self.report_node(node);
         let (metrics, node) = (self.clone(), node.clone());
         tasks.spawn(async move {
             let mut ticks = interval(READ_INTERVAL);
@@ -246,8 +258,8 @@ impl Metrics {
         state.intervals.summary()
     }
 
-    /// All metrics since the start, in Prometheus' format.
-    pub(crate) fn prometheus(&self) -> String {
+    /// The metrics that have been collected since the start, in Prometheus' format.
+    fn prometheus(&self) -> String {
         let dropped: Vec<(&str, u64)> =
             self.shared.sinks.iter().map(|sink| (sink.kind, sink.dropped.load(Ordering::Relaxed))).collect();
         let state = self.lock();

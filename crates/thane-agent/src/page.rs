@@ -5,6 +5,7 @@
 
 pub(crate) mod agent;
 mod changes;
+mod consistent;
 mod files;
 mod members;
 pub(crate) mod played;
@@ -30,6 +31,7 @@ use thane_wire::rpc::Explanation;
 use tokio::sync::Semaphore;
 
 pub(crate) use self::changes::ChangeLog;
+pub(crate) use self::consistent::{ConsistentValue, ConsistentView};
 pub(crate) use self::services::ServiceEntry;
 pub(crate) use self::snapshot::{About, Snapshot};
 pub(crate) use self::store::{KeyList, StoredKey};
@@ -74,6 +76,16 @@ pub(crate) trait Source: fmt::Debug + Send + Sync {
     fn key(&self, _key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
         Box::pin(async { Ok(None) })
     }
+
+    /// The locks, and the consistent keys with this prefix.
+    fn consistent(&self, _prefix: String) -> BoxFuture<'_, Result<ConsistentView, Error>> {
+        Box::pin(async { Err(Error::disabled("Simulations and recordings have no consistent keys.")) })
+    }
+
+    /// A consistent key with its value.
+    fn consistent_key(&self, _key: String) -> BoxFuture<'_, Result<Option<ConsistentValue>, Error>> {
+        Box::pin(async { Ok(None) })
+    }
 }
 
 /// A page, for all who look at it. Clones are cheap.
@@ -112,6 +124,8 @@ impl Page {
             .route("/v1/thane/ui/explain/{*member}", get(explain))
             .route("/v1/thane/ui/keys", get(keys))
             .route("/v1/thane/ui/key/{*key}", get(key))
+            .route("/v1/thane/ui/consistent", get(consistent))
+            .route("/v1/thane/ui/consistent/{*key}", get(consistent_key))
             .with_state(self.clone())
     }
 }
@@ -133,6 +147,15 @@ async fn keys(State(page): State<Page>, params: Params) -> Reply {
 
 async fn key(State(page): State<Page>, Path(key): Path<String>) -> Reply {
     document(&page.source().key(key).await?.ok_or_else(|| Error::not_found("There is no such key."))?)
+}
+
+async fn consistent(State(page): State<Page>, params: Params) -> Reply {
+    document(&page.source().consistent(params.get("prefix").unwrap_or_default().to_owned()).await?)
+}
+
+async fn consistent_key(State(page): State<Page>, Path(key): Path<String>) -> Reply {
+    let found = page.source().consistent_key(key).await?;
+    document(&found.ok_or_else(|| Error::not_found("There is no such key."))?)
 }
 
 /// Milliseconds since 1970.

@@ -38,12 +38,12 @@ pub struct Stats {
 }
 
 macro_rules! counters {
-    ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
+    ($($(#[doc = $doc:literal])+ $name:ident),* $(,)?) => {
         /// Counts since the node started. Each only grows.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
         #[non_exhaustive]
         pub struct Counters {
-            $($(#[$doc])* pub $name: u64,)*
+            $($(#[doc = $doc])+ pub $name: u64,)*
         }
 
         impl Counters {
@@ -51,234 +51,237 @@ macro_rules! counters {
             pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name)),*].into_iter()
             }
+
+            /// Returns the documentation of each counter as a single line, in the order of [`Counters::iter`].
+            pub fn descriptions() -> impl Iterator<Item = &'static str> {
+                [$(concat!($($doc),+)),*].into_iter().map(str::trim)
+            }
         }
     };
 }
 
+// These comments are also the help texts of the metrics, so each must make sense on its own.
 counters! {
     /// UDP packets sent.
     packets_sent,
     /// Bytes of UDP packets sent.
     packet_bytes_sent,
-    /// UDP packets sent that were encrypted.
+    /// UDP packets that were sent encrypted.
     packets_sealed,
     /// UDP packets received.
     packets_received,
     /// Bytes of UDP packets received.
     packet_bytes_received,
-    /// Packets, or parts of packets, that could not be used.
+    /// Received packets, or parts of packets, that were dropped as unusable.
     packets_dropped,
-    /// Of them, those that no key of this node opens, or that are not encrypted although they should be.
+    /// Packets dropped because no installed key decrypts them, or because they were not encrypted.
     packets_undecryptable,
-    /// Of them, those with another label than this node's.
+    /// Packets dropped because their cluster label differs from this node's.
     packets_mislabeled,
-    /// Messages that could not be read or made no sense.
+    /// Messages dropped because they were malformed or invalid.
     messages_dropped,
-    /// Streams that this node has opened.
+    /// Outgoing TCP streams opened.
     streams_dialed,
-    /// Streams accepted.
+    /// Incoming TCP streams accepted.
     streams_accepted,
-    /// Streams refused because too many were open.
+    /// Incoming TCP streams rejected because too many were open.
     streams_refused,
-    /// Streams that failed, in both directions, except those that only carry a ping.
+    /// TCP streams that failed, in either direction. Streams that only carry a ping are not counted.
     streams_failed,
-    /// Of them, those whose peer has no common key, or does not encrypt while this node does.
+    /// TCP streams that failed because the peer shares no key with this node, or does not encrypt.
     streams_undecryptable,
-    /// Pings over TCP without an answer, of probes and of direct checks. A refused connection is an answer of the
-    /// machine.
+    /// TCP pings that got no response. A refused connection counts as a response from the host.
     tcp_pings_failed,
-    /// Streams written to that were encrypted.
+    /// TCP streams on which this node sent encrypted data.
     streams_sealed,
-    /// Bytes written to streams.
+    /// Bytes written to TCP streams.
     stream_bytes_sent,
-    /// Bytes read from streams.
+    /// Bytes read from TCP streams.
     stream_bytes_received,
-    /// Rounds of gossip, including those without anything to send.
+    /// Gossip rounds, including rounds with nothing to send.
     gossip_rounds,
-    /// Probes begun.
+    /// Failure detector probes started.
     probes,
-    /// Probes answered in any way.
+    /// Probes that were acknowledged directly, indirectly or over TCP.
     probes_answered,
-    /// Probes without an answer.
+    /// Probes that were not acknowledged.
     probes_failed,
-    /// Probes answered only over TCP.
+    /// Probes that were acknowledged only over TCP, which suggests that UDP is blocked.
     probes_answered_by_tcp_only,
-    /// Looks at members out of turn: those that were accused, refused a connection or were silent as relays, and some by chance.
+    /// Unscheduled checks of a member that was accused, refused a connection, failed to relay a probe, or was picked at random.
     looks,
-    /// Of them, those that found the member alive.
+    /// Unscheduled checks that found the member alive.
     looks_answered,
-    /// Looks that were not begun, and tries of looks without a connection, because too many were under way.
+    /// Unscheduled checks that were skipped, or ran without a TCP connection, because too many were in progress.
     looks_over_limit,
     /// Members declared failed because they refused connections.
     verdicts_by_refusal,
-    /// Members declared failed because several found them silent.
+    /// Members declared failed because several peers got no response from them.
     verdicts_by_silence,
-    /// Members that were silent at one of their addresses and are reached at another since.
+    /// Times that this node switched to another address of a member after the previous one stopped responding.
     ways_changed,
-    /// Complaints of members that answer only now and then, each complainer's once.
+    /// Reports that a member responds only intermittently, counted once per reporter.
     complaints,
-    /// Members reported as failed, or still failed although they are back, because they answer only now and then.
+    /// Members reported as failed, or kept failed after they returned, because they respond only intermittently.
     unsteady_verdicts,
-    /// Rounds of gossip between the regular ones, for urgent news.
+    /// Unscheduled gossip rounds for urgent updates.
     extra_gossip_rounds,
-    /// Times that packets went out between the rounds of gossip, because many user events or queries waited.
+    /// Times that packets were sent between gossip rounds because many user events or queries were queued.
     rushes,
-    /// Exchanges of state out of turn, because user events were missing.
+    /// Unscheduled state exchanges started to fetch missing user events.
     missing_events_asked_for,
-    /// Exchanges of state out of turn, because many were new to each other.
+    /// Unscheduled state exchanges started because many members were new to each other.
     extra_push_pulls,
-    /// Pings relayed for others.
+    /// Pings relayed on behalf of other members.
     indirect_probes_relayed,
-    /// Accusations against this node that it has refuted.
+    /// Accusations against this node that it refuted.
     refutations,
-    /// Suspicions that ran out.
+    /// Suspicions that timed out, so that the member was declared failed.
     suspicions_expired,
-    /// Suspicions that ran out with fewer confirmations than hoped for.
+    /// Suspicions that timed out with fewer confirmations than expected.
     suspicions_expired_unconfirmed,
-    /// State exchanges completed.
+    /// State exchanges (push/pull) completed.
     push_pulls,
-    /// Of those that this node has begun, the ones that ended with a digest, since both sides had the same state.
+    /// State exchanges started by this node that ended after the digest because both sides had the same state.
     push_pulls_same,
-    /// Alive messages acted on.
+    /// Alive messages that were applied to the member list.
     alive_accepted,
-    /// Suspect messages acted on.
+    /// Suspect messages that were applied to the member list.
     suspect_accepted,
-    /// Dead messages acted on.
+    /// Dead messages that were applied to the member list.
     dead_accepted,
-    /// Alive messages about a known name at another address.
+    /// Alive messages that claimed a known member's name for a different address.
     name_conflicts,
-    /// Times that this node has taken over its name from another address, at which no member answered to it any more.
+    /// Times that this node reclaimed its name from an address that no longer responded.
     names_taken_over,
-    /// Members refused for an unusable address or versions, by the application, and members over the limit.
+    /// Members rejected for an unusable address, incompatible versions, an application rule or the member limit.
     members_refused,
-    /// State exchanges that the application did not admit.
+    /// State exchanges that the application rejected.
     merges_refused,
-    /// Times this node was paused for so long that it doubted itself first.
+    /// Times that this process was paused long enough to distrust its own timeouts.
     pauses,
-    /// Intents accepted as news.
+    /// New join and leave intents accepted.
     intents_accepted,
-    /// User events and queries of this node that were put off because the members could not take them yet. Each
-    /// attempt counts.
+    /// Attempts to send a user event or query that were deferred because the members could not accept it yet.
     messages_put_off,
-    /// Messages that layers took as news.
+    /// New messages accepted by layers, such as topics and the store.
     layer_messages,
-    /// Messages of layers that had come before.
+    /// Duplicate messages received for layers.
     layer_messages_again,
-    /// New messages to topics, including those of this node.
+    /// New topic messages accepted, including this node's own.
     topic_posts_taken,
-    /// Posts to topics that were sent in packets, each copy counted. Offers are not.
+    /// Copies of topic posts sent by gossip, not counting offers.
     topic_posts_sent,
-    /// Posts to topics that came when members compared what they have. The others came by gossip.
+    /// Topic posts received through anti-entropy instead of gossip.
     topic_posts_caught_up,
-    /// Posts to topics that had come before.
+    /// Duplicate topic posts received.
     topic_posts_again,
-    /// Posts to topics whose token did not fit.
+    /// Topic posts rejected because their token did not match.
     topic_posts_refused,
-    /// Posts to topics that were signed with a key that is not trusted.
+    /// Topic posts dropped because their signing key is not trusted.
     topic_posts_doubted,
-    /// Times that messages to a topic were skipped, because no member had them.
+    /// Times that messages in a topic were skipped because no member had them.
     topic_gaps,
-    /// Times that the disk did not take what topics keep.
+    /// Failed attempts to persist topics to disk.
     topic_writes_failed,
-    /// New changes to the store, including those of this node.
+    /// New changes applied to the store, including this node's own.
     kv_changes_taken,
-    /// Changes to the store that were sent in packets, each copy counted. Notices are not.
+    /// Copies of store changes sent by gossip, not counting notices.
     kv_changes_sent,
-    /// Writes to the store that came when members compared what they have. The others came by gossip.
+    /// Store writes received through anti-entropy instead of gossip.
     kv_changes_caught_up,
-    /// Values that were dropped because too many were written to one key without knowledge of each other.
+    /// Store values dropped because one key had too many concurrent writes.
     kv_conflicts_dropped,
-    /// Writes of others that were left out because the store has far too much.
+    /// Writes from other members rejected because the store is far over its capacity.
     kv_refused,
-    /// Writers that were given up because there were too many.
+    /// Writers evicted from the store's version vector because there were too many.
     kv_writers_given_up,
-    /// Times that this member took a new identity as a writer, because its old one was used twice.
+    /// Times that this member took a new writer identity because its previous one was used twice.
     kv_identities_renewed,
-    /// Times that the disk did not take what the store keeps.
+    /// Failed attempts to persist the store to disk.
     kv_disk_failures,
-    /// Members and lists of other cells that were refused.
+    /// Members and member lists rejected because they belong to another cell.
     cell_merges_refused,
-    /// Packets from unknown addresses whose gossip was ignored, since it may be another cell's.
+    /// Packets from unknown addresses whose gossip was ignored because it may come from another cell.
     cell_packets_quarantined,
-    /// Times that this node wrote the summary of its cell.
+    /// Times that this node wrote its cell's summary to the directory.
     cell_summaries_written,
-    /// Comparisons of the shared store with other cells that this node began.
+    /// Anti-entropy rounds for the shared store that this node started with other cells.
     cell_comparisons,
-    /// Calls to other cells.
+    /// Requests sent to other cells.
     cell_calls,
-    /// Calls to other cells that got no answer.
+    /// Requests to other cells that got no response.
     cell_calls_unanswered,
-    /// Calls of other cells that this node executed.
+    /// Requests from other cells that this node executed.
     cell_calls_served,
-    /// Streams of other cells that were refused: too many, or meant for another cell or fleet.
+    /// Streams from other cells rejected because there were too many, or they were meant for another cell or fleet.
     cell_streams_refused,
     /// Times that a quarter of the cell failed within ten seconds.
     cell_mass_failures,
-    /// New changes of services, including those of this node.
+    /// New changes applied to the service catalog, including this node's own.
     services_changes_taken,
-    /// Changes of services that were sent in packets, each copy counted. Offers are not.
+    /// Copies of service changes sent by gossip, not counting offers.
     services_changes_sent,
-    /// Records of services that came when members compared what they have. The others came by gossip.
+    /// Service records received through anti-entropy instead of gossip.
     services_changes_caught_up,
-    /// Changes of services of others that were left out because there are far too many.
+    /// Service changes from other members rejected because the catalog is far over its capacity.
     services_refused,
-    /// Times that others knew services of this node that it does not have, and that it refuted.
+    /// Times that this node refuted services that other members wrongly attributed to it.
     services_refutations,
-    /// Times that the disk did not take the services of this node.
+    /// Failed attempts to persist this node's services to disk.
     services_disk_failures,
-    /// User events delivered.
+    /// User events delivered to subscribers.
     user_events_delivered,
-    /// User events seen before.
+    /// Duplicate user events received.
     user_events_duplicate,
-    /// User events that were too old to detect duplicates.
+    /// User events dropped because they were too old to check for duplicates.
     user_events_too_old,
-    /// User events from before what is wanted: declined as history, or of a time that was given up.
+    /// User events dropped because they predate a join without replay, or their Lamport time was evicted.
     user_events_unwanted,
-    /// User events of this member that others took for old ones, and that were sent again.
+    /// User events that this member sent again because other members mistook them for old events.
     user_events_sent_again,
-    /// Lamport times of user events that were given up because the remembered events took too many bytes.
+    /// Lamport times evicted from the user event buffer because it used too much memory.
     user_event_times_given_up,
-    /// Queries accepted as news.
+    /// New queries accepted.
     queries_accepted,
-    /// Queries that were too old to detect duplicates, or from before a join.
+    /// Queries dropped because they were too old to check for duplicates, or predate a join.
     queries_too_old,
-    /// Delivered queries given up for newer ones before they were answered.
+    /// Delivered queries that were evicted for newer queries before this node responded.
     queries_given_up,
-    /// Responses and acks to queries that were over or unknown.
+    /// Responses and acks received for queries that had ended or were unknown.
     query_responses_late,
-    /// Acks to queries of this node.
+    /// Acks received for this node's queries.
     query_acks,
-    /// Responses to queries of this node.
+    /// Responses received for this node's queries.
     query_responses,
-    /// Acks that came twice, or unasked.
+    /// Query acks that were duplicates or had not been requested.
     query_acks_duplicate,
-    /// Responses that came twice.
+    /// Duplicate query responses received.
     query_responses_duplicate,
-    /// Acks and responses of unknown members dropped because their query had too many of them.
+    /// Acks and responses from unknown members dropped because their query had too many.
     query_responses_over_limit,
     /// Query responses and acks sent.
     query_responses_sent,
-    /// Messages passed on for others.
+    /// Messages relayed on behalf of other members.
     relayed,
-    /// Relay requests refused.
+    /// Relay requests rejected.
     relays_refused,
     /// Broadcasts dropped because a queue was full.
     broadcasts_pruned,
-    /// Lamport times refused for jumping too far ahead.
+    /// Lamport times rejected for being too far ahead.
     lamport_jumps_refused,
-    /// Intents about unknown members dropped because too many were remembered.
+    /// Intents about unknown members dropped because too many were buffered.
     recent_intents_dropped,
-    /// Members that had failed and were forgotten, and are no longer looked for: they have left, or another member
-    /// has their address.
+    /// Reaped members that this node stopped trying to reach, because they left or another member has their address.
     lost_given_up,
-    /// Members that failed or left and came back within the flap timeout.
+    /// Members that failed or left, and returned within the flap timeout.
     member_flaps,
-    /// Coordinates and round trips that were refused.
+    /// Network coordinates and round-trip times rejected as invalid.
     coordinate_rejected,
-    /// Round trips too short for the clock to see.
+    /// Round trips that were too short for the clock to measure.
     coordinate_zero_rtt,
-    /// Payloads of acks that could not be read, for example of another version.
+    /// Ack payloads whose network coordinate could not be decoded.
     coordinate_unreadable,
-    /// Notices left out by the rate limit.
+    /// Log notices suppressed by the rate limit.
     notices_suppressed,
 }

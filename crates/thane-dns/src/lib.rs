@@ -34,7 +34,7 @@ use thane::services::Index;
 use self::lookup::Lookup;
 use self::query::Query;
 pub use self::query::Transport;
-pub use self::server::{Server, StartError, answer_cells};
+pub use self::server::{RequestCount, RequestCounts, Server, StartError, answer_cells};
 pub use self::zone::{Settings, SettingsError, Zone};
 
 /// A domain name with its own bytes.

@@ -3,6 +3,7 @@
 //! Everything that strangers can make grow is bounded: connections and how long they are idle, the bytes of a question, and the
 //! questions that wait for recursors. What the catalog knows is answered at once.
 
+mod counts;
 mod datacenters;
 mod responder;
 
@@ -19,6 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+pub use self::counts::{RequestCount, RequestCounts};
 pub use self::datacenters::answer_cells;
 use self::responder::{Next, Responder};
 use crate::query::Transport;
@@ -62,6 +64,7 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct Server {
     addr: SocketAddr,
+    counts: RequestCounts,
     tasks: JoinSet<()>,
 }
 
@@ -97,6 +100,7 @@ impl Server {
         }
         let patience = zone.settings.patience;
         let responder = Arc::new(Responder::new(catalog.clone(), zone, cells));
+        let counts = responder.counts.clone();
         let mut tasks = JoinSet::new();
         // Until then, questions wait in the sockets.
         let (compared, serving) = (catalog.clone(), Arc::clone(&responder));
@@ -108,12 +112,17 @@ impl Server {
             catalog.compared(patience).await;
             serve_streams(streams, responder).await;
         });
-        Ok(Self { addr, tasks })
+        Ok(Self { addr, counts, tasks })
     }
 
     /// Its address and port.
     pub fn addr(&self) -> SocketAddr {
         self.addr
+    }
+
+    /// Returns a handle to the numbers of requests that this server has handled.
+    pub fn request_counts(&self) -> RequestCounts {
+        self.counts.clone()
     }
 
     /// Ends it. Its port is free afterwards.
@@ -154,21 +163,22 @@ async fn serve_packets(socket: Arc<UdpSocket>, responder: Arc<Responder>) {
             }
         };
         match responder.begin(&buffer[..length], Transport::Udp) {
-            Next::Nothing => {}
-            Next::Answer(answer) => send(&socket, &answer, from).await,
-            Next::Ask(_) if waiting.len() >= WAITING_MAX => {}
+            Next::Nothing => responder.counts.dropped(Transport::Udp),
+            Next::Answer(answer) => send(&socket, &answer, from, &responder.counts).await,
+            Next::Ask(_) if waiting.len() >= WAITING_MAX => responder.counts.dropped(Transport::Udp),
             Next::Ask(unfinished) => {
                 let (socket, responder) = (Arc::clone(&socket), Arc::clone(&responder));
                 waiting.spawn(async move {
                     let answer = responder.finish(*unfinished).await;
-                    send(&socket, &answer, from).await;
+                    send(&socket, &answer, from, &responder.counts).await;
                 });
             }
         }
     }
 }
 
-async fn send(socket: &UdpSocket, answer: &[u8], to: SocketAddr) {
+async fn send(socket: &UdpSocket, answer: &[u8], to: SocketAddr, counts: &RequestCounts) {
+    counts.answered(Transport::Udp, answer);
     if let Err(error) = socket.send_to(answer, to).await {
         tracing::debug!(target: "agent.dns", "cannot answer {to}: {error}");
     }
@@ -210,10 +220,14 @@ async fn serve_stream(mut stream: TcpStream, responder: &Responder) -> io::Resul
         };
         let answer = match responder.begin(&question, Transport::Tcp) {
             // Nothing good will follow.
-            Next::Nothing => return Ok(()),
+            Next::Nothing => {
+                responder.counts.dropped(Transport::Tcp);
+                return Ok(());
+            }
             Next::Answer(answer) => answer,
             Next::Ask(unfinished) => responder.finish(*unfinished).await,
         };
+        responder.counts.answered(Transport::Tcp, &answer);
         timeout(IDLE_MAX, write_message(&mut stream, &answer)).await??;
     }
 }

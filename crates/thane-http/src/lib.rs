@@ -30,7 +30,7 @@ use thane_services::Registry;
 pub use self::consul::{answer_members, event_for};
 pub use self::error::ApiError;
 pub use self::params::Params;
-pub use self::server::{Limits, Site, Tls, serve};
+pub use self::server::{Limits, Observer, Responded, Site, Tls, serve};
 
 /// The media type of most responses.
 const JSON: &str = "application/json";

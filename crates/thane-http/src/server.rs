@@ -4,6 +4,7 @@
 
 pub(crate) mod compression;
 mod guard;
+mod observer;
 mod rest;
 mod site;
 
@@ -24,6 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
+pub use self::observer::{Observer, Responded};
 pub use self::site::Site;
 
 /// The pause after an error of the operating system, such as too many open files.
@@ -153,7 +155,14 @@ async fn converse(
 ) {
     let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
         let site = site.clone();
-        async move { Ok::<_, Infallible>(rest::answer(request, |request| site.answer(request, local)).await) }
+        let responded = site.observer().map(|observer| observer.begin(request.method(), request.uri()));
+        async move {
+            let response = rest::answer(request, |request| site.answer(request, local)).await;
+            if let Some(responded) = responded {
+                responded(response.status());
+            }
+            Ok::<_, Infallible>(response)
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::config::Layer;
 use super::settings::Settings;
-use crate::api::{Agent, Backend};
+use crate::api::{Agent, Backend, doctor};
 use crate::hostport;
 use crate::http::{self, ConsulControl};
 use crate::listen::listen;
@@ -129,8 +129,18 @@ impl Serving {
     ) -> Result<Self, String> {
         let (serving, token) = (&settings.serving, settings.rpc_auth.as_deref());
         let mut servers = JoinSet::new();
+        let has_cell = agent.node.cells().own().is_some();
+        let serves_http = settings.has_services() && (has_cell || serving.http_addr.is_some());
+        if serves_http {
+            // Only this start sets it.
+            _ = agent.http_kv.set(serving.keys);
+        }
+        // A voter has a data directory. Other agents without HTTP have nothing to report.
+        if serves_http || settings.data_dir.is_some() {
+            servers.spawn(doctor::respond_to_surveys(Arc::clone(agent)));
+        }
         if !settings.has_services() {
-            return Ok(Self::default());
+            return Ok(Self { _servers: servers, ..Self::default() });
         }
         let registry = Registry::start(&agent.node).await;
         let registry = registry.map_err(|reason| format!("Error restoring services: {reason}"))?;
@@ -161,8 +171,10 @@ impl Serving {
             keys: serving.keys,
             ..thane_http::Settings::default()
         };
-        let has_cell = agent.node.cells().own().is_some();
-        let api = (has_cell || serving.http_addr.is_some())
+        if let Some(metrics) = &agent.metrics {
+            metrics.report_services(&registry, dns.as_ref().map(DnsServer::request_counts));
+        }
+        let api = serves_http
             .then(|| Api::new(agent.node.clone(), registry, Arc::new(ConsulControl::new(backend)), http));
         let mut for_cells = Vec::new();
         if let Some(api) = api.as_ref().filter(|_| has_cell) {
@@ -185,7 +197,10 @@ impl Serving {
             servers.spawn(follows);
             let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
             let routes = http::routes(backend).merge(page.routes());
-            let site = api.guard(api.router_with(http::openapi::describe).merge(routes));
+            let mut site = api.guard(api.router_with(http::openapi::describe).merge(routes));
+            if let Some(metrics) = &agent.metrics {
+                site = site.observed_by(metrics.http_observer());
+            }
             let catalog = agent.node.services().catalog().clone();
             servers.spawn(async move {
                 // Until then, connections wait in the socket.

@@ -72,6 +72,8 @@ pub(crate) struct Agent {
     pub(crate) loses_services: AtomicBool,
     /// Where it serves HTTP, if it does: `http://127.0.0.1:8500`.
     pub(crate) http: OnceLock<String>,
+    /// The backend of `/v1/kv`, if the agent serves that route to clients or to other cells.
+    pub(crate) http_kv: OnceLock<thane_http::KeysFrom>,
 }
 
 /// How far the agent's own leave has come.
@@ -104,6 +106,7 @@ impl Agent {
             registry: OnceLock::new(),
             loses_services: AtomicBool::new(false),
             http: OnceLock::new(),
+            http_kv: OnceLock::new(),
         }
     }
 

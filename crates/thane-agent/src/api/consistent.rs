@@ -1,6 +1,7 @@
 //! Consistent keys: reads from this agent's replica, and transactions that the voters decide.
 
 mod json;
+mod overview;
 
 use thane::consistent::limits::{KEY_BYTES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
 use thane::consistent::{Pair, SessionId, Step};
@@ -8,6 +9,7 @@ use thane::{Error, Node};
 use thane_wire::rpc::{ConsistentEdit, ConsistentKey, ReadConsistentKeys, WriteConsistentKeys};
 
 pub(crate) use self::json::{ConsistentEditDocument, ConsistentKeyDocument, WrittenKey};
+pub(crate) use self::overview::{InspectConsistentKeys, Inspected};
 use super::{Consistency, Context, Operation, View, doubtful_if_stopped};
 
 /// Maximum number of keys in one page.

@@ -2,6 +2,8 @@
 
 mod diagnosis;
 mod history;
+mod replicas;
+mod survey;
 
 use thane::Error;
 use thane_wire::rpc::{Diagnose, Explanation, OrderVoter, Stats};
@@ -9,6 +11,7 @@ use thane_wire::rpc::{Diagnose, Explanation, OrderVoter, Stats};
 pub(super) use self::diagnosis::Diagnostics;
 pub(crate) use self::diagnosis::{AskForKeys, silence_sections};
 pub(super) use self::history::SAMPLE_INTERVAL;
+pub(crate) use self::survey::respond_to_surveys;
 use super::explain::explain;
 use super::{Backend, Context, Operation, View, order};
 use crate::doctor::{self, Report};

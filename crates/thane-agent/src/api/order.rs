@@ -23,7 +23,7 @@ const NEW_DISK: &str = "its disk is new, and the vote was that of the old one";
 /// How often it is looked who leads.
 const LOOK: Duration = Duration::from_millis(100);
 
-async fn card(node: &Node) -> Result<Card, Error> {
+pub(super) async fn card(node: &Node) -> Result<Card, Error> {
     if let Some(card) = node.authority().await? {
         return Ok(card);
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use thane_wire::rpc::{Explanation, Member};
 
 use super::SilentPeer;
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Severity, some_of};
 use super::own;
 use super::places;
+use super::replicas;
 use super::sealed;
 use super::services;
 use super::view::View;
@@ -21,9 +22,6 @@ const LEAVE_MAX: Duration = Duration::from_secs(60);
 /// What to look for when many members have failed.
 pub(super) const ONE_CAUSE: &str =
     "So many at once have one cause: a network, a switch, a power line, a deployment.";
-
-/// Members that are named in one finding.
-const NAMED_MAX: usize = 5;
 
 /// Characters of a key that are shown.
 const KEY_CHARS: usize = 4;
@@ -42,10 +40,14 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(versions(own));
     findings.extend(keys(own));
     findings.extend(sealed::check(own));
+    findings.extend(replicas::capacity(own));
+    findings.extend(replicas::http_kv(own, peers));
+    findings.extend(replicas::freshness(own));
     findings.extend(own::checks(own));
     for peer in peers {
         findings.extend(differences(own, peer));
         findings.extend(clocks(own, peer));
+        findings.extend(replicas::freshness(peer));
         findings.extend(own::checks(peer));
     }
     findings
@@ -60,6 +62,7 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
                 .to_owned(),
         );
     }
+    unchecked.extend(replicas::unchecked(own));
     if !own.is_encrypted() {
         unchecked.push(format!("keys: encryption is off at {}", own.name()));
     }
@@ -333,9 +336,4 @@ fn clocks(own: &View, peer: &View) -> Option<Finding> {
 
 fn address(member: &Member) -> String {
     ip_of(member).map_or_else(|| "?".to_owned(), |ip| std::net::SocketAddr::new(ip, member.port).to_string())
-}
-
-fn some_of(names: &[&str]) -> String {
-    let shown = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
-    if names.len() > NAMED_MAX { format!("{shown}, ...") } else { shown }
 }

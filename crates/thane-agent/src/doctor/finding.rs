@@ -2,6 +2,15 @@
 
 use serde::Serialize;
 
+/// Maximum number of members that one finding names.
+pub(super) const NAMED_MAX: usize = 5;
+
+/// Lists the first few names.
+pub(super) fn some_of(names: &[&str]) -> String {
+    let shown = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
+    if names.len() > NAMED_MAX { format!("{shown}, ...") } else { shown }
+}
+
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]

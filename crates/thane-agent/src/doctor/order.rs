@@ -27,7 +27,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
             Severity::Error,
             "order-stopped",
             "order",
-            "no voter leads, so nothing can be published to topics with order=total",
+            "there is no leader, so locks, consistent keys and topics with order=total are unavailable",
             "A majority of the voters is there, and elects one within seconds: look again. If it stays so, look at their logs.",
         )),
         Majority::IsMissing { there, needed } => findings.push(Finding::new(
@@ -35,7 +35,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
             "order-stopped",
             "order",
             format!(
-                "{there} voters can take part, but it takes {needed}: nothing can be published to topics with order=total"
+                "{there} voters can take part, but it takes {needed}: locks, consistent keys and topics with order=total are unavailable"
             ),
             "Start the agents of the others again, with their -data-dir. No voter can be added or removed until then. If they are lost for good, one voter can go on alone: 'thane order recover -h'.",
         )),
@@ -93,7 +93,7 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             Severity::Error,
             "order-not-begun",
             "order",
-            format!("nothing can be published to topics with order=total: {missing}"),
+            format!("locks, consistent keys and topics with order=total are unavailable: {missing}"),
             "Start the voters that are missing. If a name is wrong, set the same -order-voters on all agents, and start them again.",
         ));
     }

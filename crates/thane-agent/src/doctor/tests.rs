@@ -461,3 +461,46 @@ fn a_key_that_has_sealed_enough_is_to_be_changed() {
         "the key in use has sealed some 2.2 billion packets, and more than 4.3 billion are not safe: a seals 2.0 a second, there are 2 such members, and the key has been in use for 6500d at least"
     );
 }
+
+#[test]
+fn a_replica_that_is_not_current_is_reported_with_its_age() {
+    for (section, state, kind, severity) in [
+        ("replica_consistent", "stale", "consistent-stale", Severity::Error),
+        ("replica_consistent", "loading", "consistent-loading", Severity::Warning),
+        ("replica_store", "stale", "kv-stale", Severity::Warning),
+        ("replica_shared", "loading", "kv-loading", Severity::Warning),
+    ] {
+        check(&[(section, "freshness", state)], &[(kind, severity)]);
+        check(&[(section, "freshness", "current")], &[]);
+    }
+    let just_started = [("replica_store", "freshness", "loading"), ("agent", "uptime_seconds", "2")];
+    check(&just_started, &[("kv-loading", Severity::Note)]);
+    let stale = [("replica_consistent", "freshness", "stale"), ("replica_consistent", "age_ms", "42000")];
+    let findings = checks::all(&view("a", ALIVE, &[]), &[], &[view("b", ALIVE, &stale)]);
+    assert!(findings[0].what.starts_with("the replica on b has been stale for 42"), "{findings:?}");
+}
+
+#[test]
+fn a_key_space_is_reported_before_it_is_full() {
+    for (section, unit, kind) in [
+        ("replica_consistent", "bytes", "consistent-full"),
+        ("replica_consistent", "sessions", "sessions-full"),
+        ("replica_store", "keys", "kv-nearly-full"),
+        ("replica_shared", "bytes", "kv-nearly-full"),
+    ] {
+        let max = format!("{unit}_max");
+        check(&[(section, unit, "799"), (section, &max, "1000")], &[]);
+        check(&[(section, unit, "800"), (section, &max, "1000")], &[(kind, Severity::Warning)]);
+        check(&[(section, unit, "990"), (section, &max, "1000")], &[(kind, Severity::Error)]);
+    }
+}
+
+#[test]
+fn agents_that_disagree_about_http_kv_are_named() {
+    let order = [("http_kv", "a", "order"), ("http_kv", "c", "order")];
+    check(&order, &[]);
+    let findings =
+        checks::all(&view("a", ALIVE, &order), &[], &[view("b", ALIVE, &[("http_kv", "b", "store")])]);
+    assert_eq!(kinds(&findings), [("http-kv-differs", Severity::Error)]);
+    assert!(findings[0].what.ends_with("'order' on a, c, but 'store' on b"), "{findings:?}");
+}

@@ -39,8 +39,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 /// The page, for any server.
 pub(crate) fn page(metrics: &Metrics) -> Router {
     let metrics = metrics.clone();
-    let text =
-        move || ready(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics.prometheus()));
+    let text = move || async move {
+        ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics.scrape().await)
+    };
     Router::new().route("/metrics", get(text))
 }
 

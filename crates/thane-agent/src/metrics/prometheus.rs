@@ -1,11 +1,13 @@
 //! Metrics in Prometheus' format, under Thane's names. (Prometheus: exposition formats, text format 0.0.4.)
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write as _};
+
+use thane::Counters;
 
 use super::Kind;
 use super::library::Reading;
 use super::names::Name;
+use super::text::{Histogram, Text};
 
 /// Totals since the start, except for the library's counters, which come from their last reading.
 #[derive(Debug, Default)]
@@ -13,13 +15,11 @@ pub(super) struct Totals {
     metrics: BTreeMap<Name, Total>,
 }
 
-/// Observations of one metric, in the unit of its family.
+/// The value of one metric, in the unit of its family: a sum for a counter, or a histogram.
 #[derive(Debug, Default)]
 struct Total {
-    count: u64,
     sum: f64,
-    /// The cumulative counts of a histogram's buckets.
-    buckets: Vec<u64>,
+    histogram: Histogram,
 }
 
 impl Totals {
@@ -30,17 +30,9 @@ impl Totals {
         }
         let Some((shape, _label)) = family(name) else { return };
         let total = self.metrics.entry(name.clone()).or_default();
-        total.count += count;
         match shape.form {
             Form::Counter => total.sum += value,
-            Form::Histogram(scale) => {
-                let value = value * scale.unit();
-                total.sum += value;
-                total.buckets.resize(scale.bounds().len(), 0);
-                for (bucket, bound) in total.buckets.iter_mut().zip(scale.bounds()) {
-                    *bucket += if value <= *bound { count } else { 0 };
-                }
-            }
+            Form::Histogram(scale) => total.histogram.observe(scale.bounds(), value * scale.unit(), count),
         }
     }
 }
@@ -113,11 +105,11 @@ fn family(name: &Name) -> Option<(Shape, Option<(&'static str, &str)>)> {
             (histogram("thane_handler_seconds", Scale::Script, help), Some(("script", chosen)))
         }
         "agent.handler.dropped" => {
-            let help = "Events that a handler did not get because too many waited for it.";
+            let help = "Events dropped because a handler's queue was full.";
             (counter("thane_handler_events_dropped_total", help), Some(("script", chosen)))
         }
         "agent.handler.killed" => {
-            let help = "Handler scripts that were ended because they ran for too long.";
+            let help = "Handler scripts killed because they exceeded their timeout.";
             (counter("thane_handler_kills_total", help), Some(("script", chosen)))
         }
         "serf.events" => {
@@ -132,7 +124,7 @@ fn family(name: &Name) -> Option<(Shape, Option<(&'static str, &str)>)> {
 
 const MEMBER_EVENTS: Shape = Shape {
     name: "thane_member_events_total",
-    help: "Members that joined, left, failed or changed, as this node saw it.",
+    help: "Membership events that this node observed.",
     form: Form::Counter,
 };
 
@@ -153,41 +145,43 @@ fn unlabelled(fixed: &str) -> Option<Shape> {
         "memberlist.gossip" => (
             "thane_gossip_round_seconds",
             Form::Histogram(Scale::Local),
-            "Time to decide and send a round of gossip.",
+            "Time taken to prepare and send a gossip round.",
         ),
         "memberlist.probeNode" => (
             "thane_probe_seconds",
             Form::Histogram(Scale::Network),
-            "Time from a probe's ping to its verdict.",
+            "Duration of a probe, from its first ping to its result.",
         ),
         "memberlist.pushPullNode" => {
-            let help = "Time that a state exchange took, from its dial to its end.";
+            let help = "Duration of a state exchange (push/pull), including the connection setup.";
             ("thane_state_exchange_seconds", Form::Histogram(Scale::Network), help)
         }
-        "memberlist.size.remote" => {
-            ("thane_remote_state_bytes", Form::Histogram(Scale::State), "Size of the states that peers sent.")
-        }
+        "memberlist.size.remote" => (
+            "thane_remote_state_bytes",
+            Form::Histogram(Scale::State),
+            "Size of the state that a peer sent in a state exchange.",
+        ),
         "serf.msgs.sent" => {
-            let help = "Size of the intents, events and queries gossiped, once for each packet.";
+            let help = "Size of the intents, events and queries gossiped, counted once per packet.";
             ("thane_message_sent_bytes", Form::Histogram(Scale::Message), help)
         }
         "serf.msgs.received" => {
-            let help = "Size of the intents, events, queries and answers that arrived.";
+            let help = "Size of the intents, events, queries and query responses received.";
             ("thane_message_received_bytes", Form::Histogram(Scale::Message), help)
         }
         "serf.coordinate.adjustment-ms" => {
-            let help = "By how much a probe moved this node's coordinate.";
+            let help = "Distance by which a probe moved this node's network coordinate.";
             ("thane_coordinate_moved_seconds", Form::Histogram(Scale::Network), help)
         }
         "serf.snapshot.appendLine" => (
             "thane_snapshot_append_seconds",
             Form::Histogram(Scale::Local),
-            "Time to append to the snapshot.",
+            "Time taken to append to the member snapshot.",
         ),
         "serf.snapshot.compact" => (
             "thane_snapshot_compact_seconds",
             Form::Histogram(Scale::Local),
-            "Time to write the snapshot anew.",
+            "Time taken to compact the member snapshot.",
         ),
         _ => return None,
     };
@@ -199,57 +193,90 @@ fn unlabelled(fixed: &str) -> Option<Shape> {
 pub(super) fn text(totals: &Totals, reading: &Reading, missed: u64, dropped: &[(&str, u64)]) -> String {
     let mut text = Text::default();
     let version = [("version", env!("CARGO_PKG_VERSION"))];
-    text.family("thane_build_info", "gauge", "The version that runs.", [(&version[..], 1)]);
+    text.family(
+        "thane_build_info",
+        "gauge",
+        "Always 1. The label has the agent's version.",
+        [(&version[..], 1)],
+    );
     stats(&mut text, reading);
     agent(&mut text, totals);
-    for (name, value) in reading.last.counters.iter() {
-        let help = sentence(name);
-        text.family(&format!("thane_{name}_total"), "counter", &help, [(&[][..], value)]);
+    for ((name, value), help) in reading.last.counters.iter().zip(Counters::descriptions()) {
+        text.counter(&format!("thane_{name}_total"), help, value);
     }
     let io = reading.last.io;
-    for (name, value) in [
-        ("packets_unsent", io.packets_unsent),
-        ("send_errors", io.send_errors),
-        ("receive_errors", io.receive_errors),
-        ("accept_errors", io.accept_errors),
-        ("streams_overflowed", io.streams_overflowed),
-        ("snapshot_records_lost", io.snapshot_records_lost),
-        ("events_missed", io.events_missed),
-        ("inputs_unrecorded", io.inputs_unrecorded),
+    for (name, value, help) in [
+        ("packets_unsent", io.packets_unsent, "Packets dropped because the socket's send buffer was full."),
+        ("send_errors", io.send_errors, "Packets that the operating system refused to send."),
+        (
+            "receive_errors",
+            io.receive_errors,
+            "Errors while receiving packets. Most report that an earlier packet could not be delivered.",
+        ),
+        (
+            "accept_errors",
+            io.accept_errors,
+            "Errors while accepting TCP streams, such as too many open files.",
+        ),
+        (
+            "streams_overflowed",
+            io.streams_overflowed,
+            "TCP streams closed because too many were open, or too much data was waiting to be written.",
+        ),
+        (
+            "snapshot_records_lost",
+            io.snapshot_records_lost,
+            "Records not appended to the member snapshot because the disk was slow. The file is rewritten afterward.",
+        ),
+        ("events_missed", io.events_missed, "Events dropped because a subscriber did not keep up."),
+        (
+            "inputs_unrecorded",
+            io.inputs_unrecorded,
+            "Inputs missing from the recording because it reached its size limit, or the disk was slow or failed.",
+        ),
     ] {
-        let help = format!("{} Between the node and the operating system.", sentence(name));
-        text.family(&format!("thane_io_{name}_total"), "counter", &help, [(&[][..], value)]);
+        text.counter(&format!("thane_io_{name}_total"), help, value);
     }
-    let help = "Measurements left out because too many came within a second.";
-    text.family("thane_measurements_lost_total", "counter", help, [(&[][..], missed)]);
+    let help = "Histogram observations dropped because too many arrived within one second.";
+    text.counter("thane_measurements_lost_total", help, missed);
     let labels: Vec<[(&str, &str); 1]> = dropped.iter().map(|(sink, _)| [("sink", *sink)]).collect();
     let lost = labels.iter().zip(dropped).map(|(label, (_, count))| (&label[..], *count));
-    text.family("thane_metrics_lost_total", "counter", "Metrics that a sink did not take.", lost);
-    text.0
+    text.family(
+        "thane_metrics_lost_total",
+        "counter",
+        "Samples dropped because a statsd or statsite sink was slow or unreachable.",
+        lost,
+    );
+    text.into_string()
 }
 
 fn stats(text: &mut Text, reading: &Reading) {
     let stats = &reading.last.stats;
     let members = [("alive", stats.live), ("failed", stats.failed), ("left", stats.left)];
-    text.labelled("thane_members", "Members known, by status; suspects count as alive.", "status", &members);
-    let suspects = "Members held for suspect.";
-    text.family("thane_suspects", "gauge", suspects, [(&[][..], stats.suspect)]);
-    let state = "Size of this node's state as the last exchange sent it; 0 before the first.";
-    text.family("thane_local_state_bytes", "gauge", state, [(&[][..], stats.local_state_bytes)]);
+    text.labelled(
+        "thane_members",
+        "Known members by status. Suspect members count as alive.",
+        "status",
+        &members,
+    );
+    let suspects = "Members that are suspected of having failed.";
+    text.gauge("thane_suspects", suspects, stats.suspect);
+    let state = "Size of the state that this node sent in its last state exchange, or 0 before the first.";
+    text.gauge("thane_local_state_bytes", state, stats.local_state_bytes);
     let queues = [
         ("membership", stats.membership_queue),
         ("intent", stats.intent_queue),
         ("event", stats.event_queue),
         ("query", stats.query_queue),
     ];
-    text.labelled("thane_queue_depth", "Messages that wait to be gossiped.", "queue", &queues);
+    text.labelled("thane_queue_depth", "Messages waiting to be gossiped.", "queue", &queues);
     let clocks = [("member", stats.member_time), ("event", stats.event_time), ("query", stats.query_time)];
-    text.labelled("thane_lamport_time", "Lamport clocks.", "clock", &clocks);
-    let health = "Lifeguard's local health; 0 is healthy.";
-    text.family("thane_health_score", "gauge", health, [(&[][..], stats.health_score)]);
-    let encrypted = "Whether what the node sends is encrypted.";
-    text.family("thane_encrypted", "gauge", encrypted, [(&[][..], u8::from(stats.encrypted))]);
-    text.family("thane_tasks", "gauge", "Tasks of the agent's runtime.", [(&[][..], reading.last.tasks)]);
+    text.labelled("thane_lamport_time", "Current value of each Lamport clock.", "clock", &clocks);
+    let health = "Lifeguard's local health score. 0 is healthy, and higher values mean that this node is missing responses.";
+    text.gauge("thane_health_score", health, stats.health_score);
+    let encrypted = "1 if this node encrypts its outgoing gossip, otherwise 0.";
+    text.gauge("thane_encrypted", encrypted, u8::from(stats.encrypted));
+    text.gauge("thane_tasks", "Live tasks in the agent's async runtime.", reading.last.tasks);
 }
 
 /// A metric of a family, with its labels.
@@ -272,77 +299,9 @@ fn agent(text: &mut Text, totals: &Totals) {
             Form::Histogram(scale) => {
                 text.heading(shape.name, "histogram", shape.help);
                 for (label, total) in &metrics {
-                    text.histogram(shape.name, label, scale, total);
+                    text.histogram(shape.name, label, scale.bounds(), &total.histogram);
                 }
             }
         }
     }
-}
-
-/// `packets_sent` as a sentence.
-fn sentence(name: &str) -> String {
-    let words = name.replace('_', " ");
-    let mut letters = words.chars();
-    let first = letters.next().map(|letter| letter.to_ascii_uppercase());
-    format!("{}{} since the start.", first.unwrap_or_default(), letters.as_str())
-}
-
-#[derive(Debug, Default)]
-struct Text(String);
-
-impl Text {
-    fn labelled(&mut self, name: &str, help: &str, label: &str, values: &[(&str, impl Display)]) {
-        self.heading(name, "gauge", help);
-        for (which, value) in values {
-            self.sample(name, &[(label, which)], value);
-        }
-    }
-
-    /// A family; nothing at all if it has no metric.
-    fn family<'a>(
-        &mut self,
-        name: &str,
-        kind: &str,
-        help: &str,
-        values: impl IntoIterator<Item = (&'a [(&'a str, &'a str)], impl Display)>,
-    ) {
-        for (number, (labels, value)) in values.into_iter().enumerate() {
-            if number == 0 {
-                self.heading(name, kind, help);
-            }
-            self.sample(name, labels, value);
-        }
-    }
-
-    fn histogram(&mut self, name: &str, label: &[(&str, &str)], scale: Scale, total: &Total) {
-        let bucket_name = format!("{name}_bucket");
-        let bounds = scale.bounds().iter().map(ToString::to_string).chain(["+Inf".to_owned()]);
-        let counts = total.buckets.iter().copied().chain([total.count]);
-        for (bound, count) in bounds.zip(counts) {
-            let mut labels = label.to_vec();
-            labels.push(("le", &bound));
-            self.sample(&bucket_name, &labels, count);
-        }
-        self.sample(&format!("{name}_sum"), label, total.sum);
-        self.sample(&format!("{name}_count"), label, total.count);
-    }
-
-    fn heading(&mut self, name: &str, kind: &str, help: &str) {
-        // Writing to a String cannot fail.
-        _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-    }
-
-    fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        self.0.push_str(name);
-        for (number, (label, text)) in labels.iter().enumerate() {
-            // Writing to a String cannot fail.
-            _ = write!(self.0, "{}{label}=\"{}\"", if number == 0 { '{' } else { ',' }, escaped(text));
-        }
-        // Writing to a String cannot fail.
-        _ = writeln!(self.0, "{} {value}", if labels.is_empty() { "" } else { "}" });
-    }
-}
-
-fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

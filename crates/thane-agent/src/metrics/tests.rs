@@ -1,5 +1,7 @@
 //! Against what Serf's sinks were recorded to send, with real sockets.
 
+mod reference;
+
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
 
@@ -354,7 +356,7 @@ async fn prometheus_text_is_served_at_metrics() {
     assert!(head.contains("Content-Type: text/plain; version=0.0.4"));
     assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())));
     for line in [
-        "# HELP thane_packets_sent_total Packets sent since the start.",
+        "# HELP thane_packets_sent_total UDP packets sent.",
         "# TYPE thane_packets_sent_total counter",
         "thane_packets_sent_total 3",
         "thane_members{status=\"alive\"} 3",

@@ -3,20 +3,23 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use thane::consistent::ConsistentStore;
 use thane::kv::{Kv, Update};
 use thane::services::InstanceEvent;
 use thane::{Error, Event, Events, Node};
 use thane_http::BoxFuture;
-use thane_wire::rpc::{Explain, Explanation, ListTopics};
+use thane_wire::rpc::{Explain, Explanation, ListTopics, ReadConsistentKeys};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 use tokio::time::sleep;
 
 use super::changes::{ChangeLog, Kind, What};
+use super::consistent::Contents;
 use super::members::{Follower, member_change, millis};
 use super::services::{self, ServiceEntry};
 use super::summary::{Compared, Summary};
-use super::{About, KeyList, Snapshot, Source, StoredKey};
+use super::{About, ConsistentValue, ConsistentView, KeyList, Snapshot, Source, StoredKey};
 use crate::api::access::Principal;
+use crate::api::consistent::InspectConsistentKeys;
 use crate::api::doctor::AskForKeys;
 use crate::api::explain::Clock;
 use crate::api::store::InspectStore;
@@ -109,7 +112,7 @@ impl Source for AgentSource {
             Summary {
                 findings: examination.report().entries(),
                 topics: self.call(ListTopics).await.ok(),
-                store: node.kv().status().await.ok(),
+                store: node.kv().status().await.ok().map(|status| (status, node.kv().freshness())),
                 voters: examination.voters,
                 compared,
                 until: None,
@@ -127,6 +130,21 @@ impl Source for AgentSource {
 
     fn key(&self, key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
         Box::pin(self.call(InspectStore(move |store: &Kv| store.get(&key).as_ref().map(StoredKey::of))))
+    }
+
+    fn consistent(&self, prefix: String) -> BoxFuture<'_, Result<ConsistentView, Error>> {
+        let inspect = InspectConsistentKeys(move |store: &ConsistentStore| Contents::of(store, &prefix));
+        Box::pin(async move { Ok(self.call(inspect).await?.into()) })
+    }
+
+    fn consistent_key(&self, key: String) -> BoxFuture<'_, Result<Option<ConsistentValue>, Error>> {
+        let read = ReadConsistentKeys {
+            prefix: key,
+            is_whole: true,
+            is_stale: true,
+            ..ReadConsistentKeys::default()
+        };
+        Box::pin(async move { Ok(self.call(read).await?.pop().map(ConsistentValue::from)) })
     }
 }
 

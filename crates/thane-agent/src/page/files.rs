@@ -41,19 +41,21 @@ macro_rules! file {
     };
 }
 
-static FILES: [File; 29] = [
+static FILES: [File; 32] = [
     file!("index.html"),
     file!("about_key.js"),
     file!("about_member.js"),
     file!("about_service.js"),
     file!("app.js"),
     file!("cells.js"),
+    file!("directory.js"),
     file!("dom.js"),
     file!("find.js"),
     file!("ground.js"),
     file!("happened.js"),
     file!("highlights.js"),
     file!("layout.js"),
+    file!("locks.js"),
     file!("main.js"),
     file!("map.js"),
     file!("marks.js"),
@@ -68,6 +70,7 @@ static FILES: [File; 29] = [
     file!("style.css"),
     file!("topics.js"),
     file!("verdict.js"),
+    file!("voters.js"),
     file!("why.js"),
     file!("words.js"),
     file!("wrong.js"),
@@ -173,7 +176,7 @@ mod tests {
         served.sort_unstable();
         assert_eq!(served, found);
         let bytes: usize = FILES.iter().map(|file| file.compressed().len()).sum();
-        assert!(bytes < 36_000, "the page has {bytes} bytes");
+        assert!(bytes < 40_000, "the page has {bytes} bytes");
         let text = "/* a\n b */\n  /** @type {X} */ (x)\n // c\n /** d */\n'// e'";
         assert_eq!(slim(text), "/** @type {X} */ (x)\n'// e'");
     }

@@ -1,8 +1,9 @@
-//! Keys of the store. Lists have no values: whoever passes a second screen can read those.
+//! Directories of the store and of the consistent keys. Lists have no values, because anyone who passes the screen could read them.
 
 use std::sync::Arc;
 
 use serde::Serialize;
+use thane::consistent::{ConsistentStore, Pair};
 use thane::kv::{Entry, Kv};
 use thane_wire::rpc::KeyValue;
 
@@ -36,8 +37,9 @@ struct Folder {
 struct ListedKey {
     key: Arc<str>,
     bytes: usize,
-    /// When it was written, in milliseconds since 1970.
-    at: u64,
+    /// When it was written, in milliseconds since 1970. Consistent keys do not record that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<u64>,
 }
 
 /// A key with its value as text.
@@ -60,16 +62,33 @@ fn is_zero(number: &u64) -> bool {
 
 impl KeyList {
     pub(super) fn of(store: &Kv, prefix: &str) -> Self {
+        let listed = |entry: &Entry| ListedKey {
+            key: Arc::clone(&entry.key),
+            bytes: kv::size(&kv::entry(entry)) - entry.key.len(),
+            at: Some(entry.time),
+        };
+        Self::collect(prefix, |after, count| {
+            store.list_after(prefix, after, count).iter().map(listed).collect()
+        })
+    }
+
+    pub(super) fn of_consistent(store: &ConsistentStore, prefix: &str) -> Self {
+        let listed =
+            |pair: &Pair| ListedKey { key: Arc::clone(&pair.key), bytes: pair.value.len(), at: None };
+        Self::collect(prefix, |after, count| store.list(prefix, after).take(count).map(listed).collect())
+    }
+
+    /// `page` returns up to a number of keys with the prefix that sort after a key.
+    fn collect(prefix: &str, page: impl Fn(Option<&str>, usize) -> Vec<ListedKey>) -> Self {
         let mut list = Self::default();
         let mut counted = 0;
         let mut after: Option<String> = None;
         while list.folders.len() + list.keys.len() < ROWS_MAX {
             // A folder is skipped as a whole once enough was counted.
-            let entries =
-                store.list_after(prefix, after.as_deref(), if counted < COUNTED_MAX { 256 } else { 1 });
+            let entries = page(after.as_deref(), if counted < COUNTED_MAX { 256 } else { 1 });
             let Some(last) = entries.last() else { return list };
             after = Some(last.key.to_string());
-            for entry in &entries {
+            for entry in entries {
                 if let Some(folder) = list.add(prefix, entry, counted < COUNTED_MAX)
                     && counted >= COUNTED_MAX
                 {
@@ -84,10 +103,9 @@ impl KeyList {
     }
 
     /// Adds a key, and returns its folder if it is in one.
-    fn add(&mut self, prefix: &str, entry: &Entry, is_counted: bool) -> Option<String> {
+    fn add(&mut self, prefix: &str, entry: ListedKey, is_counted: bool) -> Option<String> {
         let Some(slash) = entry.key[prefix.len()..].find('/') else {
-            let bytes = kv::size(&kv::entry(entry)) - entry.key.len();
-            self.keys.push(ListedKey { key: Arc::clone(&entry.key), bytes, at: entry.time });
+            self.keys.push(entry);
             return None;
         };
         let name = &entry.key[..=prefix.len() + slash];
@@ -105,18 +123,19 @@ impl KeyList {
 impl StoredKey {
     pub(super) fn of(entry: &Entry) -> Self {
         let entry = kv::entry(entry);
-        let text = |value: &KeyValue| {
-            let shown = kv::shown(value);
-            let is_cut = shown.len() > VALUE_BYTES_MAX;
-            let text = String::from_utf8_lossy(&shown[..shown.len().min(VALUE_BYTES_MAX)]).into_owned();
-            if is_cut { text + "…" } else { text }
-        };
+        let shown = |value: &KeyValue| text(&kv::shown(value));
         Self {
-            value: text(&entry.value),
-            others: entry.others.iter().map(text).collect(),
+            value: shown(&entry.value),
+            others: entry.others.iter().map(shown).collect(),
             at: entry.time,
             ends: entry.ends,
             key: entry.key.into(),
         }
     }
+}
+
+/// Converts a value for display, and truncates it if it is long.
+pub(super) fn text(value: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&value[..value.len().min(VALUE_BYTES_MAX)]).into_owned();
+    if value.len() > VALUE_BYTES_MAX { text + "…" } else { text }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
+use thane::Freshness;
 use thane::kv::Status;
 use thane_wire::rpc::{OrderVoter, Topic};
 use tokio::sync::watch;
@@ -28,7 +29,7 @@ pub(crate) struct Summary {
     pub(crate) findings: Vec<FindingEntry>,
     pub(crate) voters: Vec<OrderVoter>,
     pub(crate) topics: Option<Vec<Topic>>,
-    pub(crate) store: Option<Status>,
+    pub(crate) store: Option<(Status, Freshness)>,
     pub(crate) compared: Option<Compared>,
     /// When a simulation or a recording ended, in milliseconds since 1970. Time stands still then.
     pub(crate) until: Option<u64>,
@@ -89,12 +90,24 @@ struct StoreEntry {
     /// For how many seconds other members have had something else.
     differs: u64,
     kept: bool,
+    freshness: &'static str,
+    /// For how many seconds the replica has been stale.
+    age_s: u64,
 }
 
-impl From<&Status> for StoreEntry {
-    fn from(status: &Status) -> Self {
+impl From<&(Status, Freshness)> for StoreEntry {
+    fn from((status, freshness): &(Status, Freshness)) -> Self {
         let Status { keys, bytes, conflicts, to_come, differs, is_kept: kept, .. } = *status;
-        Self { keys, bytes, conflicts, to_come, differs, kept }
+        Self {
+            keys,
+            bytes,
+            conflicts,
+            to_come,
+            differs,
+            kept,
+            freshness: freshness.name(),
+            age_s: freshness.age().as_secs(),
+        }
     }
 }
 

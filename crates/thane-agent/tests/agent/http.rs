@@ -3,6 +3,7 @@
 mod errors;
 mod freshness;
 mod locks;
+mod visibility;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

@@ -331,6 +331,10 @@ fn cluster(client: &mut Client, agent: &Served) {
                     200 PUT /v1/thane/keyring OLD_KEY
                     200 DELETE /v1/thane/keyring NEW_KEY
                     200 GET /v1/thane/ui/explain/b
+                    200 PUT /v1/thane/consistent/shown 1
+                    200 GET /v1/thane/ui/consistent
+                    200 GET /v1/thane/ui/consistent/shown
+                    404 GET /v1/thane/ui/consistent/none
                     200 GET /v1/thane/ui/keys
                     200 GET /v1/thane/ui/key/color
                     404 GET /v1/thane/ui/key/none"#;

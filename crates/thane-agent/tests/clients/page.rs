@@ -32,7 +32,7 @@ fn says(browser: &mut Browser, place: &str, text: &str) {
 fn check_accessibility(browser: &mut Browser, axe: &str) {
     for (width, is_dark) in [(1280, false), (1280, true), (400, false)] {
         browser.look(width, 800, is_dark);
-        for view in ["map", "members", "services", "topics", "store"] {
+        for view in ["map", "members", "services", "topics", "store", "locks"] {
             browser.js(&format!("location.hash = '#/{view}'"));
             browser.wait(&format!("document.documentElement.dataset.view === '{view}'"), "location.hash");
             browser.js(&format!("{axe}; 0"));
@@ -153,6 +153,48 @@ fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
         let address = browser.js("location.href").to_string();
         if address.contains("sesame") { Err(address) } else { Ok(()) }
     });
+    assert_eq!(browser.complaints(), [""; 0]);
+}
+
+#[test]
+fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
+    let (Some(axe), Some(mut browser)) = (installed("axe"), start_browser()) else { return };
+    let axe = std::fs::read_to_string(axe.join("axe_playwright_python/axe.min.js")).unwrap();
+    let folder = Folder::new("locks-view");
+    let data = format!("-data-dir={}/data", folder.path().display());
+    let voter = Agent::start(142, &["-node=voter", "-order-voters=voter", &data]);
+    let viewer = Agent::start(143, &["-node=viewer", &format!("-retry-join={}", voter.host)]);
+    wait_for("a leader", || {
+        let answer = thane(&["kv", "-consistent", "put", "config/motd", ODD_NAME], &viewer.env());
+        if answer.exit_code == Some(0) { Ok(()) } else { Err(answer.stdout) }
+    });
+    // The job ends when the test closes its input.
+    let lock = |agent: &Agent| {
+        let mut command = program();
+        command.args(["lock", ODD_NAME, "cat"]).envs(agent.env());
+        Reaped(command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap())
+    };
+    let _holder = lock(&voter);
+    browser.look(1280, 800, false);
+    browser.open(&format!("http://{}/ui/#/locks", viewer.http()));
+    for text in ["voter is the leader", "Current.", ODD_NAME, "Fencing token"] {
+        says(&mut browser, MAIN, text);
+    }
+    let _waiter = lock(&viewer);
+    says(&mut browser, "(document.querySelector('.locks ol')?.textContent ?? '')", "viewer");
+    browser.js("location.hash = '#/locks?prefix=config/&show=consistent/config/motd'");
+    says(&mut browser, MAIN, "motd");
+    says(&mut browser, SIDE, ODD_NAME);
+    assert_eq!(browser.js("document.images.length"), 0);
+    assert_eq!(
+        browser.js(&format!(
+            "{axe}; axe.run().then(({{ violations }}) => violations.map((it) => it.id).join())"
+        )),
+        ""
+    );
+    drop(voter);
+    says(&mut browser, MAIN, "Stale for");
+    says(&mut browser, "document.getElementById('main').innerText", "Fencing token");
     assert_eq!(browser.complaints(), [""; 0]);
 }
 

@@ -9,7 +9,7 @@ use thane::cells::Cells;
 use thane::services::Catalog;
 use tokio::time::timeout;
 
-use super::datacenters;
+use super::{RequestCounts, datacenters};
 use crate::lookup::Lookup;
 use crate::names::Asked;
 use crate::query::{Query, Transport};
@@ -32,6 +32,7 @@ pub(super) struct Responder {
     cells: Option<Cells>,
     recursors: Recursors,
     turns: Turns,
+    pub(super) counts: RequestCounts,
 }
 
 /// What follows a question.
@@ -59,7 +60,7 @@ pub(super) enum Unfinished {
 impl Responder {
     pub(super) fn new(catalog: Catalog, zone: Zone, cells: Option<Cells>) -> Self {
         let recursors = Recursors::new(zone.settings.recursors.clone());
-        Self { catalog, zone, cells, recursors, turns: Turns::default() }
+        Self { catalog, zone, cells, recursors, turns: Turns::default(), counts: RequestCounts::default() }
     }
 
     pub(super) fn begin(&self, question: &[u8], transport: Transport) -> Next {

@@ -11,7 +11,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tower_service::Service;
 
-use super::compression;
+use super::{Observer, compression};
 use crate::consul::CommonParams;
 use crate::{Api, JSON, Params, openapi};
 
@@ -22,16 +22,26 @@ const PRETTY_BYTES_MAX: usize = 16 << 20;
 
 /// Routes behind the guard of an [`Api`]. Clones are cheap.
 #[derive(Debug, Clone)]
-pub struct Site(Arc<(Api, Router)>);
+pub struct Site(Arc<(Api, Router)>, Option<Arc<dyn Observer>>);
 
 impl Api {
     /// Puts routes behind the guard: those of [`Api::router`], and the program's own.
     pub fn guard(&self, routes: Router) -> Site {
-        Site(Arc::new((self.clone(), routes)))
+        Site(Arc::new((self.clone(), routes)), None)
     }
 }
 
 impl Site {
+    /// Reports every request that [`serve`](super::serve) passes to this site, including those that the guard rejects.
+    #[must_use]
+    pub fn observed_by(self, observer: Arc<dyn Observer>) -> Self {
+        Self(self.0, Some(observer))
+    }
+
+    pub(super) fn observer(&self) -> Option<&dyn Observer> {
+        self.1.as_deref()
+    }
+
     /// Answers a request that came to this address of the agent.
     pub async fn answer(&self, request: Request, local: SocketAddr) -> Response {
         let (api, routes) = &*self.0;

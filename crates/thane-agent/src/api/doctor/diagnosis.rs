@@ -14,6 +14,9 @@
 //! | `files_failed` | files that cannot be written, with what the log says of each |
 //! | `handler_failed.N` | a script that has failed: the last time, and how often |
 //! | `kv` | how the store of keys and values is |
+//! | `replica_consistent`, `replica_store`, `replica_shared` | `freshness` and `age_ms` of a replica, its usage and its limits |
+//! | `http_kv` | the `-http-kv` setting of this agent and of the members that were surveyed |
+//! | `survey` | `skipped`: the number of live members whose setting is unknown |
 //! | `checks_failing` | health checks of the agent's machine that do not pass, and why |
 //! | `service_failing.N` | a service of the cluster with instances that are not healthy |
 //! | `silent_place.N`, `silent_members` | a place whose members fell silent together, and the names of all such |
@@ -39,6 +42,8 @@ use thane::{AnswerWay, Node, State};
 use thane_wire::rpc::Stats;
 
 use super::history::{History, Readings};
+use super::replicas;
+use super::survey::Surveys;
 use crate::api::explain::Clock;
 use crate::api::{Agent, Backend, store};
 use crate::places::{Measured, Silence};
@@ -49,7 +54,7 @@ const UNHEALTHY_MAX: usize = 20;
 /// The time for the members to list their keys. A paused one would delay the answer for longer.
 const KEYS_PATIENCE: Duration = Duration::from_secs(30);
 
-/// When all members are asked for their keys. A silent one delays the result by some seconds.
+/// When other members are asked for their gossip keys and their settings. A silent member delays the result by a few seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AskForKeys {
     /// Before anything is answered.
@@ -62,7 +67,10 @@ impl Backend {
     /// Everything there is.
     pub(super) async fn diagnose(&self, ask: AskForKeys) -> Stats {
         let node = &self.agent.node;
-        let mut sections = self.diagnostics.diagnose(node, ask).await;
+        let Diagnostics { surveys, .. } = &self.diagnostics;
+        let (mut sections, survey) =
+            tokio::join!(self.diagnostics.diagnose(node, ask), surveys.get(&self.agent, ask));
+        sections.extend(replicas::sections(&self.agent, survey).await);
         add_services(&self.agent, &mut sections);
         add_cells(node, &mut sections).await;
         let members = node.members().await;
@@ -79,6 +87,7 @@ impl Backend {
 pub(crate) struct Diagnostics {
     history: History,
     keys: Arc<Mutex<KnownKeys>>,
+    surveys: Surveys,
 }
 
 /// The keys of all members, as they were last told.

@@ -27,9 +27,23 @@ pub(super) fn describe(api: &mut Document) {
     api.get("/v1/thane/ui/key/{key}", "Get a key with its value as text")
         .returns(named("UiKey"))
         .errors("not-found");
+    api.get(
+        "/v1/thane/ui/consistent",
+        "List the locks, and the consistent keys and directories under a prefix",
+    )
+    .details(
+        "The result comes from the agent's replica, and is returned even if the replica is loading or stale.",
+    )
+    .query("prefix", string(), "")
+    .returns(named("UiConsistent"))
+    .errors("unavailable");
+    api.get("/v1/thane/ui/consistent/{key}", "Get a consistent key with its value as text")
+        .returns(named("UiConsistentKey"))
+        .errors("not-found unavailable");
 
     stream(api);
     keys(api);
+    consistent(api);
 }
 
 fn stream(api: &mut Document) {
@@ -74,7 +88,11 @@ fn keys(api: &mut Document) {
     let directory = object()
         .field("name", string(), "The prefix, up to and including the next slash.")
         .optional("keys", integer(), "The number of keys, unless there are too many to count.");
-    let key = object().field("key", string(), "").field("bytes", integer(), "").field("at", integer(), "");
+    let key = object().field("key", string(), "").field("bytes", integer(), "").optional(
+        "at",
+        integer(),
+        "When a key in the store was last written.",
+    );
     api.schema(
         "UiKeyList",
         object().field("folders", list(directory), "").field("keys", list(key), "").field(
@@ -91,5 +109,29 @@ fn keys(api: &mut Document) {
             .field("others", list(string()), "Values that were written concurrently.")
             .field("at", integer(), "When the key was last written.")
             .optional("ends", integer(), "When the key expires."),
+    );
+}
+
+fn consistent(api: &mut Document) {
+    let contents = object()
+        .field("usage", map(integer()), "The numbers of keys, bytes, sessions, locks and waiters.")
+        .field("bytes_max", integer(), "")
+        .field("locks", list(object()), "Each lock with its holder and its waiters.")
+        .field("more_locks", integer(), "The number of locks that are not listed.")
+        .field("list", named("UiKeyList"), "");
+    api.schema(
+        "UiConsistent",
+        object()
+            .field("freshness", string(), "`loading`, `current` or `stale`.")
+            .field("age_ms", integer(), "The time since a stale replica was last current.")
+            .optional("contents", contents, "Absent while the replica is loading."),
+    );
+    api.schema(
+        "UiConsistentKey",
+        object()
+            .field("key", string(), "")
+            .field("value", string(), "Truncated to 64 KiB.")
+            .field("version", string(), "The revision of the last change.")
+            .optional("session", string(), "The session that holds the key as a lock."),
     );
 }

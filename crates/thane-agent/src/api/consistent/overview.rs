@@ -1,0 +1,39 @@
+//! The locks and consistent keys as the web UI shows them: whatever this agent's replica has, with its freshness.
+
+use std::time::Duration;
+
+use thane::consistent::ConsistentStore;
+use thane::{Error, Freshness};
+use tokio::time::timeout;
+
+use crate::api::{Context, Operation, View, order};
+
+/// Maximum time to wait for the replica. A small replica loads within this time, so that the page does not flicker.
+const LOADING_WAIT: Duration = Duration::from_millis(300);
+
+/// Reads the replica at one revision, and starts to follow the voters if this agent does not yet.
+#[derive(Debug)]
+pub(crate) struct InspectConsistentKeys<F>(pub(crate) F);
+
+/// The result of [`InspectConsistentKeys`].
+#[derive(Debug)]
+pub(crate) struct Inspected<T> {
+    pub(crate) freshness: Freshness,
+    /// `None` while the replica is loading.
+    pub(crate) contents: Option<T>,
+}
+
+impl<T: Send, F: FnOnce(&ConsistentStore) -> T + Send> Operation for InspectConsistentKeys<F> {
+    type Output = Inspected<T>;
+    /// The freshness is part of the result, so the gate must not reject a replica that is loading or stale.
+    const VIEW: View = View::Topics;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let node = cx.node();
+        order::card(node).await?;
+        let kv = timeout(LOADING_WAIT, node.consistent_kv()).await.ok().and_then(Result::ok);
+        let freshness = node.consistent_freshness().filter(|_| kv.is_some()).unwrap_or(Freshness::Loading);
+        let contents = kv.filter(|_| freshness.is_loaded()).map(|kv| kv.read(self.0));
+        Ok(Inspected { freshness, contents })
+    }
+}

@@ -1,0 +1,41 @@
+//! The sections of a diagnosis that describe the agent's replicas.
+
+use std::collections::BTreeMap;
+
+use thane::consistent::limits::{BYTES_MAX, SESSIONS_MAX};
+use thane_wire::rpc::Stats;
+
+use super::survey::{self, Survey};
+use crate::api::Agent;
+use crate::replicas::{CONSISTENT, Replicas};
+
+/// The limits are part of the diagnosis, because `thane doctor` may be of a different release than the agent.
+pub(super) async fn sections(agent: &Agent, survey: Survey) -> Stats {
+    let replicas = Replicas::read(&agent.node).await;
+    let mut sections = Stats::new();
+    let mut add = |view: &str, key: &str, value: &dyn ToString| {
+        sections.entry(format!("replica_{view}")).or_default().insert(key.to_owned(), value.to_string());
+    };
+    for (view, freshness) in replicas.freshness() {
+        add(view, "freshness", &freshness.name());
+        add(view, "age_ms", &freshness.age().as_millis());
+    }
+    for store in &replicas.stores {
+        add(store.view(), "keys", &store.status.keys);
+        add(store.view(), "keys_max", &store.keys_max());
+        add(store.view(), "bytes", &store.status.bytes);
+        add(store.view(), "bytes_max", &store.bytes_max());
+    }
+    if let Some(usage) = replicas.consistent_usage.or(survey.consistent) {
+        add(CONSISTENT, "bytes", &usage.bytes);
+        add(CONSISTENT, "bytes_max", &BYTES_MAX);
+        add(CONSISTENT, "sessions", &usage.sessions);
+        add(CONSISTENT, "sessions_max", &SESSIONS_MAX);
+    }
+    let mut http_kv = survey.http_kv;
+    http_kv.extend(survey::http_kv(agent).map(|setting| (agent.node.name().to_owned(), setting)));
+    sections.insert("http_kv".to_owned(), http_kv);
+    sections
+        .insert("survey".to_owned(), BTreeMap::from([("skipped".to_owned(), survey.skipped.to_string())]));
+    sections
+}

@@ -1,0 +1,165 @@
+//! Asks other agents for what only they know: their `-http-kv` setting, and how full the consistent keys are.
+//!
+//! A tag would spread the setting to every member, but tags belong to the user. A survey is sent only for a diagnosis, so it costs an idle
+//! agent nothing. Earlier releases reject the request without logging it, and Serf members never receive it.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use thane::{Freshness, Node, State};
+use thane_http::KeysFrom;
+
+use super::AskForKeys;
+use crate::api::Agent;
+use crate::replicas::ConsistentUsage;
+
+/// The call service of surveys. The request has no body, and the response is a [`Response`] in JSON.
+const SERVICE: u8 = 31;
+/// Maximum number of members in one survey. Each takes one of the node's connections for a few seconds, and Raft needs some too.
+const MEMBERS_MAX: usize = 32;
+/// Maximum time that a paused member can delay a diagnosis.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum age of the survey behind the findings of the web UI.
+const AGE_MAX: Duration = Duration::from_secs(30);
+
+/// One agent's response. Unknown fields are ignored, so that later releases can add more.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Response {
+    /// `None` if the agent does not serve `/v1/kv`.
+    http_kv: Option<String>,
+    /// `None` unless the agent has a current replica.
+    consistent: Option<ConsistentUsage>,
+}
+
+/// The combined responses of other agents.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Survey {
+    /// The `-http-kv` setting of each member that serves `/v1/kv`.
+    pub(super) http_kv: BTreeMap<String, String>,
+    /// The usage that the most advanced replica reported.
+    pub(super) consistent: Option<ConsistentUsage>,
+    /// The number of live members that were not asked or did not respond.
+    pub(super) skipped: usize,
+}
+
+/// The latest survey, and when it was started.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Surveys(Arc<Mutex<(Option<Instant>, Survey)>>);
+
+impl Surveys {
+    /// Returns a new survey, or the latest one if the caller cannot wait.
+    pub(super) async fn get(&self, agent: &Agent, ask: AskForKeys) -> Survey {
+        let node = &agent.node;
+        // Without voters, every agent that works serves the store.
+        let has_voters = matches!(node.authority().await, Ok(Some(_)));
+        if !has_voters && agent.http_kv.get() != Some(&KeysFrom::Order) {
+            return Survey::default();
+        }
+        if ask == AskForKeys::Now {
+            return Survey::take(node).await;
+        }
+        let (started, survey) = &mut *self.lock();
+        if started.is_none_or(|started| started.elapsed() >= AGE_MAX) {
+            *started = Some(Instant::now());
+            let (node, surveys) = (node.clone(), self.clone());
+            tokio::spawn(async move {
+                let survey = Survey::take(&node).await;
+                surveys.lock().1 = survey;
+            });
+        }
+        survey.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Option<Instant>, Survey)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Survey {
+    async fn take(node: &Node) -> Self {
+        let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
+        let members = node.members().await;
+        let others =
+            members.iter().filter(|member| member.state == State::Alive && *member.name != *node.name());
+        let others: Vec<&str> = others.map(|member| &*member.name).collect();
+        let mut survey = Self { skipped: others.len(), ..Self::default() };
+        let asked = sample(others, &voters);
+        let responses =
+            join_all(asked.iter().map(|name| node.call(name, SERVICE, Vec::new(), TIMEOUT))).await;
+        for (name, response) in asked.into_iter().zip(responses) {
+            if let Some(response) = response.ok().and_then(|body| serde_json::from_slice(&body).ok()) {
+                survey.add(name, response);
+            }
+        }
+        survey
+    }
+
+    fn add(&mut self, name: &str, Response { http_kv, consistent }: Response) {
+        self.skipped -= 1;
+        self.http_kv.extend(http_kv.map(|setting| (name.to_owned(), setting)));
+        self.consistent = self.consistent.into_iter().chain(consistent).max_by_key(|usage| usage.revision);
+    }
+}
+
+/// Picks the voters, and other members at random. An agent that disagrees with the voters therefore always finds out.
+fn sample<'a>(mut members: Vec<&'a str>, voters: &[String]) -> Vec<&'a str> {
+    let random = RandomState::new();
+    members.sort_by_cached_key(|name| (!voters.iter().any(|voter| voter == name), random.hash_one(name)));
+    members.truncate(MEMBERS_MAX);
+    members
+}
+
+/// Returns the agent's `-http-kv` setting as the flag spells it, or `None` if the agent does not serve `/v1/kv`.
+pub(super) fn http_kv(agent: &Agent) -> Option<String> {
+    let setting = match agent.http_kv.get()? {
+        KeysFrom::Store => "store",
+        KeysFrom::Order => "order",
+    };
+    Some(setting.to_owned())
+}
+
+/// Responds to the surveys of other agents until the node stops.
+pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
+    let node = &agent.node;
+    let mut calls = node.answer_calls(SERVICE);
+    while let Some(call) = calls.next().await {
+        let is_current = node.consistent_freshness() == Some(Freshness::Current);
+        let consistent = ConsistentUsage::read(node).filter(|_| is_current);
+        if let Ok(body) = serde_json::to_vec(&Response { http_kv: http_kv(&agent), consistent }) {
+            call.answer(body);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_cluster_is_sampled_and_the_voters_are_always_asked() {
+        let names: Vec<String> = (0..1000).map(|number| format!("node-{number}")).collect();
+        let voters = [7, 500, 999].map(|number| names[number].clone());
+        let asked = sample(names.iter().map(String::as_str).collect(), &voters);
+        assert_eq!(asked.len(), MEMBERS_MAX);
+        assert!(voters.iter().all(|voter| asked.contains(&voter.as_str())), "{asked:?}");
+    }
+
+    #[test]
+    fn responses_of_later_releases_are_understood_and_the_newest_replica_counts() {
+        let mut survey = Survey { skipped: 4, ..Survey::default() };
+        for (name, response) in [
+            ("a", r#"{"http_kv":"order","consistent":{"revision":9,"bytes":90,"new":1},"new":[]}"#),
+            ("b", r#"{"http_kv":"store","consistent":{"revision":8,"bytes":800}}"#),
+            ("c", "{}"),
+        ] {
+            survey.add(name, serde_json::from_str(response).unwrap());
+        }
+        assert_eq!(survey.http_kv, [("a".into(), "order".into()), ("b".into(), "store".into())].into());
+        assert_eq!((survey.consistent.map(|usage| usage.bytes), survey.skipped), (Some(90), 1));
+    }
+}

@@ -1,0 +1,184 @@
+//! Checks of the three key spaces: freshness, capacity, and which of them Consul's `/v1/kv` serves.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::finding::{Finding, Severity, some_of};
+use super::view::View;
+use crate::format::span;
+
+/// Usage from which a key space is reported as nearly full, and as full, in percent. The alert rules use the same thresholds.
+const NEARLY_FULL: u64 = 80;
+const FULL: u64 = 99;
+
+/// Loading is normal for this long after the agent starts.
+const LOADING_EXPECTED: Duration = Duration::from_secs(30);
+
+/// A key space, and how to report its problems.
+struct KeySpace {
+    /// Its section in a diagnosis.
+    section: &'static str,
+    name: &'static str,
+    stale: (&'static str, Severity),
+    loading: &'static str,
+    /// The remedy for a replica that is stale or loading.
+    reconnect: &'static str,
+    capacities: &'static [Capacity],
+}
+
+/// A limit of a key space.
+struct Capacity {
+    /// The key of the usage in the section. The key of the limit has the suffix `_max`.
+    unit: &'static str,
+    kind: &'static str,
+    remedy: &'static str,
+}
+
+const RECONNECT_STORE: &str = "Check the network between this agent and the other members, and its -retry-join addresses. It catches up \
+                               automatically. If the missing members are gone permanently, remove them with 'thane force-leave'.";
+
+const KEY_SPACES: [KeySpace; 3] = [
+    KeySpace {
+        section: "replica_consistent",
+        name: "consistent keys",
+        stale: ("consistent-stale", Severity::Error),
+        loading: "consistent-loading",
+        reconnect: "Locks and consistent reads fail here until this agent reaches a leader with a quorum. Run 'thane order status', and \
+                    check the network between this agent and the voters.",
+        capacities: &[
+            Capacity {
+                unit: "bytes",
+                kind: "consistent-full",
+                remedy: "At the limit, the voters reject new keys and new locks. Find unused keys with 'thane kv -consistent list', and \
+                         delete them.",
+            },
+            Capacity {
+                unit: "sessions",
+                kind: "sessions-full",
+                remedy: "At the limit, no client can open a session to acquire a lock. Run 'thane order status', and look for a client \
+                         that opens sessions without a lease and never ends them.",
+            },
+        ],
+    },
+    KeySpace {
+        section: "replica_store",
+        name: "store",
+        stale: ("kv-stale", Severity::Warning),
+        loading: "kv-loading",
+        reconnect: RECONNECT_STORE,
+        capacities: &store_capacities(
+            "At the limit, the store rejects writes. Find unused keys with 'thane kv list', and delete them.",
+        ),
+    },
+    KeySpace {
+        section: "replica_shared",
+        name: "shared store",
+        stale: ("kv-stale", Severity::Warning),
+        loading: "kv-loading",
+        reconnect: RECONNECT_STORE,
+        capacities: &store_capacities(
+            "At the limit, the shared store rejects writes. Find unused keys with 'thane kv -shared list', and delete them.",
+        ),
+    },
+];
+
+const fn store_capacities(remedy: &'static str) -> [Capacity; 2] {
+    let kind = "kv-nearly-full";
+    [Capacity { unit: "bytes", kind, remedy }, Capacity { unit: "keys", kind, remedy }]
+}
+
+/// Reports the replicas of one agent that are stale or loading.
+pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
+    KEY_SPACES.iter().filter_map(|space| {
+        let state = view.text(space.section, "freshness");
+        let age_ms = view.number(space.section, "age_ms");
+        let stale_since =
+            (state == "stale").then(|| view.number("agent", "wall_clock_ms").saturating_sub(age_ms));
+        let (kind, severity, what) = match state {
+            "stale" => {
+                let age = span(Duration::from_millis(age_ms));
+                (
+                    space.stale.0,
+                    space.stale.1,
+                    format!("has been stale for {age}, and may be missing changes"),
+                )
+            }
+            "loading" => {
+                let severity =
+                    if view.uptime() < LOADING_EXPECTED { Severity::Note } else { Severity::Warning };
+                let uptime = span(view.uptime().max(Duration::from_secs(1)));
+                (
+                    space.loading,
+                    severity,
+                    format!("is still loading, and cannot be read; the agent started {uptime} ago"),
+                )
+            }
+            _ => return None,
+        };
+        let what = format!("the replica on {} {what}", view.name());
+        let headline = format!("This agent's replica of the {} is {state}", space.name);
+        let finding = Finding::new(severity, kind, space.name, what, space.reconnect);
+        Some(finding.in_short(space.name, headline, space.reconnect, stale_since))
+    })
+}
+
+/// Reports the limits that the cluster is close to.
+pub(super) fn capacity(view: &View) -> impl Iterator<Item = Finding> {
+    let limits =
+        KEY_SPACES.iter().flat_map(|space| space.capacities.iter().map(move |capacity| (space, capacity)));
+    limits.filter_map(|(space, &Capacity { unit, kind, remedy })| {
+        let (used, max) =
+            (view.number(space.section, unit), view.number(space.section, &format!("{unit}_max")));
+        let percent = used.saturating_mul(100).checked_div(max).filter(|percent| *percent >= NEARLY_FULL)?;
+        let (severity, state) =
+            if percent >= FULL { (Severity::Error, "full") } else { (Severity::Warning, "nearly full") };
+        let amount = match unit {
+            "bytes" => format!("{} of {} MiB", used >> 20, max >> 20),
+            _ => format!("{used} of {max} {unit}"),
+        };
+        Some(Finding::new(
+            severity,
+            kind,
+            space.name,
+            format!("{state}, with {amount} in use ({percent}%)"),
+            remedy,
+        ))
+    })
+}
+
+/// Reports agents that serve different keys at `/v1/kv`.
+pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
+    let settings: BTreeMap<_, _> =
+        peers.iter().chain([own]).flat_map(|view| view.section("http_kv")).collect();
+    let mut members: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (member, setting) in settings {
+        members.entry(setting).or_default().push(member);
+    }
+    if members.len() < 2 {
+        return None;
+    }
+    let sides: Vec<_> =
+        members.iter().map(|(setting, names)| format!("'{setting}' on {}", some_of(names))).collect();
+    let sides = sides.join(", but ");
+    let what = format!("the agents serve different keys at /v1/kv, because the setting is {sides}");
+    let remedy = "Set the same -http-kv on every agent, and restart the agents that change. Keys that were written to the other backend \
+                  are not moved automatically.";
+    let finding = Finding::new(Severity::Error, "http-kv-differs", "-http-kv", what, remedy);
+    Some(finding.in_short(
+        "-http-kv",
+        "The agents disagree about -http-kv",
+        format!("It is {sides}. {remedy}"),
+        None,
+    ))
+}
+
+/// Names the part of [`http_kv`] that could not be checked.
+pub(super) fn unchecked(own: &View) -> Option<String> {
+    let skipped = own.number("survey", "skipped");
+    (skipped > 0).then(|| {
+        format!(
+            "the -http-kv setting of {skipped} of the members: they do not serve HTTP, run an earlier release, did not respond, or were \
+             not in the sample"
+        )
+    })
+}

@@ -1,0 +1,78 @@
+//! The metrics that are read when Prometheus asks for them.
+//!
+//! A scrape only reads this agent's own state. It must work best when the cluster works worst, so it never contacts another member.
+
+use std::sync::{Arc, OnceLock};
+
+use thane::Node;
+use thane::services::Health;
+use thane_dns::RequestCounts;
+use thane_http::Observer;
+use thane_services::Registry;
+
+use super::raft::Raft;
+use super::requests::{self, HttpRequests};
+use super::text::Text;
+use super::{Metrics, replicas};
+use crate::replicas::Replicas;
+
+/// The parts of the agent that a scrape reads. Each is set when it starts, and a part that is turned off has no metrics.
+#[derive(Debug, Default)]
+pub(super) struct Sources {
+    node: OnceLock<Node>,
+    registry: OnceLock<Registry>,
+    dns: OnceLock<RequestCounts>,
+    http: OnceLock<HttpRequests>,
+}
+
+impl Metrics {
+    pub(super) fn report_node(&self, node: &Node) {
+        self.shared.sources.node.get_or_init(|| node.clone());
+    }
+
+    /// Includes the states of health checks, and the DNS server's requests, in every later scrape.
+    pub(crate) fn report_services(&self, registry: &Registry, dns: Option<RequestCounts>) {
+        self.shared.sources.registry.get_or_init(|| registry.clone());
+        if let Some(dns) = dns {
+            self.shared.sources.dns.get_or_init(|| dns);
+        }
+    }
+
+    /// Returns the observer that counts the HTTP server's requests.
+    pub(crate) fn http_observer(&self) -> Arc<dyn Observer> {
+        Arc::new(self.shared.sources.http.get_or_init(HttpRequests::default).clone())
+    }
+
+    /// Returns all metrics in Prometheus' format.
+    pub(super) async fn scrape(&self) -> String {
+        let Sources { node, registry, dns, http } = &self.shared.sources;
+        let mut text = Text::default();
+        if let Some(node) = node.get() {
+            let (raft, replicas) = tokio::join!(Raft::read(node), Replicas::read(node));
+            if let Some(raft) = raft {
+                raft.write(&mut text);
+            }
+            replicas::write(&mut text, &replicas);
+        }
+        if let Some(registry) = registry.get() {
+            let states: Vec<Health> = registry.checks().iter().map(|own| own.check.health).collect();
+            write_checks(&mut text, &states);
+        }
+        if let Some(http) = http.get() {
+            http.write(&mut text);
+        }
+        if let Some(dns) = dns.get() {
+            requests::write_dns(&mut text, dns);
+        }
+        self.prometheus() + &text.into_string()
+    }
+}
+
+/// Clients choose the names of checks and services, so they are not labels.
+pub(super) fn write_checks(text: &mut Text, states: &[Health]) {
+    let counts = [Health::Passing, Health::Warning, Health::Critical]
+        .map(|state| (state.as_str(), states.iter().filter(|it| **it == state).count()));
+    let help =
+        "Health checks registered on this agent, by state. Maintenance mode counts as a critical check.";
+    text.labelled("thane_health_checks", help, "state", &counts);
+}

@@ -1,0 +1,88 @@
+//! Counts of the requests that a server has handled.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::query::Transport;
+
+/// The outcomes of a request. The first six are in the order of their response codes (RFC 1035, section 4.1.1).
+const OUTCOMES: [&str; 8] =
+    ["noerror", "formerr", "servfail", "nxdomain", "notimp", "refused", "other", "dropped"];
+const OTHER: usize = 6;
+const DROPPED: usize = 7;
+const TRANSPORTS: [&str; 2] = ["udp", "tcp"];
+
+/// The numbers of requests that a [`Server`](super::Server) has handled since it started. Clones share the numbers.
+#[derive(Debug, Clone, Default)]
+pub struct RequestCounts(Arc<[[AtomicU64; OUTCOMES.len()]; TRANSPORTS.len()]>);
+
+/// The number of requests with one transport and one outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RequestCount {
+    /// `udp` or `tcp`.
+    pub transport: &'static str,
+    /// The response code in the header, in lowercase (`nxdomain`), `other` for a code above 5, or `dropped` if there was no response.
+    pub outcome: &'static str,
+    /// The number of requests.
+    pub requests: u64,
+}
+
+impl RequestCounts {
+    /// Returns the count of every combination of transport and outcome, including zeros.
+    pub fn iter(&self) -> impl Iterator<Item = RequestCount> {
+        TRANSPORTS.into_iter().zip(self.0.iter()).flat_map(|(transport, counts)| {
+            OUTCOMES.into_iter().zip(counts).map(move |(outcome, count)| RequestCount {
+                transport,
+                outcome,
+                requests: count.load(Ordering::Relaxed),
+            })
+        })
+    }
+
+    /// Reads the code from the encoded response, because responses from recursors and other cells are forwarded without being decoded.
+    pub(super) fn answered(&self, transport: Transport, response: &[u8]) {
+        let code = response.get(3).map_or(OTHER, |flags| usize::from(flags & 0x0f));
+        self.add(transport, code.min(OTHER));
+    }
+
+    pub(super) fn dropped(&self, transport: Transport) {
+        self.add(transport, DROPPED);
+    }
+
+    fn add(&self, transport: Transport, outcome: usize) {
+        let [udp, tcp] = &*self.0;
+        let counts = match transport {
+            Transport::Udp => udp,
+            Transport::Tcp => tcp,
+        };
+        counts[outcome].fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_counted_by_transport_and_response_code() {
+        let counts = RequestCounts::default();
+        for flags in [0x80, 0x00, 0x83, 0x07] {
+            counts.answered(Transport::Udp, &[0, 1, 0x85, flags]);
+        }
+        counts.answered(Transport::Tcp, &[0, 1, 0x85, 0x02]);
+        counts.dropped(Transport::Tcp);
+        let counted =
+            counts.iter().filter(|it| it.requests > 0).map(|it| (it.transport, it.outcome, it.requests));
+        assert_eq!(
+            counted.collect::<Vec<_>>(),
+            [
+                ("udp", "noerror", 2),
+                ("udp", "nxdomain", 1),
+                ("udp", "other", 1),
+                ("tcp", "servfail", 1),
+                ("tcp", "dropped", 1)
+            ]
+        );
+    }
+}
