@@ -3,13 +3,6 @@
 use super::*;
 use crate::voters::Folders;
 
-impl Answer {
-    fn header(&self, name: &str) -> &str {
-        let value = self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-        value.unwrap_or_else(|| panic!("{name} is missing: {self:?}"))
-    }
-}
-
 impl Served {
     fn consul(&self, method: &str, path: &str, body: &str) -> Answer {
         self.ask_with(method, &format!("/v1/{path}"), "", body)
