@@ -47,6 +47,8 @@ struct Options {
     hold_max: Duration,
     /// Maximum time that a client may go without progress, and that a watcher may lag.
     patience: Duration,
+    /// The pause between two requests of a client. It is longer with `--short`, whose debug agents share the CPU with other tests.
+    pause: Duration,
     logs: PathBuf,
 }
 
@@ -65,6 +67,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         duration_min: Duration::from_secs(arguments.value("--seconds", 0)?),
         hold_max: Duration::from_secs(if is_short { 2 } else { 8 }),
         patience: Duration::from_secs(arguments.value("--patience", if is_short { 40 } else { 20 })?),
+        pause: Duration::from_millis(if is_short { 400 } else { 100 }),
         logs: arguments.value("--logs", target_folder().join("chaos-order"))?,
     };
     let program = arguments.value("--program", String::new())?;
@@ -92,6 +95,7 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
         log: logs.join(cluster::JOBS_LOG),
         agents: (0..AGENTS).collect(),
         patience: *patience,
+        pause: options.pause,
         bug: None,
     };
 
@@ -99,7 +103,7 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
     let all_caught = planted::prove_checks(&setup).await?;
 
     println!("==> faults");
-    let ledger = Ledger::start().await?;
+    let ledger = Ledger::start(2 * options.pause).await?;
     let workload = Workload::start(setup).await?;
     let mut fired: BTreeMap<_, _> = options.plan.iter().map(|(kind, _)| (*kind, 0)).collect();
     let completed = inject_all(&mut cluster, &workload, options, &mut fired).await;

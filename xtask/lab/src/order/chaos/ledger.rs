@@ -22,7 +22,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-const PAUSE: Duration = Duration::from_millis(200);
+/// The pause before a member that is missing messages is read again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(super) struct Ledger {
@@ -31,11 +32,12 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) async fn start() -> Result<Self> {
+    pub(super) async fn start(pause: Duration) -> Result<Self> {
         create(&mut Link::to(PLACE.ip(0)).await?, &[("keep", "10000000"), ("keep-bytes", "1073741824")])
             .await?;
         let (started, is_running) = (Instant::now(), Arc::new(AtomicBool::new(true)));
-        let publishers = (0..AGENTS).map(|agent| publish(agent, started, Arc::clone(&is_running))).collect();
+        let publishers =
+            (0..AGENTS).map(|agent| publish(agent, pause, started, Arc::clone(&is_running))).collect();
         Ok(Self { publishers, is_running })
     }
 
@@ -57,7 +59,7 @@ impl Ledger {
             let mut heard = read(agent, patience).await;
             // A member that has lost its disk may still be copying the history.
             while !heard.as_deref().is_ok_and(|heard| count(heard) >= last) && Instant::now() < deadline {
-                sleep(PAUSE).await;
+                sleep(RETRY_PAUSE).await;
                 heard = read(agent, patience).await;
             }
             match heard {
@@ -76,11 +78,16 @@ impl Ledger {
 }
 
 /// Publishes one message after another. A message that fails is not retried, and may or may not be in the topic.
-async fn publish(agent: usize, started: Instant, is_running: Arc<AtomicBool>) -> Vec<Wanted> {
+async fn publish(
+    agent: usize,
+    pause: Duration,
+    started: Instant,
+    is_running: Arc<AtomicBool>,
+) -> Vec<Wanted> {
     let (mut wanted, mut connection) = (Vec::new(), None);
     let now = || started.elapsed().as_nanos() as u64;
     while is_running.load(Ordering::Relaxed) {
-        sleep(PAUSE).await;
+        sleep(pause).await;
         if connection.is_none() {
             connection = timeout(TIMEOUT, Link::to(PLACE.ip(agent))).await.ok().and_then(Result::ok);
         }

@@ -14,11 +14,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// Replaces the run's patience, because two of the bugs are only detected once it has passed.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PATIENCE: Duration = Duration::from_secs(3);
 /// Maximum time for a check to catch its bug.
 const DEADLINE: Duration = Duration::from_secs(60);
 /// An intermittent bug affects one read in this many.
-const INTERVAL: usize = 4;
+const INTERVAL: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Bug {

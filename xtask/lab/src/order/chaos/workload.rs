@@ -20,8 +20,8 @@ use std::{path::PathBuf, time::Duration};
 use thane_sim::SimRng;
 use tokio::{task::JoinSet, time::sleep};
 
-/// The pause between two requests of a client. Six debug agents and their clients have to fit on two cores.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The interval at which a wait looks at the history, and at which a watcher retries.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause of a poller after an error. It is short, so that a read arrives as soon as a restarted agent listens.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 /// The number of consecutive ticks that shows that a job has noticed its pin.
@@ -36,6 +36,8 @@ pub(super) struct Setup {
     pub(super) log: PathBuf,
     pub(super) agents: Vec<usize>,
     pub(super) patience: Duration,
+    /// The pause between two requests of a client.
+    pub(super) pause: Duration,
     pub(super) bug: Option<Bug>,
 }
 
@@ -51,7 +53,7 @@ pub(super) struct Workload {
 
 impl Workload {
     pub(super) async fn start(setup: Setup) -> Result<Self> {
-        let Setup { program, directory, log, agents, patience, bug } = setup;
+        let Setup { program, directory, log, agents, patience, pause, bug } = setup;
         // Workloads with different bugs share a cluster.
         let prefix = bug.map_or_else(|| "chaos".to_owned(), |bug| format!("{bug:?}"));
         let [register_key, polled_key, watched_key] =
@@ -63,6 +65,7 @@ impl Workload {
         let actor = |agent, entrance, key: &str| Actor {
             client: Client::new(agent, entrance),
             key: key.to_owned(),
+            pause,
             proxy: Proxy::new(bug),
             recorder: recorder.clone(),
         };
@@ -75,7 +78,7 @@ impl Workload {
                 clients.spawn(actor(agent, Entrance::Consul, &watched_key).watch(consistency));
             }
         }
-        clients.spawn(keep_changing(polled_key, agents));
+        clients.spawn(keep_changing(polled_key, agents, pause));
         let jobs = JobSetup { program: &program, lock: &prefix, directory: &directory, log: &log, bug };
         let jobs = Jobs::start(jobs, recorder.clone())?;
         Ok(Self { recorder, patience, watched_key, jobs, _clients: clients })
@@ -95,7 +98,7 @@ impl Workload {
         let mut period = Period { label, began, ended: began, served: served.to_vec() };
         sleep(hold).await;
         loop {
-            sleep(PAUSE).await;
+            sleep(CHECK_INTERVAL).await;
             period.ended = self.now();
             let mut history = self.recorder.history();
             let (requests, jobs) =
@@ -142,7 +145,7 @@ impl Workload {
     async fn wait_until(&self, condition: impl Fn(&History) -> bool) {
         let deadline = self.now() + self.patience;
         while !condition(&self.recorder.history()) && self.now() <= deadline {
-            sleep(PAUSE / 2).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -172,12 +175,12 @@ async fn create_everywhere(key: &str, agents: &[usize]) -> Result<()> {
 }
 
 /// Gives a key a new version several times per second, through any agent that works.
-async fn keep_changing(key: String, agents: Vec<usize>) {
+async fn keep_changing(key: String, agents: Vec<usize>, pause: Duration) {
     let mut value = 0;
     for agent in agents.into_iter().cycle() {
         let mut client = Client::new(agent, Entrance::Rpc);
         loop {
-            sleep(PAUSE).await;
+            sleep(pause).await;
             value += 1;
             if client.write(&key, Some(value), None).await.is_err() {
                 break;
@@ -191,6 +194,7 @@ async fn keep_changing(key: String, agents: Vec<usize>) {
 struct Actor {
     client: Client,
     key: String,
+    pause: Duration,
     proxy: Proxy,
     recorder: Recorder,
 }
@@ -201,7 +205,7 @@ impl Actor {
         let source = self.client.source;
         let mut rng = SimRng::new(source.agent as u64, "register", source.entrance as u64);
         loop {
-            sleep(rng.span(Duration::ZERO, 4 * PAUSE)).await;
+            sleep(rng.span(Duration::ZERO, 4 * self.pause)).await;
             let index = self.recorder.call(source, Action::Read(None));
             let read = self.client.read(&self.key, Consistency::Default).await;
             let read = read.map(|entry| self.proxy.read(Consistency::Default, entry));
@@ -239,7 +243,7 @@ impl Actor {
             };
             let entry = self.proxy.read(Consistency::Stale, entry);
             self.recorder.history().polls.push(self.observation(Consistency::Stale, called, entry));
-            sleep(PAUSE).await;
+            sleep(self.pause).await;
         }
     }
 
@@ -252,7 +256,7 @@ impl Actor {
             {
                 self.recorder.history().watches.push(self.observation(consistency, called, entry));
             }
-            sleep(PAUSE).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 
