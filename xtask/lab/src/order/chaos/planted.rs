@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 /// Replaces the run's patience, because two of the bugs are only detected once it has passed.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Maximum time for a check to catch its bug.
-const DEADLINE: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_secs(120);
 /// An intermittent bug affects one read in this many.
 const INTERVAL: usize = 3;
 
@@ -103,6 +103,8 @@ pub(super) async fn prove_checks(setup: &Setup) -> Result<bool> {
 async fn first_violation(setup: Setup, check: Check) -> Result<Option<String>> {
     let agents = setup.agents.clone();
     let workload = Workload::start(setup).await?;
+    // Short jobs would overlap only by luck. A correct lock makes the other job wait for the pinned one.
+    let _pin = if check == Check::Exclusion { Some(workload.pin_job(agents[0]).await?) } else { None };
     while workload.now() < DEADLINE {
         workload.observe("without faults".to_owned(), &agents, Duration::ZERO).await;
         workload.wait_for_watchers(workload.announce(&agents).await).await;
