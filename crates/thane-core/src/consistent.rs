@@ -38,6 +38,7 @@
 //! assert_eq!(pairs[0].holder.unwrap().fence, 2);
 //! ```
 
+mod backup;
 mod command;
 mod epochs;
 #[cfg(test)]
@@ -56,6 +57,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::backup::KeysBackup;
 pub use self::command::{Check, Command, Outcome, Refusal, Step, Why};
 use self::epochs::Epochs;
 pub use self::epochs::{Epoch, Position};

@@ -4,19 +4,23 @@ use bytes::Bytes;
 use thane::consistent::{ConsistentStore, SnapshotError};
 use thane::topics::authority::{Batch, Decided, KEYS_TOPIC};
 use thane_wire::DecodeError;
-use thane_wire::wire::{Reader, Writer};
+use thane_wire::wire::{Reader, Wire as _, Writer};
 
+use crate::restore::Upload;
 use crate::sequencer::Sequencer;
 use crate::types::LogCommand;
 
 /// The version of the encoding with consistent keys. Without them, it is that of the [`Sequencer`], which earlier voters can read.
 const VERSION_WITH_KEYS: u8 = 3;
+/// The version while a backup is being uploaded.
+const VERSION_WITH_UPLOAD: u8 = 4;
 
 /// The state of a group at one log entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct GroupState {
     pub(crate) sequencer: Sequencer,
     pub(crate) keys: ConsistentStore,
+    pub(crate) upload: Upload,
 }
 
 /// Takes the commands for the consistent keys out of the messages of an entry. They are for the voters alone.
@@ -32,22 +36,33 @@ impl GroupState {
         for Decided { revision, time, command } in take_commands(&mut batches) {
             self.keys.apply_encoded(revision, time, &command);
         }
+        if let Some(committed) = self.upload.apply(command)
+            && let Ok(restored) = committed.restore(&self.keys, &mut self.sequencer, entry)
+        {
+            self.keys = restored;
+        }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
         let sequencer = self.sequencer.encode();
-        if self.keys.revision() == 0 {
+        if self.keys.revision() == 0 && self.upload.is_empty() {
             return sequencer;
         }
         let keys = self.keys.encode();
         let mut out = Vec::with_capacity(sequencer.len() + keys.len() + 16);
-        Writer::rpc(&mut out).uint(VERSION_WITH_KEYS).bytes(&sequencer).bytes(&keys);
+        let mut w = Writer::rpc(&mut out);
+        if self.upload.is_empty() {
+            w.uint(VERSION_WITH_KEYS).bytes(&sequencer).bytes(&keys);
+        } else {
+            self.upload.write(w.uint(VERSION_WITH_UPLOAD).bytes(&sequencer).bytes(&keys));
+        }
         out.into()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let r = &mut Reader::new(bytes);
-        if r.u8("version")? != VERSION_WITH_KEYS {
+        let version = r.u8("version")?;
+        if !(VERSION_WITH_KEYS..=VERSION_WITH_UPLOAD).contains(&version) {
             return Ok(Self { sequencer: Sequencer::decode(bytes)?, ..Self::default() });
         }
         let sequencer = Sequencer::decode(r.bytes("sequencer")?.unwrap_or_default())?;
@@ -56,6 +71,8 @@ impl GroupState {
             SnapshotError::Malformed(error) => error,
             _ => DecodeError::Malformed("a later version of thane has written this"),
         })?;
-        Ok(Self { sequencer, keys })
+        let upload =
+            if version == VERSION_WITH_UPLOAD { Upload::read(r, "upload")? } else { Upload::default() };
+        Ok(Self { sequencer, keys, upload })
     }
 }

@@ -51,6 +51,7 @@ mod network;
 mod predecessor;
 mod raft_group;
 mod recovery;
+mod restore;
 mod sequencer;
 mod service;
 #[cfg(test)]

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, RaftLogReader, StorageError, StorageIOError, Vote};
+use thane::consistent::RestoreStep;
 use thane_wire::DecodeError;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -63,6 +64,7 @@ fn size(entry: &Entry) -> usize {
         EntryPayload::Normal(command) => {
             let own = match &**command {
                 LogCommand::Decide { own, .. } => own.iter().map(|it| it.len() + 64).sum(),
+                LogCommand::Restore { step: RestoreStep::Part { bytes, .. }, .. } => bytes.len(),
                 _ => 0,
             };
             let proposals = command.proposals().iter();
@@ -115,6 +117,13 @@ impl Log {
     pub(crate) fn size(&self) -> (usize, usize) {
         let cached = self.cached();
         (cached.entries.len(), cached.bytes)
+    }
+
+    /// Whether the log still has entries of a restore, which earlier releases cannot read.
+    pub(crate) fn has_restore(&self) -> bool {
+        self.cached().entries.values().any(|entry| {
+            matches!(&entry.payload, EntryPayload::Normal(command) if matches!(**command, LogCommand::Restore { .. }))
+        })
     }
 
     /// Reports that the snapshot up to this entry is on the disk, or that the disk has failed.

@@ -10,6 +10,7 @@ mod followers;
 mod membership;
 mod proposals;
 mod requests;
+mod restores;
 mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +38,7 @@ use crate::log::Log;
 use crate::member::{IncomingCall, Member};
 use crate::network::{LastContact, VoterNetwork};
 use crate::state_machine::{SharedState, StateMachine};
-use crate::types::{ANY_DISK, COMMANDS, DiskId, Proposal, Raft, Setup, VoterRequest, VoterResponse};
+use crate::types::{ANY_DISK, DiskId, LOG_VERSION, Proposal, Raft, Setup, VoterRequest, VoterResponse};
 
 /// Without a heartbeat for so long, a follower campaigns.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(420);
@@ -316,7 +317,7 @@ impl<M: Member> RaftGroup<M> {
                     disk: self.own,
                     has_members,
                     setup: self.setup.clone(),
-                    commands: COMMANDS,
+                    commands: LOG_VERSION,
                 }
             }
             VoterRequest::TimeoutNow => {

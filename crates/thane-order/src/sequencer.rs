@@ -106,6 +106,7 @@ impl Sequencer {
                 self.keys.push((*seed, *made));
                 return (Vec::new(), Vec::new());
             }
+            LogCommand::Restore { .. } => return (Vec::new(), Vec::new()),
             LogCommand::Order { time, .. } => self.time = self.time.max(*time),
             LogCommand::Decide { time, own, above, .. } => {
                 self.time = self.time.max(*time);
@@ -130,6 +131,11 @@ impl Sequencer {
         (*next, *last_entry) = (first + own.len() as u64, entry);
         let (time, payloads) = (self.time, own.to_vec());
         Batch { group, topic: KEYS_TOPIC, first, time, origins: Vec::new(), payloads }
+    }
+
+    /// Records that the log entry `entry` has used this revision, which must not be below the next one.
+    pub(crate) fn skip_to(&mut self, revision: u64, entry: u64) {
+        self.topics.insert(KEYS_TOPIC, (revision + 1, entry));
     }
 
     fn apply_proposal(

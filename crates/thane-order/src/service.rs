@@ -19,7 +19,7 @@ use crate::predecessor;
 use crate::raft_group::{RaftGroup, is_voter_elsewhere};
 use crate::recovery::reset_incomplete_disk;
 use crate::state_machine::SNAPSHOT;
-use crate::types::{ANY_DISK, COMMANDS, DiskId, Setup, VoterRequest, VoterResponse};
+use crate::types::{ANY_DISK, DiskId, LOG_VERSION, Setup, VoterRequest, VoterResponse};
 
 /// The version of the disk's format.
 const VERSION: u32 = 1;
@@ -162,7 +162,7 @@ async fn wait_and_open<M: Member>(
             let setup = Setup { groups: groups.clamp(1, GROUPS_MAX), ..setup.clone() };
             let disk = open(folder, &setup, opened)?;
             let hello =
-                VoterResponse::Hello { disk: disk.own, has_members: false, setup, commands: COMMANDS };
+                VoterResponse::Hello { disk: disk.own, has_members: false, setup, commands: LOG_VERSION };
             answer(hello.encode());
             return Ok(Some(disk));
         }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{AnyError, RaftLogReader as _, RaftSnapshotBuilder, StorageError, StorageIOError};
-use thane::consistent::Replica;
+use thane::consistent::{Replica, Why};
 use thane::topics::authority::{Reply, Request};
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, wire};
@@ -20,6 +20,7 @@ use crate::forms::RaftForm;
 use crate::group_state::{GroupState, take_commands};
 use crate::log::Log;
 use crate::member::Member;
+use crate::restore::{Committed, Upload};
 use crate::sequencer::{Outcome, Sequencer};
 use crate::types::{DiskId, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
@@ -38,6 +39,10 @@ pub(crate) struct SharedState {
     pub(crate) sequencer: Mutex<Sequencer>,
     /// The consistent keys.
     pub(crate) replica: Replica,
+    /// The backup that is being uploaded for a restore.
+    upload: Mutex<Upload>,
+    /// The last restore that was refused, and why.
+    refused_restore: Mutex<Option<(u64, Why)>>,
     /// Whether this voter leads. Only the leader gossips ordered messages.
     pub(crate) leads: AtomicBool,
     /// Entries whose messages this member's topics may not have persisted yet.
@@ -53,6 +58,23 @@ fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
 impl SharedState {
     pub(crate) fn sequencer(&self) -> MutexGuard<'_, Sequencer> {
         lock(&self.sequencer)
+    }
+
+    pub(crate) fn upload(&self) -> MutexGuard<'_, Upload> {
+        lock(&self.upload)
+    }
+
+    pub(crate) fn refusal_of_restore(&self, id: u64) -> Option<Why> {
+        lock(&self.refused_restore).filter(|(refused, _)| *refused == id).map(|(_, why)| why)
+    }
+
+    /// Replaces the keys with a backup. Installing them wakes all watchers, and makes every member that follows this voter load a snapshot.
+    fn restore_backup(&self, committed: Committed, sequencer: &mut Sequencer, entry: u64) {
+        let id = committed.id;
+        match self.replica.read(|keys| committed.restore(keys, sequencer, entry)) {
+            Ok(restored) => self.replica.install(restored),
+            Err(why) => *lock(&self.refused_restore) = Some((id, why)),
+        }
     }
 
     /// Topics with messages that may not be persisted yet.
@@ -133,6 +155,7 @@ impl<M: Member> StateMachine<M> {
         let StoredSnapshot { meta, state } = snapshot;
         let state = GroupState::decode(&state)?;
         *self.shared.sequencer() = state.sequencer.clone();
+        *self.shared.upload() = state.upload.clone();
         self.shared.replica.install(state.keys.clone());
         self.applied = meta.last_log_id;
         self.log.saved(Ok(meta.last_log_id));
@@ -210,6 +233,11 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
                     let keys = sequencer.keys().len();
                     let (done, mut new) = sequencer.apply(self.group, entry.log_id.index, command);
                     commands.extend(take_commands(&mut new));
+                    let committed = self.shared.upload().apply(command);
+                    if let Some(committed) = committed {
+                        self.shared.replica.apply(std::mem::take(&mut commands));
+                        self.shared.restore_backup(committed, &mut sequencer, entry.log_id.index);
+                    }
                     has_new_key |= sequencer.keys().len() > keys;
                     let ends = new.iter().map(|it| (it.topic, it.first + it.payloads.len() as u64)).collect();
                     lock(&self.shared.unpersisted).push_back((entry.log_id, ends));

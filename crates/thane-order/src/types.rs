@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::{BasicNode, Vote};
+use thane::consistent::RestoreStep;
 use thane::topics::Sender;
 use thane::topics::authority::{Item, KEYS_TOPIC};
 use thane_wire::DecodeError;
@@ -57,6 +58,8 @@ pub(crate) enum LogCommand {
         /// Revisions continue above this one.
         above: u64,
     },
+    /// A step in restoring the consistent keys from a backup. Voters before [`LOG_VERSION`] 2 cannot read it.
+    Restore { time: u64, step: RestoreStep },
 }
 
 impl LogCommand {
@@ -64,7 +67,7 @@ impl LogCommand {
     pub(crate) fn proposals(&self) -> &[Proposal] {
         match self {
             Self::Order { proposals, .. } | Self::Decide { proposals, .. } => proposals,
-            Self::Key { .. } => &[],
+            Self::Key { .. } | Self::Restore { .. } => &[],
         }
     }
 }
@@ -146,7 +149,7 @@ pub(crate) enum VoterResponse {
         /// Whether it belongs to a group, or did.
         has_members: bool,
         setup: Setup,
-        /// The version of commands for consistent keys that it can apply, up to [`COMMANDS`]; 0: none.
+        /// The voter's [`LOG_VERSION`], or 0 if it has no consistent keys.
         commands: u32,
     },
     Failed(String),
@@ -160,14 +163,21 @@ pub(crate) struct Setup {
     pub(crate) groups: u32,
 }
 
-/// The version of [commands](thane::consistent::Command) that this program can apply. All voters must know those that are used.
+/// The version of the log entries that this release can apply. Version 2 added restores. All voters must know the entries that are used.
+pub(crate) const LOG_VERSION: u32 = 2;
+/// The first [`LOG_VERSION`] with [commands](thane::consistent::Command) for consistent keys.
 pub(crate) const COMMANDS: u32 = 1;
 
 /// Addresses a voter by its name alone. Other requests name the disk, so that a new disk does not answer for the old one.
 pub(crate) const ANY_DISK: DiskId = 0;
 
 wire! {
-    enum LogCommand { 2 Order { time, proposals: Unbounded }, 3 Key { seed, made }, 4 Decide { time, above, own: Unbounded, proposals: Unbounded } }
+    enum LogCommand {
+        2 Order { time, proposals: Unbounded },
+        3 Key { seed, made },
+        4 Decide { time, above, own: Unbounded, proposals: Unbounded },
+        5 Restore { time, step }
+    }
     struct Proposal { sender: Unchecked, number, is_again, items: Unbounded }
     enum VoterRequest {
         0 AppendEntries(request: RaftForm),

@@ -33,6 +33,7 @@ mod lease;
 mod lock;
 mod queue;
 mod replica;
+mod restore;
 mod scopes;
 mod unchanged;
 mod view;
@@ -43,6 +44,7 @@ pub use thane_core::consistent::{
     Check, Command, ConsistentStore, Holder, LockDelay, NoSessionId, OnEnd, Outcome, Pair, Position, Refusal,
     Session, SessionId, SnapshotError, Step, Why, limits,
 };
+pub use thane_core::consistent::{Epoch, KeysBackup};
 use thane_core::{CommandError, ErrorCode};
 use thiserror::Error;
 
@@ -54,6 +56,7 @@ pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
 pub use self::queue::{LockStatus, Waiter, is_queue_entry, locks, waiters};
 pub use self::replica::Replica;
+pub use self::restore::{RestoreReply, RestoreStep};
 pub use self::scopes::{Changes, Scope};
 pub use self::unchanged::IdenticalCas;
 #[doc(hidden)]

@@ -19,6 +19,7 @@
 //! All members with [`Builder::topics`](crate::Builder::topics) take part. Others, such as Serf's, do not notice.
 
 pub mod authority;
+mod history;
 pub(crate) mod orderer;
 mod voters;
 

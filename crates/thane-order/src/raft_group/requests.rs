@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane::topics::authority::{Answer, Hints, KEYS_TOPIC, Question, relay, relayed, service};
+use thane_wire::wire;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -30,7 +31,10 @@ impl<M: Member> RaftGroup<M> {
             let (question, hints) = match Hints::split(original.as_ref().unwrap_or(&body)) {
                 Ok(request) => request,
                 Err(error) => {
-                    answer(Answer::Refused(error.to_string()).encode());
+                    match wire::decode(&body) {
+                        Ok(step) => _ = tasks.spawn(Arc::clone(&self).serve_restore(step, answer)),
+                        Err(_) => answer(Answer::Refused(error.to_string()).encode()),
+                    }
                     continue;
                 }
             };

@@ -1,0 +1,92 @@
+//! The leader's side of a restore: checks each step, and appends it to the log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::Error;
+use thane::consistent::{RestoreReply, RestoreStep, Why, limits};
+use thane::topics::authority::Answer;
+use thane_wire::wire;
+
+use super::{RaftGroup, Respond};
+use crate::member::Member;
+use crate::types::{LOG_VERSION, LogCommand, VoterRequest, VoterResponse};
+
+/// Maximum revision that a restore can skip to. It leaves room below 2^53, where JavaScript loses precision.
+const REVISION_MAX: u64 = 9_000_000_000_000_000;
+/// How long a voter may take to report its version.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl<M: Member> RaftGroup<M> {
+    /// Executes a step of a restore, and responds once it is committed.
+    pub(super) async fn serve_restore(self: Arc<Self>, step: RestoreStep, respond: Respond) {
+        let reply = self.restore(step).await.unwrap_or_else(RestoreReply::from);
+        respond(wire::encode(&reply).into());
+    }
+
+    async fn restore(self: &Arc<Self>, step: RestoreStep) -> Result<RestoreReply, Error> {
+        match self.cannot_lead().or_else(|| self.cannot_decide()) {
+            Some(Answer::Refused(reason)) => return Err(Error::unavailable(reason)),
+            Some(answer) => return Ok(RestoreReply::General(answer)),
+            None => {}
+        }
+        if let RestoreStep::Commit { above: above @ REVISION_MAX.., .. } = step {
+            return Err(Error::invalid(format!(
+                "revisions cannot continue above {above}: the number must be below {REVISION_MAX}"
+            )));
+        }
+        if matches!(step, RestoreStep::Part { offset: 0, .. }) && !self.all_voters_can_restore().await? {
+            return Ok(RestoreReply::General(Answer::Busy));
+        }
+        if self.write(LogCommand::Restore { time: self.member.clock(), step: step.clone() }).await.is_err() {
+            return Ok(RestoreReply::General(Answer::Led(None)));
+        }
+        match step {
+            RestoreStep::Part { id, offset, .. } if self.shared.upload().received(id) > offset => {
+                Ok(RestoreReply::Accepted)
+            }
+            RestoreStep::Part { .. } => Err(failure(None)),
+            RestoreStep::Commit { id, .. } => {
+                let revision = self.shared.replica.read(|keys| keys.start_of_epoch(id));
+                revision
+                    .map(RestoreReply::Restored)
+                    .ok_or_else(|| failure(self.shared.refusal_of_restore(id)))
+            }
+        }
+    }
+
+    /// Fails if a voter runs a release that cannot read a restore's log entries. Returns false if a live voter has not responded.
+    ///
+    /// A voter that is down does not prevent a restore, which is most needed when things are broken. If it returns with an earlier release,
+    /// it rejects those entries and falls behind until it is upgraded. It cannot apply them differently.
+    async fn all_voters_can_restore(&self) -> Result<bool, Error> {
+        let hello = VoterRequest::Hello { joins: false, groups: self.setup.groups };
+        let mut all_responded = true;
+        for (disk, name) in self.others(&self.metrics()) {
+            match self.network.call(&name, disk, &hello, HELLO_TIMEOUT).await {
+                Ok(VoterResponse::Hello { commands: LOG_VERSION.., .. }) => {}
+                Ok(VoterResponse::Hello { .. }) => {
+                    return Err(Error::conflict(format!(
+                        "voter {name} runs a release that cannot restore backups; upgrade all voters first"
+                    )));
+                }
+                _ => all_responded &= !self.network.last_contact.is_reached(disk, HELLO_TIMEOUT),
+            }
+        }
+        Ok(all_responded)
+    }
+}
+
+/// The error for a step that had no effect.
+fn failure(refusal: Option<Why>) -> Error {
+    match refusal {
+        Some(Why::Full) => Error::overloaded(format!(
+            "the backup and the keys that are held as locks exceed the capacity of {} MiB; release some locks",
+            limits::BYTES_MAX >> 20
+        )),
+        Some(_) => Error::invalid("the backup contains an invalid key"),
+        None => Error::conflict(
+            "the voters discarded the upload, because it stalled or another restore has started",
+        ),
+    }
+}
