@@ -4,6 +4,10 @@ use thane_agent::decoders;
 
 use crate::cursor::Cursor;
 
+pub(crate) fn backup(data: &[u8]) {
+    drop(decoders::backup(data));
+}
+
 pub(crate) fn config_json(data: &[u8]) {
     drop(decoders::configuration("a.json", data));
 }

@@ -41,6 +41,7 @@ pub const TARGETS: &[Target] = &[
         bytes_max: 2048,
         run: topics::authority,
     },
+    Target { name: "backup", about: "backup files and their records", bytes_max: 2048, run: agent::backup },
     Target {
         name: "config_json",
         about: "configuration files in JSON",

@@ -10,11 +10,13 @@
 
 pub(crate) mod access;
 pub(crate) mod agent;
+pub(crate) mod backup;
 pub(crate) mod cells;
 pub(crate) mod consistent;
 pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod explain;
+pub(crate) mod export;
 mod gate;
 pub(crate) mod keyring;
 pub(crate) mod locks;
@@ -46,6 +48,7 @@ pub(crate) struct Backend {
     layers: OnceLock<Layers>,
     diagnostics: Diagnostics,
     members: MemberList,
+    backups: backup::Slots,
     /// The members' positions, for diagnoses and for the web UI.
     pub(crate) places: Arc<Mutex<Places>>,
 }
@@ -57,6 +60,7 @@ impl Backend {
             layers: OnceLock::new(),
             diagnostics: Diagnostics::default(),
             members: MemberList::default(),
+            backups: backup::Slots::default(),
             places: Arc::default(),
         }
     }

@@ -9,6 +9,7 @@
 //! requests help only where a flag can stand.
 
 mod across;
+mod backup;
 mod cells;
 mod checks;
 mod completion;
@@ -88,6 +89,12 @@ const COMMANDS: &[Command] = &[
         synopsis: "Run an agent, which is a member of a cluster",
         flags: crate::agent::flags,
         run: Run::Raw(crate::agent::run),
+    },
+    Command {
+        name: "backup",
+        synopsis: "Save, inspect and restore backups of a cluster",
+        flags: backup::flags,
+        run: Run::Group(backup::run, backup::COMMANDS),
     },
     Command {
         name: "cells",

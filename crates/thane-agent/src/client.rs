@@ -26,6 +26,10 @@ pub(crate) use thane_wire::rpc::{
     TrustMemberKey, WaitForServices, WatchKeys, WriteConsistentKeys, WriteKeys,
 };
 use thane_wire::rpc::{Command, Incoming, Patience, Response, ResponseDecoder, encode_typed_handshake};
+pub(crate) use thane_wire::rpc::{
+    ExportKeys, ExportPage, ExportedKey, ImportConsistentKeys, ImportedKey, RestoreBackup, RestoreReport,
+    SaveBackup, UploadBackup,
+};
 use thiserror::Error;
 
 pub(crate) use self::cells::Remote;

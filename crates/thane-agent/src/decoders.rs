@@ -19,6 +19,15 @@ pub fn configuration(name: &str, text: &[u8]) -> Result<(), String> {
     readers::configuration(name, text)
 }
 
+/// Reads a backup, and the same bytes as the records inside one, where the checksums do not protect them.
+///
+/// # Errors
+/// Why the bytes are not a backup.
+pub fn backup(bytes: &[u8]) -> Result<(), String> {
+    drop(crate::backup::read_unverified(bytes));
+    crate::backup::Backup::read(bytes).map(drop).map_err(|error| error.to_string())
+}
+
 /// Reads a tags file.
 ///
 /// # Errors

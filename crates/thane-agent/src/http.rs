@@ -4,6 +4,7 @@
 //! [`routes`] goes into the server of the crate `thane-http`, whose guard checks the token. Each handler translates its
 //! request into an operation of the [API layer](crate::api), and the result into that operation's JSON form.
 
+mod backup;
 mod cells;
 mod consistent;
 mod control;
@@ -94,6 +95,7 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         .route("/member-keys/{*member}", put(keyring::trust).delete(keyring::distrust))
         .merge(store_routes(&context, Store::Own))
         .merge(store_routes(&context, Store::Shared))
+        .route("/backup", get(backup::save).put(backup::restore))
         .route("/cells", get(cells::list))
         .route("/cells/members", get(cells::members))
         .route("/cells/events/{*name}", post(cells::send_event))

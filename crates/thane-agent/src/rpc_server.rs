@@ -7,6 +7,7 @@
 //! Everything that a client can make grow is bounded: the number of clients, the bytes of an unfinished request, the
 //! streams of a client, its unread responses and records, and the time for which it may read nothing.
 
+mod backup;
 mod cells;
 mod client;
 mod commands;

@@ -132,6 +132,11 @@ impl Session {
     /// Runs a script to its end, which must be a good one.
     fn run(&mut self, script: &str) {
         self.start(script);
+        self.finish(script);
+    }
+
+    /// Waits until the script that was started has succeeded.
+    fn finish(&mut self, script: &str) {
         let status = wait_for("the end of the examples", || {
             self.shell.as_mut().unwrap().try_wait().unwrap().ok_or_else(|| "they go on".to_owned())
         });
@@ -184,9 +189,13 @@ fn page(name: &str) -> String {
 
 /// A page with each `console` block turned into an `sh` block: the commands after `$ `, without their output.
 fn page_with_transcripts(name: &str) -> String {
+    with_transcripts(page(name).lines())
+}
+
+fn with_transcripts<'a>(lines: impl Iterator<Item = &'a str>) -> String {
     let mut text = String::new();
     let mut in_transcript = false;
-    for line in page(name).lines() {
+    for line in lines {
         if line.starts_with("```") {
             in_transcript = line == "```console";
             writeln!(text, "{}", if in_transcript { "```sh" } else { line }).unwrap();
@@ -407,4 +416,67 @@ fn a_balancer_has_the_live_members() {
         Ok(found) if found == wanted => Ok(()),
         found => Err(format!("{found:?}: {}", session.log())),
     });
+}
+
+/// Three voters. The page's commands run on the host of `a`, where `systemctl` controls that agent.
+const THREE_VOTERS: &str = r#"
+start() {
+    mkdir -p /var/lib/$3
+    thane agent -node=$1 -bind=127.0.0.1:80$2 -rpc-addr=127.0.0.1:73$2 -order-voters=a,b,c -data-dir=/var/lib/$3/data \
+        -retry-join=127.0.0.1:8073 -retry-join=127.0.0.1:8074 -retry-interval=1s &
+    eval "pid_$1=$!"
+    until command thane info -rpc-addr=127.0.0.1:73$2 > /dev/null; do kill -0 $!; command sleep 0.1; done
+}
+stop() { for name; do eval "kill -9 \$pid_$name; wait \$pid_$name || true"; done; }
+settled() { until [ "$(command thane order status | grep -c 'has all')" -ge $1 ]; do command sleep 0.1; done; }
+systemctl() { if [ $1 = stop ]; then stop a; else start a 73 thane; fi; }
+sudo() { shift 2; "$@"; }
+start_others() { start b 74 b; start c 75 c; members $SERF_RPC_ADDR 3; }
+new_cluster() { start a 73 thane; start_others; settled 3; }
+intact() {
+    [ "$(thane kv -consistent export)" = '{"key":"vault/core/keyring","value":"precious","flags":"42"}' ]
+    until [ "$(thane kv export)" = '{"key":"config/color","value":"blue"}' ]; do command sleep 0.1; done
+}
+new_cluster
+echo '{"key":"vault/core/keyring","value":"precious","flags":42}' | thane kv -consistent import
+thane kv put config/color blue
+thane topics create deploys
+thane publish deploys "v2 is out"
+"#;
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
+fn backups_and_recoveries_work_as_printed() {
+    let mut session = Session::new(31);
+    // The commands of numbered steps are indented.
+    let page = with_transcripts(page("docs/operations/backup-and-restore.md").lines().map(str::trim_start));
+    // What has gone wrong before a section starts.
+    let mishap = |heading: &str| match heading {
+        "Restore a backup" => "thane kv -consistent delete vault/core/keyring; thane kv put config/color red",
+        "Recover from a lost majority" => "stop b c; rm -r /var/lib/b /var/lib/c",
+        "Restore the whole cluster" => "stop a b c; rm -r /var/lib/*; new_cluster",
+        _ => "",
+    };
+    let mut script = [SHELL, THREE_VOTERS].concat();
+    for section in page.split("\n#") {
+        let heading = section.lines().next().unwrap().trim_start_matches(['#', ' ']);
+        // The tests of third-party clients run `consul snapshot`.
+        let commands: String =
+            blocks(section, "sh").into_iter().filter(|it| !it.starts_with("consul ")).collect();
+        if !commands.is_empty() {
+            let commands =
+                commands.replace("thane order add b", "settled 1; start_others; thane order add b");
+            writeln!(script, "{}\n{commands}settled 3; intact", mishap(heading)).unwrap();
+        }
+    }
+    let script = session.here(&script);
+    session.start(&script);
+    // On a busy machine, all procedures together can take longer than one wait allows.
+    wait_for("the recovery from a lost majority", || {
+        let has_ended = session.shell.as_mut().unwrap().try_wait().unwrap().is_some();
+        let log = session.log();
+        if has_ended || log.contains("goes on alone") { Ok(()) } else { Err(log) }
+    });
+    session.finish(&script);
+    assert!(session.log().contains("Restored 1 topic and published 1 message."), "{}", session.log());
 }

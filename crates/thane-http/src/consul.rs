@@ -23,6 +23,7 @@ pub(crate) mod openapi;
 mod reads;
 mod records;
 mod selection;
+mod snapshot;
 
 use std::sync::Arc;
 
@@ -35,6 +36,8 @@ use axum::routing::get;
 pub(crate) use self::common_params::CommonParams;
 pub use self::events::event_for;
 pub use self::external::answer_members;
+pub use self::kv::flags::{FLAGS_PREFIX, flags_entry, stored_flags};
+pub use self::snapshot::Snapshot;
 use crate::{Api, KeysFrom};
 
 /// The state that requests share.
@@ -86,6 +89,7 @@ pub(crate) fn routes(keys: KeysFrom) -> Router<Api> {
         .merge(events::routes())
         .merge(external::routes())
         .merge(health::routes())
+        .merge(snapshot::routes())
         .merge(match keys {
             KeysFrom::Store => kv::routes(),
             KeysFrom::Order => consistent::routes(),

@@ -25,9 +25,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
+use axum::http::StatusCode;
 use thane_services::Registry;
 
-pub use self::consul::{answer_members, event_for};
+pub use self::consul::{FLAGS_PREFIX, Snapshot, answer_members, event_for, flags_entry, stored_flags};
 pub use self::error::ApiError;
 pub use self::params::Params;
 pub use self::server::{Limits, Observer, Responded, Site, Tls, serve};
@@ -72,6 +74,26 @@ pub trait Control: fmt::Debug + Send + Sync {
 
     /// The program's metrics, as `agent/metrics` answers them.
     fn metrics(&self) -> BoxFuture<'_, serde_json::Value>;
+
+    /// Takes a backup of the cluster. With `is_stale`, it must not wait for the voters.
+    ///
+    /// # Errors
+    /// If the backup would be incomplete. By default, backups are not supported.
+    fn save_snapshot(&self, _is_stale: bool) -> BoxFuture<'_, Result<Snapshot, ApiError>> {
+        Box::pin(async { Err(no_backups()) })
+    }
+
+    /// Restores a backup that [`Control::save_snapshot`] has taken.
+    ///
+    /// # Errors
+    /// If the file is invalid, or the restore fails. By default, backups are not supported.
+    fn restore_snapshot(&self, _file: Body) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async { Err(no_backups()) })
+    }
+}
+
+fn no_backups() -> ApiError {
+    ApiError::new(StatusCode::NOT_IMPLEMENTED, "this application does not support backups")
 }
 
 /// Settings of the API.

@@ -43,6 +43,7 @@
 //! # Ok::<(), thane_wire::DecodeError>(())
 //! ```
 
+mod backup;
 mod cells;
 mod command;
 mod consistent;
@@ -61,6 +62,10 @@ mod thane;
 mod topics;
 mod typed_errors;
 
+pub use backup::{
+    BackupPart, ExportKeys, ExportPage, ExportedKey, ImportConsistentKeys, ImportedKey, RestoreBackup,
+    RestoreReport, RestoreStatus, SaveBackup, UploadBackup,
+};
 pub use cells::{AskCells, CellAnswer, CellAnswers, CellEntry, ListCells, Shared};
 pub use command::Command;
 pub use consistent::{

@@ -1,7 +1,8 @@
 //! `thane kv`: the replicated key-value store.
 
 mod consistent;
-mod files;
+mod export;
+mod import;
 
 use std::io::{self, Read as _};
 use std::time::Duration;
@@ -20,7 +21,6 @@ use crate::events::kv::shown;
 use crate::exit::Exit;
 use crate::goflags::{FlagSet, Parsed};
 use crate::output::complain;
-use files::{export, export_flags, import, import_flags};
 
 /// The timeout of a long poll for updates.
 const WAIT: Duration = Duration::from_secs(20);
@@ -37,15 +37,15 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "export",
         synopsis: "Write keys as JSON, one a line",
-        flags: export_flags,
-        run: Run::Parsed(export),
+        flags: export::flags,
+        run: Run::Parsed(export::run),
     },
     Command { name: "get", synopsis: "Print the value of a key", flags: get_flags, run: Run::PerCell(get) },
     Command {
         name: "import",
         synopsis: "Read keys that export has written",
-        flags: import_flags,
-        run: Run::Parsed(import),
+        flags: import::flags,
+        run: Run::Parsed(import::run),
     },
     Command { name: "list", synopsis: "List keys", flags: list_flags, run: Run::PerCell(list) },
     Command { name: "put", synopsis: "Give a key a value", flags: put_flags, run: Run::PerCell(put) },

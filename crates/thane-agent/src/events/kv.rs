@@ -53,7 +53,7 @@ pub(crate) fn entry(entry: &Entry) -> KeyEntry {
     }
 }
 
-fn value(value: &Value) -> KeyValue {
+pub(crate) fn value(value: &Value) -> KeyValue {
     match value {
         Value::Counter(sum) => KeyValue::Counter(*sum),
         Value::Set(elements) => KeyValue::Set(elements.iter().cloned().collect()),

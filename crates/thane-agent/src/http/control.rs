@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use serde_json::Value;
-use thane_http::{BoxFuture, Control};
+use thane_http::{ApiError, BoxFuture, Control, Snapshot};
+use thane_wire::rpc::RestoreBackup;
 
+use super::backup;
 use crate::api::access::Principal;
 use crate::api::agent::{Join, Leave, ReadMetrics, Reload};
 use crate::api::events::SendEvent;
 use crate::api::members::ForceLeave;
-use crate::api::{Backend, Caller, Operation};
+use crate::api::{Backend, Caller, Consistency, Operation};
 
 /// Passes these requests to the API layer. Consul reports all their failures with one status, so only the message
 /// is kept.
@@ -22,8 +25,12 @@ impl ConsulControl {
     }
 
     async fn call<O: Operation>(&self, operation: O) -> Result<O::Output, String> {
+        self.caller().call(operation).await.map_err(|error| error.to_string())
+    }
+
+    fn caller(&self) -> Caller {
         // The guard of the server has already checked the token.
-        Caller::new(&self.0, Principal::Root).call(operation).await.map_err(|error| error.to_string())
+        Caller::new(&self.0, Principal::Root)
     }
 }
 
@@ -50,5 +57,20 @@ impl Control for ConsulControl {
 
     fn metrics(&self) -> BoxFuture<'_, Value> {
         Box::pin(async { self.call(ReadMetrics).await.unwrap_or_default() })
+    }
+
+    fn save_snapshot(&self, is_stale: bool) -> BoxFuture<'_, Result<Snapshot, ApiError>> {
+        Box::pin(async move {
+            let download = self.caller().save_backup(Consistency::unless_stale(is_stale)).await;
+            let download = download.map_err(ApiError::internal)?;
+            Ok(Snapshot { index: download.revision, file: backup::body(download) })
+        })
+    }
+
+    fn restore_snapshot(&self, file: Body) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async {
+            let restored = backup::restore_from(self.caller(), file, RestoreBackup::default()).await;
+            restored.map(drop).map_err(ApiError::internal)
+        })
     }
 }

@@ -3,6 +3,7 @@
 //! Each module describes one feature: its endpoints, then the schemas of their bodies. These functions run only when the document is first
 //! requested. The tests in `tests/agent/openapi.rs` fail if a route, a parameter or a response field is missing here.
 
+mod backup;
 mod cells;
 mod consistent;
 mod events;
@@ -37,6 +38,7 @@ pub(crate) fn describe(api: &mut Document) {
     store::describe(api);
     order::describe(api);
     consistent::describe(api);
+    backup::describe(api);
     cells::describe(api);
     keyring::describe(api);
     ui::describe(api);

@@ -74,6 +74,11 @@ const COUNTERPARTS: &[(&str, Counterpart)] = &[
     ("change-session", Routes(&["POST sessions", "PUT sessions/x", "DELETE sessions/x"])),
     ("list-sessions", Routes(&["GET sessions"])),
     ("take-lock", Routes(&["PUT locks/x"])),
+    ("export-keys", Routes(&["GET consistent", "GET kv", "GET shared"])),
+    ("consistent-import", Routes(&["PUT /v1/kv/x"])),
+    ("backup-save", Routes(&["GET backup", "GET /v1/snapshot"])),
+    ("backup-upload", Routes(&["PUT backup", "PUT /v1/snapshot"])),
+    ("backup-restore", Routes(&["PUT backup", "PUT /v1/snapshot"])),
     ("list-cells", Routes(&["GET cells"])),
     // For other commands, Consul's API has `?dc=`.
     ("ask-cells", Routes(&["GET cells/members", "POST cells/events/x"])),

@@ -22,14 +22,16 @@ use crate::events::event::rpc_member;
 
 /// The commands that a contact executes for other cells, besides events and lists of members. None of them ends or
 /// moves a member, or has state in its connection.
-const REMOTE: [&str; 21] = [
+const REMOTE: [&str; 23] = [
     "change-session",
+    "consistent-import",
     "consistent-read",
     "consistent-write",
     "create-topic",
     "delete-topic",
     "diagnose",
     "explain",
+    "export-keys",
     "kv-read",
     "kv-status",
     "kv-write",

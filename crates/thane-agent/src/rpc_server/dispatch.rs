@@ -3,6 +3,7 @@
 use thane::Error;
 use thane_wire::rpc::{AskCells, CellAnswers, RpcCommand, Service};
 
+use super::backup::Transfers;
 use super::cells::FanOut;
 use crate::api::{Caller, Operation};
 
@@ -12,11 +13,12 @@ pub(super) struct Dispatcher {
     pub(super) caller: Caller,
     /// The `ask-cells` command whose responses are still arriving.
     fan_out: Option<FanOut>,
+    pub(super) transfers: Option<Box<Transfers>>,
 }
 
 impl Dispatcher {
     pub(super) fn new(caller: Caller) -> Self {
-        Self { caller, fan_out: None }
+        Self { caller, fan_out: None, transfers: None }
     }
 }
 

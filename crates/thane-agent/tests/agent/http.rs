@@ -22,7 +22,7 @@ fn own_address(last: u8) -> String {
 
 /// An agent that serves HTTP.
 pub(crate) struct Served {
-    agent: Agent,
+    pub(crate) agent: Agent,
     address: String,
 }
 
@@ -49,17 +49,17 @@ impl Served {
         Self { agent, address }
     }
 
-    pub(crate) fn send(&self, method: &str, path: &str, headers: &str, body: &str) -> TcpStream {
+    pub(crate) fn send(&self, method: &str, path: &str, headers: &str, body: impl AsRef<[u8]>) -> TcpStream {
         // With so small a buffer, a client that does not read is noticed soon.
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.set_recv_buffer_size(8 << 10).unwrap();
         socket.connect(&self.address.parse::<SocketAddr>().unwrap().into()).unwrap();
         let mut stream = TcpStream::from(socket);
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        let (host, length) = (&self.address, body.len());
+        let (host, length) = (&self.address, body.as_ref().len());
         let head =
             format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\nContent-Length: {length}\r\n{headers}\r\n");
-        stream.write_all((head + body).as_bytes()).unwrap();
+        stream.write_all(&[head.as_bytes(), body.as_ref()].concat()).unwrap();
         stream
     }
 

@@ -11,6 +11,7 @@ mod harness;
 mod loopback;
 
 mod addresses;
+mod backup;
 mod bursts;
 mod cells;
 mod clients;

@@ -119,6 +119,7 @@ fn requests_and_responses_match_their_schemas() {
     consul_services(&mut client, &agent);
     consul_locks(&mut client, &agent);
     cluster(&mut client, &agent);
+    backups(&mut client, &agent);
     client.call(&agent, "200 POST /v1/thane/leave");
     without_optional_features(&mut client, &Served::start(204, &["-node=c"]));
     assert_eq!(client.not_covered(), [""; 0], "no script calls these operations");
@@ -340,6 +341,16 @@ fn cluster(client: &mut Client, agent: &Served) {
                     404 GET /v1/thane/ui/key/none"#;
     client.run(agent, &script.replace("OLD_KEY", KEY).replace("NEW_KEY", OTHER_KEY));
     client.stream(agent, "200 GET /v1/thane/ui/events?wait=0").until("members");
+}
+
+fn backups(client: &mut Client, agent: &Served) {
+    let script = "200 GET /v1/thane/backup?stale
+                  200 GET /v1/snapshot
+                  400 PUT /v1/thane/backup not a backup
+                  200 PUT /v1/thane/backup?only=consistent,store,topics&above=1 @FILE
+                  200 PUT /v1/snapshot @FILE";
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/backup/format-1.backup");
+    client.run(agent, &script.replace("FILE", file));
 }
 
 /// `agent` has no cell and no voters, and serves `/v1/kv` from the eventually consistent store.

@@ -94,6 +94,7 @@ fn the_commands_of_consul_work_that_the_manual_lists() {
 
     keys(&consul, &folder);
     watches(&consul, &folder);
+    snapshots(&consul, &folder);
 
     consul.says("maint -enable -reason=why", "Node maintenance is now enabled");
     consul.says("maint", "Name: a Reason: why");
@@ -123,6 +124,19 @@ fn the_commands_of_consul_work_that_the_manual_lists() {
     let listed = PAGE.lines().find_map(|line| line.strip_prefix("| works | ")).unwrap();
     let listed: BTreeSet<String> = listed.split('`').skip(1).step_by(2).map(str::to_owned).collect();
     assert_eq!(consul.ran.into_inner(), listed, "the page about Consul lists what works");
+}
+
+fn snapshots(consul: &Consul, folder: &Folder) {
+    let file = folder.path().join("nightly.snap").display().to_string();
+    consul.run(&["kv", "put", "-flags=42", "saved", "before"]);
+    consul.says(&format!("snapshot save {file}"), "Saved and verified snapshot");
+    consul.says(&format!("snapshot inspect {file}"), "Version 1001");
+    consul.run(&["kv", "put", "saved", "after"]);
+    consul.fails(&format!("snapshot restore -datacenter=other {file}"), "not forwarded");
+    consul.says(&format!("snapshot restore {file}"), "Restored snapshot");
+    consul.says("kv get saved", "before");
+    consul.says("kv get -detailed saved", "Flags 42");
+    consul.fails(&format!("snapshot restore {}", folder.write("other.snap", "text")), "not a backup");
 }
 
 fn keys(consul: &Consul, folder: &Folder) {

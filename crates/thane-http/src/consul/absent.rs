@@ -14,16 +14,14 @@ const NO_MESH: &str = "there is no service mesh: use TLS between your services";
 const NO_QUERIES: &str = "there are no prepared queries: ask health/service with near, tag or filter";
 const NO_ENTRIES: &str = "there are no configuration entries, which only a service mesh needs";
 const NO_LOG: &str = "the log is not served over HTTP: see thane monitor";
-const NO_SNAPSHOTS: &str = "there are no servers to copy: see thane kv export";
 
 /// Parts of Consul's API, each with the reason why it is not there.
-const ABSENT: [(&str, &str); 6] = [
+const ABSENT: [(&str, &str); 5] = [
     ("connect", NO_MESH),
     ("agent/connect", NO_MESH),
     ("discovery-chain", "there is no service mesh: ask health/service"),
     ("query", NO_QUERIES),
     ("operator", "there are no servers to operate: see thane order and thane keys"),
-    ("snapshot", NO_SNAPSHOTS),
 ];
 
 pub(crate) fn routes() -> Router<Api> {
@@ -34,7 +32,6 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/agent/monitor", any(async || absent(NO_LOG)))
         .route("/v1/connect/intentions", get(empty).fallback(async || absent(NO_MESH)))
         .route("/v1/query", get(empty).fallback(async || absent(NO_QUERIES)))
-        .route("/v1/snapshot", any(async || absent(NO_SNAPSHOTS)))
         .route("/v1/config", any(async || absent(NO_ENTRIES)))
         .route("/v1/config/{*name}", any(entries));
     ABSENT.into_iter().fold(routes, |routes, (path, reason)| {
@@ -79,8 +76,8 @@ mod tests {
             ("POST", "/v1/query", 501, "health/service"),
             ("GET", "/v1/query/web/execute", 501, "health/service"),
             ("GET", "/v1/operator/raft/configuration", 501, "thane order"),
-            ("GET", "/v1/snapshot", 501, "thane kv export"),
-            ("PUT", "/v1/snapshot", 501, "thane kv export"),
+            ("GET", "/v1/snapshot", 501, "backups"),
+            ("PUT", "/v1/snapshot", 501, "backups"),
         ];
         for (method, target, status, says) in cases {
             let answer = agent.ask(method, target, "").await;

@@ -2,7 +2,7 @@
 //!
 //! What needs a decision of all members, such as locks, is refused with one sentence. Clients show it.
 
-mod flags;
+pub(super) mod flags;
 mod indexes;
 #[cfg(test)]
 mod tests;

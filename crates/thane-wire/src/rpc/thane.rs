@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::backup::{
+    BackupPart, ExportKeys, ExportPage, ImportConsistentKeys, RestoreBackup, RestoreStatus, SaveBackup,
+    UploadBackup,
+};
 use super::cells::{
     AskCells, CellAnswers, CellEntry, ListCells, ReadSharedKeys, SharedKeysStatus, WatchSharedKeys,
     WriteSharedKeys,
@@ -198,6 +202,11 @@ commands! {
     "shared-write"        WriteSharedKeys   -> Written, Long;
     "shared-watch"        WatchSharedKeys   -> KeyUpdates, Long;
     "shared-status"       SharedKeysStatus  -> BTreeMap<String, String>;
+    "export-keys"         ExportKeys        -> ExportPage, Long;
+    "consistent-import"   ImportConsistentKeys -> (), Long;
+    "backup-save"         SaveBackup        -> BackupPart, Endless;
+    "backup-upload"       UploadBackup      -> (), Long;
+    "backup-restore"      RestoreBackup     -> RestoreStatus, Endless;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {

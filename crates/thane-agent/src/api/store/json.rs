@@ -27,6 +27,9 @@ pub(crate) struct KeyDocument {
     set: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     map: Option<BTreeMap<String, FieldValue>>,
+    /// The number that Consul clients store alongside a value. Only exports have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    flags: Option<Flags>,
     /// When the lease expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     ends: Option<String>,
@@ -49,6 +52,14 @@ pub(crate) struct KeyDocument {
 enum FieldValue {
     Text(String),
     Bytes { base64: String },
+}
+
+/// Flags are written as a string: those of a Consul lock exceed the integers of JavaScript and `jq`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Flags {
+    Text(String),
+    Number(u64),
 }
 
 /// A time in milliseconds since 1970 as text; `None` for 0.
@@ -98,6 +109,36 @@ impl KeyDocument {
         Self { key: entry.key.clone(), ends: timestamp(entry.ends), ..Self::of_value(&entry.value) }
     }
 
+    /// A key whose value is in base64.
+    pub(crate) fn encoded(key: String, base64: String) -> Self {
+        Self { key, base64: Some(base64), ..Self::default() }
+    }
+
+    pub(crate) fn with_flags(self, flags: u64) -> Self {
+        Self { flags: (flags > 0).then(|| Flags::Text(flags.to_string())), ..self }
+    }
+
+    /// Removes the flags and returns them. The other conversions reject a document that still has flags, rather than drop them.
+    pub(crate) fn take_flags(&mut self) -> Result<u64, Error> {
+        match self.flags.take() {
+            None => Ok(0),
+            Some(_) if self.value.is_none() && self.base64.is_none() => {
+                Err(Error::invalid(r#""flags" requires "value" or "base64""#))
+            }
+            Some(Flags::Number(flags)) => Ok(flags),
+            Some(Flags::Text(text)) => text
+                .parse()
+                .map_err(|_invalid| Error::invalid(format!(r#""flags" is {text:?}, but must be a number"#))),
+        }
+    }
+
+    fn reject_flags(&self) -> Result<(), Error> {
+        match self.flags {
+            Some(_) => Err(Error::invalid(r#""flags" cannot be set here; use /v1/kv or 'thane kv import'"#)),
+            None => Ok(()),
+        }
+    }
+
     fn of_value(value: &KeyValue) -> Self {
         let mut document = Self::default();
         match value {
@@ -121,6 +162,7 @@ impl KeyDocument {
 
     /// The key and its value for consistent keys, which have no types: what has one becomes JSON.
     pub(crate) fn plain(self) -> Result<(String, Vec<u8>), Error> {
+        self.reject_flags()?;
         let json =
             |value: serde_json::Result<Vec<u8>>| value.map_err(|error| Error::internal(error.to_string()));
         let value = match (self.value, self.base64, self.counter, self.set, self.map) {
@@ -136,6 +178,7 @@ impl KeyDocument {
 
     /// The edits that create the key, whatever it was before.
     pub(crate) fn edits(self) -> Result<Vec<KeyEdit>, Error> {
+        self.reject_flags()?;
         let lasts_ms = match &self.ends {
             None => 0,
             Some(ends) => {

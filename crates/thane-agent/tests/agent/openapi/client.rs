@@ -1,7 +1,7 @@
 //! An HTTP client that checks every request and response against the agent's own `/openapi.json`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead as _, BufReader, read_to_string};
+use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::TcpStream;
 
 use serde_json::Value;
@@ -21,7 +21,13 @@ pub(super) struct Response {
 }
 
 impl Response {
-    pub(super) fn of(agent: &Served, method: &str, target: &str, headers: &str, body: &str) -> Self {
+    pub(super) fn of(
+        agent: &Served,
+        method: &str,
+        target: &str,
+        headers: &str,
+        body: impl AsRef<[u8]>,
+    ) -> Self {
         let mut body = BufReader::new(agent.send(method, target, headers, body));
         let mut head = (&mut body).lines().map(Result::unwrap).take_while(|line| !line.is_empty());
         let status = head.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
@@ -30,8 +36,10 @@ impl Response {
         Self { status, headers: head.filter_map(header).collect(), body }
     }
 
-    pub(super) fn text(self) -> String {
-        read_to_string(self.body).unwrap()
+    pub(super) fn text(mut self) -> String {
+        let mut body = Vec::new();
+        self.body.read_to_end(&mut body).unwrap();
+        String::from_utf8_lossy(&body).into_owned()
     }
 }
 
@@ -94,7 +102,8 @@ impl Client {
         Self { document, covered: BTreeSet::new() }
     }
 
-    /// Sends each line, `STATUS METHOD TARGET [BODY]`, and expects that status. A body that starts with `{` or `[` is sent as JSON.
+    /// Sends each line, `STATUS METHOD TARGET [BODY]`, and expects that status. A body that starts with `{` or `[` is sent as JSON, and
+    /// `@PATH` sends a file.
     pub(super) fn run(&mut self, agent: &Served, script: &str) {
         for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
             self.call(agent, line);
@@ -146,6 +155,7 @@ impl Client {
             );
         }
 
+        let body = body.strip_prefix('@').map_or_else(|| body.into(), |path| std::fs::read(path).unwrap());
         let response = Response::of(agent, method, target, &headers, body);
         assert_eq!(response.status.to_string(), status, "{line}: {}", response.text());
         let described = resolve(document, &operation["responses"][status]);

@@ -12,26 +12,36 @@ use thane::kv::{Action, Edit, Entry, Kv, limits};
 use super::ApiError;
 use crate::consul::fingerprint::Fingerprint;
 
-/// What precedes a key in the name of that with its flags.
-const PREFIX: &str = ".consul-flags/";
+/// The prefix of the keys in which the store keeps the flags of other keys.
+pub const FLAGS_PREFIX: &str = ".consul-flags/";
 
 /// The key that has the flags of another.
 pub(super) fn companion(key: &str) -> String {
-    format!("{PREFIX}{key}")
+    format!("{FLAGS_PREFIX}{key}")
 }
 
 /// Whether a key only has the flags of another.
 pub(super) fn is_companion(key: &str) -> bool {
-    key.starts_with(PREFIX)
+    key.starts_with(FLAGS_PREFIX)
 }
 
 /// The key that a change is about.
 pub(super) fn owner(key: &str) -> &str {
-    key.strip_prefix(PREFIX).unwrap_or(key)
+    key.strip_prefix(FLAGS_PREFIX).unwrap_or(key)
 }
 
 fn digest(value: &[u8]) -> u64 {
     Fingerprint::new().bytes(value).finish()
+}
+
+/// The key and the value that give `flags` to `key` in the store, for as long as it has this `value`.
+pub fn flags_entry(key: &str, value: &[u8], flags: u64) -> (String, Vec<u8>) {
+    (companion(key), format!("{flags} {:016x}", digest(value)).into_bytes())
+}
+
+/// The flags of a key with this `value`, given its `entry` under [`FLAGS_PREFIX`].
+pub fn stored_flags(entry: &Entry, value: &[u8]) -> u64 {
+    std::iter::once(entry.clone()).collect::<Flags>().get(owner(&entry.key), value)
 }
 
 /// The flags of some keys.
@@ -68,15 +78,17 @@ impl FromIterator<Entry> for Flags {
 /// What must be written beside a value that gets these flags.
 pub(super) fn edit(store: &Kv, key: &str, value: &[u8], flags: u64) -> Result<Option<Edit>, ApiError> {
     if is_companion(key) {
-        return Err(ApiError::bad_request(format!("Keys that begin with {PREFIX} have the flags of others")));
+        return Err(ApiError::bad_request(format!(
+            "Keys that begin with {FLAGS_PREFIX} have the flags of others"
+        )));
     }
     let companion = companion(key);
     let action = if flags > 0 {
         if companion.len() > limits::KEY_BYTES_MAX {
-            let bytes = limits::KEY_BYTES_MAX - PREFIX.len();
+            let bytes = limits::KEY_BYTES_MAX - FLAGS_PREFIX.len();
             return Err(ApiError::bad_request(format!("A key with flags has {bytes} bytes at most")));
         }
-        Action::Put(format!("{flags} {:016x}", digest(value)).into())
+        Action::Put(flags_entry(key, value, flags).1.into())
     } else if store.get(&companion).is_some() {
         Action::Delete
     } else {

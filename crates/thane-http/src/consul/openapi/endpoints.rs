@@ -18,6 +18,7 @@ pub(super) fn describe(api: &mut Document) {
     cluster(api);
     keys(api);
     sessions(api);
+    snapshots(api);
     integrations(api);
     service_mesh(api);
 }
@@ -290,6 +291,18 @@ fn sessions(api: &mut Document) {
     api.get("/v1/session/node/{name}", "List the sessions of a node")
         .with(blocking)
         .returns(list(named("Session")));
+}
+
+fn snapshots(api: &mut Document) {
+    api.group("snapshot", "Backups of the consistent keys, the store and the topics.", local);
+    api.get("/v1/snapshot", "Take a backup")
+        .params("stale")
+        .returns_as("application/x-gzip", any())
+        .returns_header("X-Consul-Index", integer(), "The revision of the consistent keys.");
+    api.put("/v1/snapshot", "Restore a backup")
+        .details("The file must be a Thane backup. Snapshots of Consul servers are rejected.")
+        .takes_as("application/octet-stream", any())
+        .requires_body();
 }
 
 fn integrations(api: &mut Document) {

@@ -1,0 +1,27 @@
+//! The result of a restore in JSON.
+
+use serde::Serialize;
+use thane_wire::rpc::RestoreReport;
+
+/// A number is omitted if its section was not restored.
+#[derive(Debug, Serialize)]
+pub(crate) struct RestoreDocument {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consistent_keys: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store_keys: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topics: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    messages: Option<u64>,
+    kept_topics: Vec<String>,
+}
+
+impl RestoreDocument {
+    pub(crate) fn of(report: RestoreReport) -> Self {
+        let RestoreReport { consistent_keys, revision, store_keys, topics, messages, kept_topics } = report;
+        Self { consistent_keys, revision, store_keys, topics, messages, kept_topics }
+    }
+}

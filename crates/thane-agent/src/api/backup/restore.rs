@@ -1,0 +1,207 @@
+//! Restoring a backup: verifies the file, checks that the cluster can take every section, and only then changes anything.
+
+use std::time::Duration;
+
+use thane::consistent::{ConsistentKv, KeysBackup};
+use thane::kv::Kv;
+use thane::{Error, ErrorKind, Node};
+use thane_wire::rpc::{RestoreBackup, RestoreReport, RestoreStatus};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tracing::{error, info};
+
+use super::{OpenConsistentKeys, OpenTopics, Reserve, has_voters, in_background, store, topics};
+use crate::api::store::InspectStore;
+use crate::api::{Caller, Consistency};
+use crate::backup::{self, Backup, StoreKey, TopicHistory};
+
+const SECTIONS: [&str; 3] = ["consistent", "store", "topics"];
+/// Maximum size of a file. Compression adds a little to data that it cannot shrink.
+const FILE_BYTES_MAX: u64 = backup::BYTES_MAX + backup::BYTES_MAX / 16;
+
+/// A backup file that a client is sending.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    file: Vec<u8>,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl Upload {
+    pub(crate) fn size(&self) -> u64 {
+        self.file.len() as u64
+    }
+
+    pub(crate) fn append(&mut self, data: &[u8]) -> Result<(), Error> {
+        if self.size() + data.len() as u64 > FILE_BYTES_MAX {
+            return Err(Error::invalid(format!(
+                "the file exceeds the maximum of {} MiB",
+                FILE_BYTES_MAX >> 20
+            )));
+        }
+        self.file.extend_from_slice(data);
+        Ok(())
+    }
+}
+
+/// A restore in progress. It continues if this is dropped, so a client that disconnects cannot leave it half done.
+#[derive(Debug)]
+pub(crate) struct Restore {
+    activity: watch::Receiver<String>,
+    task: JoinHandle<Result<RestoreReport, Error>>,
+}
+
+impl Restore {
+    /// Waits for the result.
+    pub(crate) async fn finished(&mut self) -> Result<RestoreReport, Error> {
+        (&mut self.task)
+            .await
+            .map_err(|error| Error::in_doubt(format!("the restore was interrupted: {error}")))?
+    }
+
+    /// Waits for the result, but reports the current activity once `wait` has passed.
+    pub(crate) async fn status(&mut self, wait: Duration) -> Result<RestoreStatus, Error> {
+        let report = timeout(wait, self.finished()).await.ok().transpose()?;
+        Ok(RestoreStatus { activity: self.activity.borrow().clone(), report })
+    }
+}
+
+/// The sections to restore, each with the handle to write it through.
+#[derive(Default)]
+struct Plan {
+    consistent: Option<(ConsistentKv, KeysBackup)>,
+    above: u64,
+    store: Option<(Kv, Vec<StoreKey>)>,
+    topics: Option<(Node, Vec<TopicHistory>)>,
+}
+
+impl Caller {
+    pub(crate) async fn begin_upload(&mut self) -> Result<Upload, Error> {
+        Ok(Upload { file: Vec::new(), _slot: self.call(Reserve::Transfer).await? })
+    }
+
+    /// Starts to restore an uploaded file. If this fails, nothing has changed.
+    pub(crate) async fn restore_backup(
+        &mut self,
+        upload: Upload,
+        options: RestoreBackup,
+    ) -> Result<Restore, Error> {
+        let slot = self.call(Reserve::Restore).await?;
+        let mut backup = in_background(move || Backup::read(&upload.file[..])).await??;
+        select(&mut backup, &options.only)?;
+        let origin =
+            format!("the backup that {:?} took at {:?}", backup.manifest.member, backup.manifest.created);
+        let plan = Plan { above: options.above, ..self.plan(backup).await? };
+
+        let (show, activity) = watch::channel(String::new());
+        let task = tokio::spawn(async move {
+            info!(target: "agent", "restoring {origin}");
+            let result = Box::pin(plan.execute(&|text| _ = show.send_replace(text))).await;
+            match &result {
+                Ok(_) => info!(target: "agent", "restored {origin}"),
+                Err(reason) => error!(target: "agent", "failed to restore {origin}: {reason}"),
+            }
+            drop(slot);
+            result
+        });
+        Ok(Restore { activity, task })
+    }
+
+    /// An empty section is skipped if the cluster does not have its feature. Any other section is then an error.
+    async fn plan(&mut self, backup: Backup) -> Result<Plan, Error> {
+        let mut plan = Plan::default();
+        if let Some(keys) = backup.store {
+            match self.call_if_enabled(InspectStore(Kv::clone)).await? {
+                Some(kv) => plan.store = Some((kv, keys)),
+                None if keys.is_empty() => {}
+                None => return Err(unsupported("keys of the store", "this agent runs with disable_kv")),
+            }
+        }
+        let node = self.call_if_enabled(OpenTopics).await?;
+        let has_voters = if let Some(node) = &node { has_voters(node).await? } else { false };
+        if let Some(keys) = backup.consistent {
+            if has_voters {
+                plan.consistent =
+                    Some((self.call(OpenConsistentKeys(Consistency::Linearizable)).await?, keys));
+            } else if !keys.pairs.is_empty() {
+                return Err(unsupported("consistent keys", "this agent knows of no voters (-order-voters)"));
+            }
+        }
+        match (backup.topics, node) {
+            (Some(saved), Some(node)) => {
+                topics::check(&node, &saved).await?;
+                plan.topics = Some((node, saved));
+            }
+            (Some(saved), None) if !saved.is_empty() => {
+                return Err(unsupported("topics", "this agent runs with disable_topics"));
+            }
+            _ => {}
+        }
+        Ok(plan)
+    }
+}
+
+pub(super) fn unsupported(contents: &str, reason: &str) -> Error {
+    Error::conflict(format!(
+        "the backup contains {contents}, but {reason}; fix that, or restore the other sections with -only"
+    ))
+}
+
+/// Drops the sections that were not requested.
+fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
+    let present = [backup.consistent.is_some(), backup.store.is_some(), backup.topics.is_some()];
+    for name in only {
+        match SECTIONS.iter().position(|section| section == name) {
+            Some(at) if present[at] => {}
+            Some(_) => return Err(Error::invalid(format!("the backup has no section {name:?}"))),
+            None => {
+                return Err(Error::invalid(format!("unknown section {name:?}; use {}", SECTIONS.join(", "))));
+            }
+        }
+    }
+    let [consistent, store, topics] =
+        SECTIONS.map(|section| only.is_empty() || only.iter().any(|name| name == section));
+    backup.consistent.take_if(|_| !consistent);
+    backup.store.take_if(|_| !store);
+    backup.topics.take_if(|_| !topics);
+    Ok(())
+}
+
+impl Plan {
+    /// The consistent keys go first: the voters may still refuse them, and then nothing has changed.
+    async fn execute(mut self, show: &(dyn Fn(String) + Sync)) -> Result<RestoreReport, Error> {
+        let mut report = RestoreReport::default();
+        if let Some((kv, keys)) = self.consistent.take() {
+            let progress = |percent| show(format!("Restoring consistent keys: {percent}%"));
+            report.revision = Some(kv.restore(&keys, self.above, progress).await?);
+            report.consistent_keys = Some(keys.pairs.len() as u64);
+        }
+        self.execute_gradual_sections(&mut report, show).await.map_err(|error| {
+            Error::new(
+                ErrorKind::InDoubt,
+                format!("the restore is incomplete: {error}; run it again to finish it"),
+            )
+        })?;
+        Ok(report)
+    }
+
+    /// Restores the sections that cannot change in one step.
+    async fn execute_gradual_sections(
+        self,
+        report: &mut RestoreReport,
+        show: &(dyn Fn(String) + Sync),
+    ) -> Result<(), Error> {
+        if let Some((kv, keys)) = &self.store {
+            store::mark_incomplete(kv).await?;
+            let progress = |percent| show(format!("Restoring the store: {percent}%"));
+            report.store_keys = Some(store::restore(kv, keys, progress).await?);
+        }
+        if let Some((node, saved)) = &self.topics {
+            topics::restore(node, saved, report, show).await?;
+        }
+        if let Some((kv, _)) = &self.store {
+            store::mark_complete(kv).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! Taking a backup.
+
+use thane::kv::Kv;
+use thane::{Error, Freshness};
+use thane_wire::rpc::BackupPart;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics};
+use crate::api::export::ReadAtOneMoment;
+use crate::api::store::InspectStore;
+use crate::api::{Caller, Consistency};
+use crate::backup::{Backup, BackupFile, Manifest};
+
+/// The size of one part of a download.
+const PART_BYTES: usize = 1 << 20;
+
+/// A backup that has been taken, and is being sent to a client.
+#[derive(Debug)]
+pub(crate) struct Download {
+    /// The revision of the consistent keys, or 0 without them.
+    pub(crate) revision: u64,
+    file: Box<BackupFile>,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl Caller {
+    /// Takes a backup of everything that the cluster replicates. If any of it cannot be read, this fails instead of leaving it out.
+    pub(crate) async fn save_backup(&mut self, consistency: Consistency) -> Result<Download, Error> {
+        let slot = self.call(Reserve::Transfer).await?;
+        let manifest = Manifest::now(&self.call(OpenNode).await?);
+        let manifest = Manifest { stale: consistency == Consistency::Local, ..manifest };
+        let mut backup = Backup { manifest, ..Backup::default() };
+
+        let node = self.call_if_enabled(OpenTopics).await?;
+        if let Some(kv) = self.call_if_enabled(InspectStore(Kv::clone)).await? {
+            if consistency == Consistency::Linearizable && matches!(kv.freshness(), Freshness::Stale { .. }) {
+                return Err(Error::unavailable(
+                    "this agent is cut off from other members, so its data may be incomplete; use another agent, or save what it has with -stale",
+                ));
+            }
+            store::wait_for_restore(&kv).await?;
+        }
+        if let Some(node) = &node
+            && has_voters(node).await?
+        {
+            backup.consistent =
+                self.call_if_enabled(OpenConsistentKeys(consistency)).await?.map(|kv| kv.backup());
+        }
+        if let Some(entries) = self.call_if_enabled(ReadAtOneMoment(vec![String::new()])).await? {
+            backup.store = Some(store::saved(entries)?);
+        }
+        if let Some(node) = &node {
+            backup.topics = Some(topics::saved(node, consistency).await?);
+        }
+        if backup.store.is_none() && backup.topics.is_none() {
+            return Err(Error::disabled(
+                "this agent has no data to back up: it runs with disable_kv and disable_topics",
+            ));
+        }
+
+        let revision = backup.revision();
+        let file = in_background(|| backup.into_file().map(Box::new)).await??;
+        Ok(Download { revision, file, _slot: slot })
+    }
+}
+
+impl Download {
+    /// Returns the next part, and the rest of the download unless that part is the last.
+    pub(crate) async fn next_part(mut self) -> Result<(BackupPart, Option<Self>), Error> {
+        in_background(|| {
+            let data = self.file.next_part(PART_BYTES).map_err(|error| Error::internal(error.to_string()))?;
+            let is_last = data.len() < PART_BYTES;
+            Ok((BackupPart { data, percent: self.file.percent(), is_last }, (!is_last).then_some(self)))
+        })
+        .await?
+    }
+}

@@ -1,0 +1,186 @@
+//! The store's section of a backup.
+//!
+//! The store has no transactions across members, so a restore is a series of ordinary writes. A marker key exists while they are in
+//! progress. If the agent dies halfway, the marker stays, and keeps a half-restored store from being saved as a good backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::Error;
+use thane::kv::{Action, Edit, Entry, Kv, Value};
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+use super::now;
+use crate::backup::StoreKey;
+
+const MARKER: &str = ".thane/restore-in-progress";
+/// How long the deletion of the marker may take to arrive from the agent that ran the restore.
+const MARKER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of edits in one write, and their approximate maximum size.
+const BATCH_EDITS_MAX: usize = 1000;
+const BATCH_BYTES: usize = 1 << 20;
+/// How many keys are compared before other clients get a turn.
+const KEYS_PER_TURN: usize = 1024;
+
+/// Waits briefly for the marker to disappear, so that a backup right after a restore succeeds on every agent.
+pub(super) async fn wait_for_restore(kv: &Kv) -> Result<(), Error> {
+    let mut changes = kv.watch(MARKER)?;
+    _ = timeout(MARKER_TIMEOUT, async {
+        while kv.get(MARKER).is_some() && changes.next().await.is_some() {}
+    })
+    .await;
+    Ok(())
+}
+
+pub(super) fn saved(entries: BTreeMap<Arc<str>, Entry>) -> Result<Vec<StoreKey>, Error> {
+    if entries.contains_key(MARKER) {
+        return Err(Error::conflict(format!(
+            "a restore is in progress or was interrupted; let it finish, run it again, or accept the current data with 'thane kv delete {MARKER}'"
+        )));
+    }
+    let key = |Entry { key, value, ends, .. }| StoreKey { key, value, expires: ends };
+    Ok(entries.into_values().map(key).collect())
+}
+
+pub(super) async fn mark_incomplete(kv: &Kv) -> Result<(), Error> {
+    Ok(kv.put(MARKER, jiff::Timestamp::now().to_string()).await?)
+}
+
+pub(super) async fn mark_complete(kv: &Kv) -> Result<(), Error> {
+    Ok(kv.delete(MARKER).await?)
+}
+
+/// Makes the store equal to `keys`, and returns how many of them have not expired. Keys that already match are not written, so their
+/// watchers and handlers stay quiet.
+pub(super) async fn restore(kv: &Kv, keys: &[StoreKey], progress: impl Fn(usize)) -> Result<u64, Error> {
+    let started = now();
+    let keys: Vec<&StoreKey> = keys.iter().filter(|key| key.expires.is_none_or(|at| at > started)).collect();
+    let wanted: BTreeSet<&str> = keys.iter().map(|key| &*key.key).chain([MARKER]).collect();
+    let mut batch = Batch { kv, edits: Vec::new(), bytes: 0 };
+    // Deleting first makes room in a store that is nearly full.
+    for (index, entry) in kv.list("").enumerate() {
+        if !wanted.contains(&*entry.key) {
+            let delete =
+                Edit { key: entry.key.to_string(), action: Action::Delete, expects: None, lasts: None };
+            batch.add(vec![delete]).await?;
+        }
+        if index % KEYS_PER_TURN == 0 {
+            yield_now().await;
+        }
+    }
+    for (index, key) in keys.iter().enumerate() {
+        let matches =
+            |entry: Entry| entry.value == key.value && entry.ends == key.expires && entry.others.is_empty();
+        if !kv.get(&key.key).is_some_and(matches) {
+            batch.add(edits(key, now())).await?;
+        }
+        if index % KEYS_PER_TURN == 0 {
+            progress(index * 100 / keys.len());
+            yield_now().await;
+        }
+    }
+    batch.write().await?;
+    Ok(keys.len() as u64)
+}
+
+/// The edits that give a key its saved value, whatever type it has now.
+fn edits(StoreKey { key, value, expires }: &StoreKey, now: u64) -> Vec<Edit> {
+    let mut actions = vec![Action::Delete];
+    match value {
+        Value::Counter(sum) => actions.push(Action::Count(*sum)),
+        Value::Set(elements) => actions.extend(elements.iter().cloned().map(Action::Insert)),
+        Value::Map(fields) => {
+            actions.extend(fields.iter().map(|(name, value)| Action::PutField(name.clone(), value.clone())));
+        }
+        register => actions = vec![Action::Put(register.bytes().cloned().unwrap_or_default())],
+    }
+    let lasts = expires.map(|at| Duration::from_millis(at.saturating_sub(now).max(1)));
+    actions.into_iter().map(|action| Edit { key: key.to_string(), action, expects: None, lasts }).collect()
+}
+
+struct Batch<'a> {
+    kv: &'a Kv,
+    edits: Vec<Edit>,
+    bytes: usize,
+}
+
+impl Batch<'_> {
+    /// Adds the edits of one key. They are written together unless there are too many for one batch.
+    async fn add(&mut self, edits: Vec<Edit>) -> Result<(), Error> {
+        if self.edits.len() + edits.len() > BATCH_EDITS_MAX || self.bytes > BATCH_BYTES {
+            self.write().await?;
+        }
+        for edit in edits {
+            if self.edits.len() == BATCH_EDITS_MAX {
+                self.write().await?;
+            }
+            if let Action::Put(value) | Action::PutField(_, value) = &edit.action {
+                self.bytes += value.len();
+            }
+            self.edits.push(edit);
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self) -> Result<(), Error> {
+        self.bytes = 0;
+        if !self.edits.is_empty() {
+            self.kv.write(std::mem::take(&mut self.edits)).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use thane::kv::limits::PARTS_MAX;
+    use thane::{ErrorKind, Node};
+
+    use super::*;
+
+    fn entries(kv: &Kv) -> BTreeMap<Arc<str>, Entry> {
+        kv.list("").map(|entry| (Arc::clone(&entry.key), entry)).collect()
+    }
+
+    #[tokio::test]
+    async fn a_restore_replaces_keys_of_every_type_and_leaves_equal_ones_alone() {
+        let node = Node::builder().name("a").bind("127.0.0.1:0").kv(true).start().await.unwrap();
+        let kv = node.kv();
+        kv.put("added", "later").await.unwrap();
+        kv.count("counter", 100).await.unwrap();
+        kv.put("map", "another type").await.unwrap();
+        kv.put("same", "value").await.unwrap();
+        kv.insert("set", "later").await.unwrap();
+        let version = kv.get("same").unwrap().version;
+
+        let key = |key: &str, value| StoreKey { key: key.into(), value, expires: None };
+        let lasting = vec![
+            key("counter", Value::Counter(-2)),
+            key("map", Value::Map([("field".to_owned(), "value".into())].into())),
+            key("same", Value::Register("value".into())),
+            key("set", Value::Set((0..PARTS_MAX / 3).map(|number| number.to_string()).collect())),
+        ];
+        let lease = |name, at| StoreKey { expires: Some(at), ..key(name, Value::Register("web-1".into())) };
+        let all =
+            [lasting.clone(), vec![lease("ttl/over", 1), lease("ttl/running", now() + 3_600_000)]].concat();
+        assert_eq!(restore(&kv, &all, drop).await, Ok(5));
+
+        let mut found = saved(entries(&kv)).unwrap();
+        let running = found.pop().unwrap();
+        assert!(&*running.key == "ttl/running" && running.expires.is_some(), "{running:?}");
+        assert_eq!((found, kv.get("same").unwrap().version), (lasting, version));
+    }
+
+    #[tokio::test]
+    async fn a_half_restored_store_cannot_be_saved() {
+        let node = Node::builder().name("a").bind("127.0.0.1:0").kv(true).start().await.unwrap();
+        let kv = node.kv();
+        mark_incomplete(&kv).await.unwrap();
+        restore(&kv, &[], drop).await.unwrap();
+        assert_eq!(saved(entries(&kv)).unwrap_err().kind(), ErrorKind::Conflict);
+        mark_complete(&kv).await.unwrap();
+        assert_eq!(saved(entries(&kv)), Ok(Vec::new()));
+    }
+}

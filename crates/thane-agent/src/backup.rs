@@ -1,0 +1,189 @@
+//! The backup file: its contents, and how they are written and read.
+//!
+//! The outer [`archive`] has the layout of a Consul snapshot, so `thane backup` and `consul snapshot` produce the same kind of file. It holds
+//! a [`Manifest`] and a sequence of [`records`]. `docs/reference/backup-format.md` describes both.
+
+mod archive;
+mod records;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, BufRead, Read as _};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use thane::Error;
+use thane::consistent::KeysBackup;
+use thane::kv::Value;
+use thane::topics::Words;
+
+use self::records::Record;
+pub(crate) use self::summary::Summary;
+
+/// The version of the format that this release writes.
+const FORMAT: u64 = 1;
+/// Maximum size of a backup's data before compression. A restore holds all of it in memory.
+pub(crate) const BYTES_MAX: u64 = 4 << 30;
+/// Added to the format in Consul's `Version` field, so that a Consul server rejects the file instead of loading it.
+const CONSUL_VERSION_OFFSET: u64 = 1000;
+
+/// The replicated data of a cluster. A section is missing if the cluster did not have that feature.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Backup {
+    pub(crate) manifest: Manifest,
+    pub(crate) consistent: Option<KeysBackup>,
+    pub(crate) store: Option<Vec<StoreKey>>,
+    pub(crate) topics: Option<Vec<TopicHistory>>,
+}
+
+/// Where and when a backup was taken.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Manifest {
+    pub(crate) format: u64,
+    /// In RFC 3339 format.
+    pub(crate) created: String,
+    pub(crate) member: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cell: Option<String>,
+    pub(crate) release: String,
+    /// Whether it was taken without contacting the voters, and so may be missing acknowledged writes.
+    pub(crate) stale: bool,
+}
+
+/// A key of the store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StoreKey {
+    pub(crate) key: Arc<str>,
+    pub(crate) value: Value,
+    /// When the key expires, in milliseconds since 1970.
+    pub(crate) expires: Option<u64>,
+}
+
+/// A topic with the messages that it has retained.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TopicHistory {
+    pub(crate) name: String,
+    pub(crate) settings: Words,
+    pub(crate) messages: Vec<Message>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub(crate) publisher: Arc<str>,
+    pub(crate) number: u64,
+    /// When it was published, in milliseconds since 1970.
+    pub(crate) time: u64,
+    pub(crate) payload: Bytes,
+}
+
+/// The archive's `meta.json`: the fields that `consul snapshot` reads, and the manifest.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Meta {
+    #[serde(rename = "ID")]
+    id: String,
+    size: u64,
+    index: u64,
+    term: u64,
+    version: u64,
+    thane: Option<Manifest>,
+}
+
+impl Manifest {
+    /// The manifest of a backup that `node` takes now.
+    pub(crate) fn now(node: &thane::Node) -> Self {
+        Self {
+            format: FORMAT,
+            created: format!("{:.0}", jiff::Timestamp::now()),
+            member: node.name().to_owned(),
+            cell: node.cells().own().map(|cell| cell.name.clone()),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            stale: false,
+        }
+    }
+}
+
+impl Backup {
+    /// The revision of the consistent keys, or 0 without them.
+    pub(crate) fn revision(&self) -> u64 {
+        self.consistent.as_ref().map_or(0, |keys| keys.position.revision)
+    }
+
+    /// Prepares the file. This passes over all data once, so it should not run on an async thread.
+    pub(crate) fn into_file(self) -> Result<BackupFile, Error> {
+        let (index, manifest) = (self.revision(), self.manifest.clone());
+        let (header, records) = (records::header(index), records::of(self));
+        let size =
+            header.len() as u64 + records.iter().map(|record| record.framed().len() as u64).sum::<u64>();
+        if size > BYTES_MAX {
+            return Err(Error::overloaded(format!(
+                "the cluster holds {} MiB, and the maximum for a backup is {} MiB; reduce the history that topics keep",
+                size >> 20,
+                BYTES_MAX >> 20
+            )));
+        }
+        let meta = Meta {
+            id: format!("thane-{}", manifest.created),
+            size,
+            index,
+            term: 0,
+            version: CONSUL_VERSION_OFFSET + manifest.format,
+            thane: Some(manifest),
+        };
+        let meta = serde_json::to_vec(&meta).map_err(|error| Error::internal(error.to_string()))?;
+        let state = std::iter::once(header).chain(records.into_iter().map(|record| record.framed()));
+        Ok(BackupFile(archive::Writer::new(&meta, size, Box::new(state))))
+    }
+
+    /// Reads and verifies a whole file.
+    pub(crate) fn read(file: impl BufRead) -> Result<Self, Error> {
+        let mut backup = Self::default();
+        let manifest = read_records(file, |record| record.add_to(&mut backup))?;
+        Ok(Self { manifest, ..backup })
+    }
+}
+
+/// Passes each record of a file to `take`. The records can be trusted only if this succeeds, because the checksums come last.
+fn read_records(file: impl BufRead, take: impl FnMut(Record) -> io::Result<()>) -> Result<Manifest, Error> {
+    archive::read(file, manifest, |state| records::read(state, take))
+}
+
+/// Reads the contents of `state.bin` without the archive around them, for the fuzzer.
+pub(crate) fn read_unverified(mut state: &[u8]) -> io::Result<Backup> {
+    let mut backup = Backup::default();
+    records::read(&mut state, |record| record.add_to(&mut backup))?;
+    Ok(backup)
+}
+
+fn manifest(meta: &[u8]) -> Result<Manifest, Error> {
+    match serde_json::from_slice::<Meta>(meta).map_err(archive::damaged)?.thane {
+        Some(manifest) if manifest.format == FORMAT => Ok(manifest),
+        Some(Manifest { format, release, .. }) => Err(Error::invalid(format!(
+            "the backup has format {format}, and this release reads format {FORMAT}; use Thane {release:?} or later"
+        ))),
+        None => Err(Error::invalid(
+            "this is a snapshot of a Consul server, which Thane cannot load; copy the keys with 'consul kv export' and 'thane kv import'",
+        )),
+    }
+}
+
+/// A backup file that is encoded and compressed as it is read.
+#[derive(Debug)]
+pub(crate) struct BackupFile(archive::Writer);
+
+impl BackupFile {
+    /// The next `size` bytes. Only the last part is shorter.
+    pub(crate) fn next_part(&mut self, size: usize) -> io::Result<Vec<u8>> {
+        let mut part = Vec::new();
+        (&mut self.0).take(size as u64).read_to_end(&mut part)?;
+        Ok(part)
+    }
+
+    /// How much of the data has been read, from 0 to 100.
+    pub(crate) fn percent(&self) -> u64 {
+        self.0.percent()
+    }
+}

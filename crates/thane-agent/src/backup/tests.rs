@@ -1,0 +1,131 @@
+use std::io::Write as _;
+
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use thane::consistent::{Pair, Position};
+
+use super::*;
+
+/// Written from [`sample`] by the first release with backups. Every later release must read it.
+fn format_1() -> Vec<u8> {
+    std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/backup/format-1.backup")).unwrap()
+}
+
+fn sample() -> Backup {
+    let revision = 1_798_000_000_000_000;
+    let pair = Pair {
+        key: "vault/core/keyring".into(),
+        value: "precious".into(),
+        flags: u64::MAX,
+        created: revision - 2,
+        modified: revision - 1,
+        lock_index: 3,
+        holder: None,
+    };
+    let key = |key: &str, value, expires| StoreKey { key: key.into(), value, expires };
+    let message = Message { publisher: "b".into(), number: 7, time: 1_798_000_000_000, payload: "v2".into() };
+    let settings = [("order".to_owned(), "causal".to_owned())].into();
+    Backup {
+        manifest: Manifest {
+            format: 1,
+            created: "2026-12-23T04:26:40Z".to_owned(),
+            member: "a".to_owned(),
+            cell: Some("eu".to_owned()),
+            release: "0.1.0".to_owned(),
+            stale: false,
+        },
+        consistent: Some(KeysBackup { position: Position { epoch: 9, revision }, pairs: vec![pair] }),
+        store: Some(vec![
+            key("binary", Value::Register(vec![0xff, 0].into()), Some(1_798_000_060_000)),
+            key("counter", Value::Counter(-2), None),
+            key("map", Value::Map([("field".to_owned(), "value".into())].into()), None),
+            key("set", Value::Set(["element".to_owned()].into()), None),
+        ]),
+        topics: Some(vec![
+            TopicHistory { name: "deploys".to_owned(), settings, messages: vec![message] },
+            TopicHistory { name: "empty".to_owned(), settings: Words::new(), messages: Vec::new() },
+        ]),
+    }
+}
+
+fn written(backup: Backup) -> Vec<u8> {
+    let mut file = backup.into_file().unwrap();
+    let parts = std::iter::from_fn(|| Some(file.next_part(100).unwrap()).filter(|part| !part.is_empty()));
+    parts.flatten().collect()
+}
+
+fn refusal(file: &[u8]) -> String {
+    let error = Backup::read(file).unwrap_err();
+    assert_eq!(Summary::read(file), Err(error.clone()));
+    error.to_string()
+}
+
+#[test]
+fn a_backup_is_read_as_it_was_written() {
+    let without_data = Backup { manifest: sample().manifest, ..Backup::default() };
+    for backup in [sample(), Backup { store: Some(Vec::new()), ..without_data.clone() }, without_data] {
+        assert_eq!(Backup::read(&written(backup.clone())[..]), Ok(backup));
+    }
+}
+
+#[test]
+fn a_file_of_the_first_format_is_still_read() {
+    let intact = &format_1()[..];
+    assert_eq!(Backup::read(intact), Ok(sample()));
+    let summary = Summary::read(intact).unwrap();
+    assert_eq!((summary.consistent.unwrap().bytes, summary.store.unwrap().keys), (26, 4));
+    assert_eq!(summary.topics.unwrap().iter().map(|topic| topic.messages).collect::<Vec<_>>(), [1, 0]);
+}
+
+#[test]
+fn a_truncated_or_extended_file_is_rejected() {
+    let intact = &format_1()[..];
+    for length in 0..intact.len() {
+        assert!(Backup::read(&intact[..length]).is_err(), "{length} bytes");
+    }
+    refusal(&[intact, b"more"].concat());
+    refusal(&intact.repeat(2));
+}
+
+#[test]
+fn a_flipped_bit_never_changes_what_is_read() {
+    let intact = &format_1()[..];
+    for at in 0..intact.len() {
+        let mut file = intact.to_vec();
+        file[at] ^= 1 << (at % 8);
+        // Gzip has a few bits without meaning, such as the time in its header.
+        assert!(Backup::read(&file[..]).ok().is_none_or(|backup| backup == sample()), "byte {at}");
+    }
+}
+
+#[test]
+fn a_change_inside_valid_compression_is_found_by_the_checksums() {
+    let intact = &format_1()[..];
+    let mut tar = Vec::new();
+    GzDecoder::new(intact).read_to_end(&mut tar).unwrap();
+    for text in [&b"precious"[..], b"2026-12-23"] {
+        let mut changed = tar.clone();
+        changed[tar.windows(text.len()).position(|window| window == text).unwrap()] ^= 1;
+        let mut file = GzEncoder::new(Vec::new(), Compression::fast());
+        file.write_all(&changed).unwrap();
+        assert!(refusal(&file.finish().unwrap()).contains("checksums do not match"));
+    }
+}
+
+#[test]
+fn other_kinds_of_files_are_recognized() {
+    let mut of_consul = Vec::new();
+    let meta = br#"{"Version":1,"ID":"2-9-1798","Index":9,"Term":2,"Peers":"kQ==","Size":0}"#;
+    archive::Writer::new(meta, 0, Box::new(std::iter::empty())).read_to_end(&mut of_consul).unwrap();
+    let later =
+        written(Backup { manifest: Manifest { format: FORMAT + 1, ..sample().manifest }, ..sample() });
+    for (file, advice) in [
+        (&b""[..], "empty"),
+        (br#"{"key":"a","value":"1"}"#, "thane kv import"),
+        (&of_consul, "consul kv export"),
+        (&later, "format 2"),
+    ] {
+        assert!(refusal(file).contains(advice), "{}", refusal(file));
+    }
+}

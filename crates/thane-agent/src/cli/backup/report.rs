@@ -1,0 +1,74 @@
+//! The output of `thane backup`.
+
+use crate::backup::Summary;
+use crate::cli::encoding::{Format, as_json};
+use crate::cli::{Failure, Output};
+use crate::client::RestoreReport;
+
+const ABSENT: &str = "not included";
+
+pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) -> Result<(), Failure> {
+    if format == Format::Json {
+        return Ok(output.line(&as_json(summary)?)?);
+    }
+    let Summary { manifest, revision, consistent, store, topics } = summary;
+    let cell = manifest.cell.as_ref().map(|cell| format!(" in cell {cell}")).unwrap_or_default();
+    let stale = if manifest.stale { ", without contacting the voters" } else { "" };
+    let consistent = consistent.as_ref().zip(*revision).map(|(section, revision)| {
+        format!("{}, {}, at revision {revision}", count(section.keys, "key"), size(section.bytes))
+    });
+    let store =
+        store.as_ref().map(|section| format!("{}, {}", count(section.keys, "key"), size(section.bytes)));
+    let topics = topics.as_ref().map(|topics| {
+        let messages = count(topics.iter().map(|topic| topic.messages).sum(), "message");
+        let bytes = size(topics.iter().map(|topic| topic.bytes).sum());
+        format!("{}, {messages}, {bytes}", count(topics.len() as u64, "topic"))
+    });
+    let rows = [
+        ("created", Some(format!("{} by {}{cell}{stale}", manifest.created, manifest.member))),
+        ("format", Some(format!("{} (Thane {})", manifest.format, manifest.release))),
+        ("consistent", consistent),
+        ("store", store),
+        ("topics", topics),
+    ];
+    let rows = rows.map(|(name, text)| [name.to_owned(), text.unwrap_or_else(|| ABSENT.to_owned())]);
+    Ok(output.table(&rows, 1, |_column, _cell| None)?)
+}
+
+pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    if let Some((keys, revision)) = report.consistent_keys.zip(report.revision) {
+        lines.push(format!("Restored {} at revision {revision}.", count(keys, "consistent key")));
+    }
+    if let Some(keys) = report.store_keys {
+        lines.push(format!("Restored {} to the store.", count(keys, "key")));
+    }
+    if let Some((topics, messages)) = report.topics.zip(report.messages) {
+        lines.push(format!(
+            "Restored {} and published {}.",
+            count(topics, "topic"),
+            count(messages, "message")
+        ));
+    }
+    for topic in &report.kept_topics {
+        lines.push(format!(
+            "Kept topic '{topic}', which has changed since the backup. To replace it, delete it and restore with -only=topics."
+        ));
+    }
+    if lines.is_empty() {
+        lines.push("The backup has nothing to restore.".to_owned());
+    }
+    Ok(output.line(&lines.join("\n"))?)
+}
+
+fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+fn size(bytes: u64) -> String {
+    match bytes {
+        ..0x400 => count(bytes, "byte"),
+        0x400..0x10_0000 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        _ => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
+    }
+}
