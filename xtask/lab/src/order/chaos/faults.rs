@@ -6,7 +6,7 @@ use crate::{
     herd::name,
     order::{Link, retry},
 };
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::{
     fmt,
     fs::{self, File},
@@ -21,6 +21,8 @@ use tokio::time::{sleep, timeout};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum time that an agent may take to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of times that the ballast is written to a full disk. Together they exceed a voter's journal.
+const BALLAST_ROUNDS_MAX: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
@@ -236,15 +238,15 @@ impl Fault {
     async fn fill_disk(&self, cluster: &Cluster) -> Result<()> {
         let filled = io::copy(&mut io::repeat(0), &mut File::create(self.filler(cluster)?)?);
         ensure!(filled.is_err_and(|error| error.kind() == ErrorKind::StorageFull), "cannot fill the disk");
-        retry(|| async {
-            Cluster::write_ballast(self.other_voters[0]).await?;
-            let status = Cluster::status(self.other_voters[0]).await?;
-            let is_resting =
-                status.iter().any(|voter| voter.member == name(self.target) && voter.state == "rests");
-            ensure!(is_resting, "the voter has not noticed that its disk is full: {status:?}");
-            Ok(())
-        })
-        .await
+        let healthy = self.other_voters[0];
+        for _ in 0..BALLAST_ROUNDS_MAX {
+            retry(|| Cluster::write_ballast(healthy)).await?;
+            let status = retry(|| Cluster::status(healthy)).await?;
+            if status.iter().any(|voter| voter.member == name(self.target) && voter.state == "rests") {
+                return Ok(());
+            }
+        }
+        bail!("the voter does not report that its disk is full")
     }
 }
 
