@@ -66,7 +66,7 @@ impl Cluster {
         let mut cluster =
             Self { herd, folders, voters: (0..VOTERS).collect(), leader: 0, restarted: Vec::new() };
         cluster.settle().await?;
-        retry(|| Self::write_ballast(0)).await?;
+        retry(|| Self::write_ballast(0, "ballast")).await?;
         Ok(cluster)
     }
 
@@ -93,11 +93,11 @@ impl Cluster {
         self.herd.revive(agent)
     }
 
-    /// Writes the large keys through this agent. Their values cannot be compressed.
-    pub(super) async fn write_ballast(agent: usize) -> Result<()> {
+    /// Writes large keys with this prefix through this agent. Their values cannot be compressed.
+    pub(super) async fn write_ballast(agent: usize, prefix: &str) -> Result<()> {
         let (mut link, mut rng) = (Link::to(PLACE.ip(agent)).await?, SimRng::new(0, "ballast", 0));
         let value: Vec<_> = (0..BALLAST_BYTES / 8).flat_map(|_| rng.u64().to_le_bytes()).collect();
-        for key in (0..BALLAST_KEYS).map(|key| format!("ballast/{key}")) {
+        for key in (0..BALLAST_KEYS).map(|key| format!("{prefix}/{key}")) {
             let edit =
                 ConsistentEdit { key, action: "put".to_owned(), value: value.clone(), ..Default::default() };
             link.call(&WriteConsistentKeys { edits: vec![edit] }).await?;

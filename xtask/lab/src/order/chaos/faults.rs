@@ -4,13 +4,14 @@ use super::cluster::{AGENTS, Cluster, DISKS};
 use crate::{
     chaos::network::{self, PLACE},
     herd::name,
-    order::{Link, retry},
+    order::{Link, http::Http, retry},
 };
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
+use http::Method;
 use std::{
     fmt,
     fs::{self, File},
-    io::{self, ErrorKind},
+    io::{self, ErrorKind, Write as _},
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -22,7 +23,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum time that an agent may take to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of times that the ballast is written to a full disk. Together they exceed a voter's journal.
-const BALLAST_ROUNDS_MAX: usize = 32;
+const BALLAST_ROUNDS_MAX: usize = 24;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
@@ -206,8 +207,14 @@ impl Fault {
             Kind::Isolate | Kind::CutOutbound | Kind::CutInbound | Kind::CutFromVoters => {
                 self.cuts().iter().map(|(receiver, _)| network::dropped(*receiver)).sum::<Result<u64>>()? > 0
             }
-            // `inject` fails unless the voters' status shows these.
-            Kind::FillDisk | Kind::ReplaceVoter => true,
+            // A resting voter retries periodically, so its state is not reliable evidence.
+            Kind::FillDisk => File::options()
+                .append(true)
+                .open(self.filler(cluster)?)?
+                .write_all(&vec![0; 1 << 20])
+                .is_err(),
+            // `inject` fails unless the voters' status shows the new voter.
+            Kind::ReplaceVoter => true,
         })
     }
 
@@ -234,19 +241,25 @@ impl Fault {
         Ok(self.disk(cluster)?.join("filler"))
     }
 
-    /// Fills the target's disk, and writes until the voter has used up its preallocated journal and reports that it is suspended.
+    /// Fills the target's disk, and writes enough to use up its preallocated journal, unless the voter is suspended earlier.
     async fn fill_disk(&self, cluster: &Cluster) -> Result<()> {
         let filled = io::copy(&mut io::repeat(0), &mut File::create(self.filler(cluster)?)?);
         ensure!(filled.is_err_and(|error| error.kind() == ErrorKind::StorageFull), "cannot fill the disk");
         let healthy = self.other_voters[0];
-        for _ in 0..BALLAST_ROUNDS_MAX {
-            retry(|| Cluster::write_ballast(healthy)).await?;
+        for round in 0..BALLAST_ROUNDS_MAX {
+            // Overwriting the same keys would not make the voter's database grow.
+            let prefix = format!("overflow/{round}");
+            retry(|| Cluster::write_ballast(healthy, &prefix)).await?;
             let status = retry(|| Cluster::status(healthy)).await?;
             if status.iter().any(|voter| voter.member == name(self.target) && voter.state == "rests") {
-                return Ok(());
+                break;
             }
         }
-        bail!("the voter does not report that its disk is full")
+        retry(|| async {
+            let mut http = Http::to(PLACE.ip(healthy)).await?;
+            http.send(Method::DELETE, "/v1/kv/overflow/?recurse", String::new()).await?.text().map(drop)
+        })
+        .await
     }
 }
 
