@@ -108,8 +108,6 @@ pub(crate) enum PlantedBug {
     EndsSessionsByClock,
     /// Revisions do not rise above the leader's clock after a backup.
     FencesFall,
-    /// A voter sends its snapshot to a member that is ahead of it.
-    RewindsFollowers,
 }
 
 /// The answer to a member if the voter need not be asked: the caller uses another name, or proposals are suspended.

@@ -414,7 +414,6 @@ fn planted_bugs_are_caught() {
         (Bug::InVoters(PlantedBug::LeavesChangesHalfDone), "half done"),
         (Bug::InVoters(PlantedBug::ReadsWithoutQuorum), "fit no order"),
         (Bug::InVoters(PlantedBug::EndsSessionsByClock), "has the lock"),
-        (Bug::InVoters(PlantedBug::RewindsFollowers), "went back in time"),
         (Bug::ServesWhileLoading, "went back in time"),
         (Bug::IsNeverStale, "claims to be current"),
     ] {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::RaftGroup;
 use super::consistent_keys::lock;
-use crate::member::{Member, PlantedBug};
+use crate::member::Member;
 use crate::network::PART_BYTES;
 
 /// Maximum time that a poll is held. Earlier releases ask for more, and would notice a lost quorum late.
@@ -75,11 +75,7 @@ impl<M: Member> RaftGroup<M> {
         let replica = &self.shared.replica;
         if !self.can_continue(position) {
             // The member may just be ahead of this voter, and a snapshot would then take it back in time.
-            let confirmation = if self.member.has_bug(PlantedBug::RewindsFollowers) {
-                self.confirmed_within(Duration::MAX).await?
-            } else {
-                self.confirm().await?
-            };
+            let confirmation = self.confirm().await?;
             if !self.can_continue(position) {
                 return Ok(confirmation.assurance().after(&self.first_part()));
             }
