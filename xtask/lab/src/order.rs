@@ -204,7 +204,7 @@ impl Link {
         let begun = tokio::time::Instant::now();
         loop {
             let voters: Vec<OrderVoter> = self.voters().await.unwrap_or_default();
-            if let Some(leader) = leader_among(&voters, &Vec::from_iter(0..VOTERS)) {
+            if let Some(leader) = leader_among(&voters, &(0..VOTERS).collect::<Vec<_>>()) {
                 return Ok(leader);
             }
             ensure!(begun.elapsed() < 2 * PATIENCE, "the voters do not come together: {voters:?}");
@@ -231,7 +231,7 @@ async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Res
     loop {
         match timeout(2 * PATIENCE, attempt()).await? {
             Err(_) if tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(50)).await
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
             result => return result,
         }

@@ -107,7 +107,7 @@ impl Record {
     pub(super) fn add_to(self, backup: &mut Backup) -> io::Result<()> {
         match self {
             Self::Consistent(position) => {
-                backup.consistent = Some(KeysBackup { position, pairs: Vec::new() })
+                backup.consistent = Some(KeysBackup { position, pairs: Vec::new() });
             }
             Self::ConsistentKey(pair) => started(backup.consistent.as_mut())?.pairs.push(pair),
             Self::Store => backup.store = Some(Vec::new()),
@@ -117,7 +117,7 @@ impl Record {
                 started(backup.topics.as_mut())?.push(TopicHistory { name, settings, messages: Vec::new() });
             }
             Self::Message(message) => {
-                started(started(backup.topics.as_mut())?.last_mut())?.messages.push(message)
+                started(started(backup.topics.as_mut())?.last_mut())?.messages.push(message);
             }
         }
         Ok(())

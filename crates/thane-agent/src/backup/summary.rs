@@ -47,13 +47,13 @@ impl Summary {
                 (self.revision, self.consistent) = (Some(position.revision), Some(Keys::default()));
             }
             Record::ConsistentKey(pair) => {
-                started(self.consistent.as_mut())?.add(&pair.key, pair.value.len())
+                started(self.consistent.as_mut())?.add(&pair.key, pair.value.len());
             }
             Record::Store => self.store = Some(Keys::default()),
             Record::StoreKey(key) => started(self.store.as_mut())?.add(&key.key, size(&key.value)),
             Record::Topics => self.topics = Some(Vec::new()),
             Record::Topic { name, .. } => {
-                started(self.topics.as_mut())?.push(Topic { name, messages: 0, bytes: 0 })
+                started(self.topics.as_mut())?.push(Topic { name, messages: 0, bytes: 0 });
             }
             Record::Message(message) => {
                 let topic = started(started(self.topics.as_mut())?.last_mut())?;

@@ -11,6 +11,7 @@ use crate::time::Time;
 
 /// Unused without a cell.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(crate) struct Fleet {
     /// Until then gossip from unknown addresses is ignored: another cell may still list this address.
     pub(crate) quarantine_until: Time,

@@ -98,6 +98,7 @@ enum Reach {
 }
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each flag is a separate piece of evidence")]
 pub(super) struct Judge {
     verdict: Verdict,
     /// This replica has caught up at least once since the process started.

@@ -165,7 +165,7 @@ impl Layers {
         let progress = cx.search_progress();
         if std::mem::replace(&mut cx.search.reported, progress) != progress {
             for number in self.numbers() {
-                self.call(cx, number, |it, cx| it.search_changed(cx));
+                self.call(cx, number, Layer::search_changed);
             }
         }
     }

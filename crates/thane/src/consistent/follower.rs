@@ -296,7 +296,7 @@ impl Follower {
             }
             (Lane::Poll, Ok((Answer::Snapshot { revision, offset, size, part }, assurance))) => {
                 let progress =
-                    Download::add(self.download.take(), (revision, offset, size), &part, assurance);
+                    Download::add(self.download.take(), (revision, offset, size), &part, assurance.as_ref());
                 match progress.and_then(|progress| self.advance(progress, now)) {
                     Ok(()) => return,
                     Err(problem) => Error::unavailable(format!("{voter}: {problem}")),

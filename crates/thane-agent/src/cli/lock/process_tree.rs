@@ -34,7 +34,7 @@ impl ProcessTree {
     /// These processes and all their descendants, parents first.
     pub(super) fn with_descendants(&self, roots: impl IntoIterator<Item = RawPid>) -> Vec<RawPid> {
         let mut seen: BTreeSet<RawPid> = roots.into_iter().collect();
-        let (mut all, mut next) = (Vec::from_iter(seen.iter().copied()), 0);
+        let (mut all, mut next) = (seen.iter().copied().collect::<Vec<_>>(), 0);
         while let Some(&parent) = all.get(next) {
             all.extend(self.children(parent).filter(|child| seen.insert(*child)));
             next += 1;

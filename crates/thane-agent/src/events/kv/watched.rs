@@ -67,7 +67,8 @@ impl Watched {
 
     /// Watches these patterns from now on, and no others. Existing watches continue.
     pub(crate) fn watch(&mut self, patterns: &BTreeSet<String>, node: &Node, hub: &Arc<Hub>) {
-        for (_, (task, record)) in self.by_pattern.extract_if(.., |pattern, _| !patterns.contains(pattern)) {
+        let removed: Vec<_> = self.by_pattern.keys().filter(|it| !patterns.contains(*it)).cloned().collect();
+        for (task, record) in removed.iter().filter_map(|pattern| self.by_pattern.remove(pattern)) {
             task.abort();
             if let Some(record) = record {
                 record.close();

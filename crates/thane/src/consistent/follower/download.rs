@@ -30,7 +30,7 @@ impl Download {
         download: Option<Self>,
         (revision, offset, size): (u64, u64, u64),
         part: &[u8],
-        assurance: Option<Assurance>,
+        assurance: Option<&Assurance>,
     ) -> Result<Progress, String> {
         if size > SNAPSHOT_BYTES_MAX {
             return Err(format!("its snapshot has {size} bytes, and the maximum is {SNAPSHOT_BYTES_MAX}"));

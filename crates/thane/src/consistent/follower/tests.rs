@@ -56,7 +56,7 @@ impl Script {
             match self.follower.next(self.now) {
                 Action::Call { lane, voter, .. } => calls.push(format!("{lane:?} {voter}")),
                 Action::FetchVoters => {
-                    self.follower.set_voters(["a", "b", "c"].map(str::to_owned).into(), self.now)
+                    self.follower.set_voters(["a", "b", "c"].map(str::to_owned).into(), self.now);
                 }
                 Action::Reconnect(_) => calls.push("Reconnect".to_owned()),
                 Action::Wait(until) => {

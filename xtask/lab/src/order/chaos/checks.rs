@@ -67,7 +67,7 @@ impl Check {
                 history.announcements.iter().flat_map(|it| late_watchers(history, it, patience)).collect()
             }
             Self::Progress => {
-                history.periods.iter().flat_map(|it| stalled_clients(history, it, patience)).collect()
+                history.periods.iter().filter_map(|it| stalled_clients(history, it, patience)).collect()
             }
             Self::Exclusion => overlapping_jobs(&history.ticks),
             Self::Fencing => falling_tokens(&history.ticks),

@@ -79,7 +79,7 @@ fn a_waiter_survives_an_outage_and_renews_before_it_starts() {
 fn a_waiter_renews_less_often_than_a_holder() {
     let (mut script, take) = Script::waiting(None);
     let opened = script.now;
-    assert_eq!(script.claim.poll_timeout(), Some(opened + LEASE - RENEWAL_MARGIN));
+    assert_eq!(script.claim.poll_timeout(), Some(opened + LEASE.saturating_sub(RENEWAL_MARGIN)));
     script.now += LEASE / 2;
     assert!(script.respond(take, Ok(lock(7))).is_none());
     assert!(matches!(script.answer(Ok(Reply::Done)), Some(Outcome::Acquired(7))));
