@@ -131,7 +131,7 @@ impl Lock<'_> {
                 break outcome;
             }
             if let Some(error) = self.claim.problem().filter(|_| !is_outage_reported) {
-                complain(&format!("Still waiting for the lock '{name}' after an error: {error}\n"));
+                report(&format!("Still waiting for the lock '{name}' after an error: {error}\n"));
                 is_outage_reported = true;
             }
             match self.next_event(self.claim.give_up_at()) {
@@ -165,12 +165,17 @@ impl Lock<'_> {
 
     /// Keeps the lock until the job has ended, and stops the job if the lock is lost.
     fn supervise(&mut self, mut job: Job) -> ExitStatus {
-        let mut is_lost = false;
+        let (mut is_lost, mut limit) = (false, None);
         loop {
             let now = Instant::now();
+            if let Some(until) =
+                self.claim.last_safe_moment().filter(|until| limit.replace(*until) != Some(*until))
+            {
+                job.limit(until);
+            }
             if !is_lost && self.claim.is_lost(now) {
-                complain(&format!("The lock '{}' is lost; stopping the command.\n", for_terminal(self.name)));
                 job.terminate(self.claim.kill_at(now));
+                report(&format!("The lock '{}' is lost; stopping the command.\n", for_terminal(self.name)));
                 is_lost = true;
             }
             if let Some(status) = job.poll(now) {
@@ -215,6 +220,19 @@ impl Lock<'_> {
                 return;
             }
         }
+    }
+}
+
+/// Prints to standard error without blocking the caller, which has to stop the job in time even if that is a full pipe or a paused terminal.
+fn report(text: &str) {
+    const WAIT_MAX: Duration = Duration::from_millis(50);
+    let (text, (done, printed)) = (text.to_owned(), mpsc::channel());
+    let print = move || {
+        complain(&text);
+        _ = done.send(());
+    };
+    if std::thread::Builder::new().spawn(print).is_ok() {
+        _ = printed.recv_timeout(WAIT_MAX);
     }
 }
 

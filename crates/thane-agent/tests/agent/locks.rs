@@ -91,6 +91,48 @@ fn the_children_of_a_script_end_with_its_lock() {
 }
 
 #[test]
+fn a_job_is_killed_in_time_even_if_thane_lock_is_suspended() {
+    let folders = Folders::new("lock-suspended");
+    let a = voter(&folders);
+    let alive = Scratch::new("lock-suspended");
+    let (mut holder, _) = hold(&a, &format!("echo $$ > {}", alive.path()));
+    signal(&holder, Signal::STOP);
+    // A killed job stays a zombie while its parent is suspended.
+    let script = format!("grep -c '^State:.Z' /proc/$(cat {})/status", alive.path());
+    assert_eq!(output_of(&a, &["lock", "backup", "sh", "-c", &script]).stdout, b"1\n");
+    signal(&holder, Signal::CONT);
+    assert_eq!(holder.wait().unwrap().code(), Some(128 + 9));
+}
+
+#[test]
+fn a_full_standard_error_does_not_delay_the_end_of_a_job() {
+    let folders = Folders::new("lock-stderr");
+    let mut a = voter(&folders);
+    let script = "trap 'echo terminated; exit' TERM; head -c 1000000 /dev/zero >&2 & echo held; wait";
+    let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
+    command
+        .args(["lock", "-lease=4s", "backup", "sh", "-c", script])
+        .env("SERF_RPC_ADDR", a.address("RPC addr"));
+    let mut holder = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "held");
+    a.kill();
+    assert_eq!(lines.next().unwrap(), "terminated");
+    holder.wait().unwrap();
+}
+
+#[test]
+fn an_orphan_without_the_environment_ends_when_thane_lock_is_killed() {
+    let folders = Folders::new("lock-orphan");
+    let a = voter(&folders);
+    // The watchdog samples the job five times per second.
+    let (mut holder, _) = hold(&a, "(env -i /bin/sh -c 'sleep 30; echo survived' &); sleep 2");
+    holder.kill().unwrap();
+    assert_eq!(rest_of_output(&mut holder), "");
+    holder.wait().unwrap();
+}
+
+#[test]
 fn waiters_run_in_order_and_leave_the_queue_however_they_exit() {
     let (folders, turns) = (Folders::new("lock-queue"), Scratch::new("lock-queue"));
     let a = voter(&folders);

@@ -137,6 +137,11 @@ impl Claim {
         self.lease / 4
     }
 
+    /// When the job must be dead: after [`Claim::kill_at`], and shortly before the lease expires.
+    pub(super) fn last_safe_moment(&self) -> Option<Instant> {
+        self.lost_at().map(|at| at + self.kill_grace() + self.lease / 24)
+    }
+
     /// When to kill a job whose lock was found to be lost at `now`.
     pub(super) fn kill_at(&self, now: Instant) -> Instant {
         self.lost_at().map_or(now, |at| at.min(now)) + self.kill_grace()

@@ -11,11 +11,10 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{RawPid, Signal, WaitOptions, getpid, wait};
 
-use super::earliest;
 use super::process_tree::{ProcessTree, send};
 use super::signals::Received;
 use super::watchdog::{self, Watchdog};
-use crate::output::complain;
+use super::{earliest, report};
 
 /// The time between SIGTERM and SIGKILL for processes that outlive an interrupted command. The lock is held meanwhile.
 const LEFTOVER_GRACE: Duration = Duration::from_secs(10);
@@ -79,7 +78,7 @@ impl Job {
             .env(watchdog::FENCE_VARIABLE, fence.to_string())
             .spawn()?;
         let command = child.id() as RawPid;
-        let watchdog = Watchdog::start(command, lock, fence, kill_grace);
+        let watchdog = Watchdog::start(command, lock, fence, kill_grace, &unrelated);
         unrelated.extend(watchdog.as_ref().map(Watchdog::pid));
         Ok(Self {
             command,
@@ -109,6 +108,13 @@ impl Job {
         send(signal, processes);
     }
 
+    /// Makes the watchdog kill the job at this time, in case this process is suspended by then.
+    pub(super) fn limit(&mut self, until: Instant) {
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.allow(until.saturating_duration_since(Instant::now()));
+        }
+    }
+
     /// Sends SIGTERM to every process, and schedules SIGKILL.
     pub(super) fn terminate(&mut self, kill_at: Instant) {
         let processes = self.processes();
@@ -135,10 +141,10 @@ impl Job {
             }
         }
         if self.kill_at.is_some_and(|at| now >= at) {
-            if !std::mem::replace(&mut self.is_killed, true) {
-                complain("The command or its child processes did not stop in time; killing them.\n");
-            }
             send(Signal::KILL, self.processes());
+            if !std::mem::replace(&mut self.is_killed, true) {
+                report("The command or its child processes did not stop in time; killing them.\n");
+            }
         }
         None
     }
@@ -176,7 +182,7 @@ impl Job {
         match self.notice {
             Notice::NotNeeded => self.notice = Notice::DueAt(now + NOTICE_AFTER),
             Notice::DueAt(at) if now >= at => {
-                complain(
+                report(
                     "The command has exited, but its background processes are still running. The lock is held until they exit; \
                      -ignore-background turns this off.\n",
                 );

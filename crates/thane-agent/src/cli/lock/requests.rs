@@ -74,7 +74,8 @@ impl Shared {
         };
         let result = match request {
             Request::Open { lease } => {
-                let (name, lease_ms) = (format!("thane lock {}", self.name), lease.as_millis() as u64);
+                // A session's name has a lower limit than a key.
+                let (name, lease_ms) = (format!("thane lock {:.120}", self.name), lease.as_millis() as u64);
                 client.call(&ChangeSession { name, lease_ms, ..change("open", "") }).map(Reply::Session)
             }
             Request::Renew(id) => client.call(&change("renew", id)).map(|_id| Reply::Done),

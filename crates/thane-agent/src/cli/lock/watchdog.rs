@@ -1,10 +1,13 @@
-//! A helper process that stops the job if `thane lock` is killed, for example by the OOM killer. It needs `/proc`.
+//! A helper process that stops the job if `thane lock` cannot, because it was killed or is suspended. It needs `/proc`.
 //!
-//! The helper is this binary, blocked on a pipe whose other end only `thane lock` has. The pipe closes however `thane lock` dies.
+//! The helper is this binary, reading a pipe whose other end only `thane lock` has. The pipe closes however `thane lock` dies, and until then
+//! carries one line per renewal: the milliseconds for which the job may keep running.
 
 use std::collections::BTreeSet;
-use std::os::unix::process::CommandExt as _;
+use std::io::Write as _;
+use std::os::unix::process::{CommandExt as _, parent_id};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use std::{env, fs, io, thread};
 
@@ -15,10 +18,13 @@ use super::process_tree::{ProcessTree, send};
 /// The job's environment variables.
 pub(super) const LOCK_VARIABLE: &str = "THANE_LOCK";
 pub(super) const FENCE_VARIABLE: &str = "THANE_FENCE";
-/// Makes `thane lock` a watchdog. The value is the command's process ID, the fencing token, and the grace period in milliseconds.
+/// Makes `thane lock` a watchdog. The value is the command's process ID, the fencing token, the grace period in milliseconds, and the
+/// IDs of any processes that are not part of the job.
 const WATCHDOG_VARIABLE: &str = "THANE_LOCK_WATCHDOG";
 /// How often the watchdog checks whether the job has ended.
 const SCAN: Duration = Duration::from_millis(50);
+/// How often it notes the children of `thane lock`, which include the orphans of the job.
+const SAMPLE: Duration = Duration::from_millis(200);
 /// How long it repeats SIGKILL. A process that survives this belongs to another user, or is stuck in the kernel.
 const KILLING_MAX: Duration = Duration::from_secs(5);
 
@@ -26,10 +32,20 @@ pub(super) struct Watchdog(Child);
 
 impl Watchdog {
     /// Returns `None` if the helper cannot be started. The job then runs without one.
-    pub(super) fn start(command: RawPid, lock: &str, fence: u64, kill_grace: Duration) -> Option<Self> {
+    pub(super) fn start(
+        command: RawPid,
+        lock: &str,
+        fence: u64,
+        kill_grace: Duration,
+        unrelated: &BTreeSet<RawPid>,
+    ) -> Option<Self> {
+        let unrelated: Vec<_> = unrelated.iter().map(RawPid::to_string).collect();
         let mut helper = Command::new("/proc/self/exe");
         helper.arg0("thane").args(["lock", "watchdog"]).env(LOCK_VARIABLE, lock);
-        helper.env(WATCHDOG_VARIABLE, format!("{command} {fence} {}", kill_grace.as_millis()));
+        helper.env(
+            WATCHDOG_VARIABLE,
+            format!("{command} {fence} {} {}", kill_grace.as_millis(), unrelated.join(" ")),
+        );
         // A separate process group keeps the terminal's signals away from it.
         helper.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         helper.spawn().ok().map(Self)
@@ -37,6 +53,14 @@ impl Watchdog {
 
     pub(super) fn pid(&self) -> RawPid {
         self.0.id() as RawPid
+    }
+
+    /// Makes the helper kill the job after this time, unless this is called again.
+    pub(super) fn allow(&mut self, time: Duration) {
+        if let Some(pipe) = &mut self.0.stdin {
+            // It only fails if the helper was killed.
+            _ = pipe.write_all(format!("{}\n", time.as_millis()).as_bytes());
+        }
     }
 
     /// Ends the helper without affecting the job.
@@ -48,16 +72,18 @@ impl Watchdog {
 
 /// Acts as the watchdog if this process was started as one, and returns whether it was.
 pub(super) fn run_if_requested() -> bool {
-    let Some((command, fence, kill_grace)) = env::var(WATCHDOG_VARIABLE).ok().and_then(|value| parse(&value))
+    let Some(Settings { command, fence, kill_grace, mut unrelated }) =
+        env::var(WATCHDOG_VARIABLE).ok().and_then(|value| parse(&value))
     else {
         return false;
     };
-    _ = io::copy(&mut io::stdin(), &mut io::sink());
-    let kill_at = Instant::now() + kill_grace;
-    // Orphans of the job have lost their link to it along with `thane lock`, but they inherited its environment.
+    unrelated.insert(std::process::id() as RawPid);
+    let (mut job, deadline) = watch_parent(&unrelated);
+    job.insert(command);
+    let kill_at = deadline.into_iter().fold(Instant::now() + kill_grace, Instant::min);
+    // An orphan that is too new for the last sample has lost its link to the job, but has usually inherited its environment.
     let lock = env::var(LOCK_VARIABLE).unwrap_or_default();
     let markers = [format!("{LOCK_VARIABLE}={lock}"), format!("{FENCE_VARIABLE}={fence}")];
-    let mut job = BTreeSet::from([command]);
     for scan in 0_u32.. {
         let tree = ProcessTree::read();
         let roots = tree.running().filter(|pid| job.contains(pid) || has_variables(*pid, &markers));
@@ -67,19 +93,58 @@ pub(super) fn run_if_requested() -> bool {
             break;
         }
         job = processes.iter().copied().collect();
-        if scan == 0 {
-            send(Signal::TERM, processes);
-        } else if now >= kill_at {
+        if now >= kill_at {
             send(Signal::KILL, processes);
+        } else if scan == 0 {
+            send(Signal::TERM, processes);
         }
         thread::sleep(SCAN);
     }
     true
 }
 
-fn parse(value: &str) -> Option<(RawPid, u64, Duration)> {
-    let [command, fence, grace_ms] = value.split(' ').collect::<Vec<_>>()[..] else { return None };
-    Some((command.parse().ok()?, fence.parse().ok()?, Duration::from_millis(grace_ms.parse().ok()?)))
+/// Waits until `thane lock` dies or lets its deadline pass. Returns its last known children that belong to the job, and that deadline.
+fn watch_parent(unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>, Option<Instant>) {
+    let (sender, deadlines) = mpsc::channel();
+    thread::spawn(move || {
+        let allowed = io::stdin().lines().map_while(|line| line.ok()?.parse().ok());
+        allowed.map(Duration::from_millis).try_for_each(|time| sender.send(Instant::now() + time))
+    });
+    let path = format!("/proc/{0}/task/{0}/children", parent_id());
+    let (mut children, mut deadline) = (BTreeSet::new(), None::<Instant>);
+    loop {
+        // While the parent lives, the list includes this process.
+        if let Some(list) = fs::read_to_string(&path).ok().filter(|list| !list.is_empty()) {
+            children = list
+                .split_whitespace()
+                .filter_map(|pid| pid.parse().ok())
+                .filter(|pid| !unrelated.contains(pid))
+                .collect();
+        }
+        let left = deadline.map_or(SAMPLE, |at| at.saturating_duration_since(Instant::now()));
+        match deadlines.recv_timeout(left.min(SAMPLE)) {
+            Ok(next) => deadline = Some(next),
+            Err(RecvTimeoutError::Timeout) if !left.is_zero() => {}
+            Err(_) => return (children, deadline),
+        }
+    }
+}
+
+struct Settings {
+    command: RawPid,
+    fence: u64,
+    kill_grace: Duration,
+    unrelated: BTreeSet<RawPid>,
+}
+
+fn parse(value: &str) -> Option<Settings> {
+    let mut words = value.split_whitespace();
+    Some(Settings {
+        command: words.next()?.parse().ok()?,
+        fence: words.next()?.parse().ok()?,
+        kill_grace: Duration::from_millis(words.next()?.parse().ok()?),
+        unrelated: words.map(|pid| pid.parse().ok()).collect::<Option<_>>()?,
+    })
 }
 
 fn has_variables(pid: RawPid, variables: &[String]) -> bool {
