@@ -652,6 +652,10 @@ impl Node {
 
     /// Waits on the node's own runtime, since the caller may have none; `None` if that has ended.
     pub(crate) async fn pause_until(&self, moment: Instant) -> Option<()> {
+        if Handle::try_current().is_ok_and(|it| it.id() == self.inner.runtime.id()) {
+            sleep_until(moment).await;
+            return Some(());
+        }
         // The task ends with the set.
         let mut timer = JoinSet::new();
         timer.spawn_on(async move { sleep_until(moment).await }, &self.inner.runtime);

@@ -41,6 +41,9 @@ const CONFIRM_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_
 const CONFIRM_AFTER: Duration = Duration::from_millis(2500);
 /// The age at which the replica is stale. An election or a switch to another voter takes less.
 pub(super) const STALE_AFTER: Duration = Duration::from_secs(5);
+/// Maximum time that a read waits once the replica is stale and every voter has failed. A round of silent voters takes longer, and
+/// `consul lock` retries three times before it stops its job, all of which has to fit into the lock delay.
+const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after every voter has failed. It doubles with each round: up to twice while reads are waiting, and otherwise four times.
 const PAUSE: Duration = Duration::from_millis(30);
 const PAUSE_DOUBLINGS_MAX: [u32; 2] = [2, 4];
@@ -124,6 +127,9 @@ pub(super) struct Follower {
     /// The highest revision that is known to be committed. A poll is due immediately while the replica is behind it.
     wanted_revision: u64,
     highest_revision: u64,
+    /// Since when the replica has been behind `wanted_revision` without any progress.
+    stuck_since: Option<Instant>,
+    abandoned_revision: u64,
 
     confirming: Option<Confirmation>,
     /// A confirmation that has been answered, and the revision that the replica has yet to reach.
@@ -158,6 +164,8 @@ impl Follower {
             is_diverged: false,
             wanted_revision: 0,
             highest_revision: 0,
+            stuck_since: None,
+            abandoned_revision: 0,
             confirming: None,
             confirmed: None,
             issued: 0,
@@ -206,6 +214,11 @@ impl Follower {
         self.highest_revision
     }
 
+    /// Writes up to this revision have waited too long for their result. One deadline here is much cheaper than a timer per write.
+    pub(super) const fn abandoned_revision(&self) -> u64 {
+        self.abandoned_revision
+    }
+
     pub(super) const fn is_in_flight(&self, lane: Lane) -> bool {
         match lane {
             Lane::Poll => self.poll.is_some(),
@@ -225,6 +238,9 @@ impl Follower {
         self.highest_revision = self.highest_revision.max(revision);
         self.wanted_revision = self.wanted_revision.max(revision);
         let is_behind = self.replica.revision() < revision;
+        if is_behind {
+            self.stuck_since.get_or_insert(now);
+        }
         self.poll.as_mut().filter(|poll| is_behind && poll.due > now).map(|poll| poll.due = now).is_some()
     }
 
@@ -291,6 +307,9 @@ impl Follower {
                 return self.confirm(ends[0].saturating_sub(1), assurance, now);
             }
             (Lane::Poll, Ok((Answer::Commands(commands), assurance))) => {
+                if !commands.is_empty() {
+                    self.stuck_since = None;
+                }
                 self.replica.apply(commands);
                 return self.end_poll(assurance, now);
             }
@@ -339,6 +358,7 @@ impl Follower {
         self.is_diverged = false;
         let revision = self.replica.revision();
         self.highest_revision = self.highest_revision.max(revision);
+        self.stuck_since = (revision < self.wanted_revision).then(|| self.stuck_since.unwrap_or(now));
         // Only a confirmation ends loading: an assurance may be older than what this member served before it restarted.
         if let Some(assurance) =
             assurance.filter(|it| it.revision <= revision && self.current_as_of.is_some())
@@ -370,7 +390,7 @@ impl Follower {
         if !store.includes(position) {
             // The voters were restored, so earlier confirmations are about a different history.
             (self.current_as_of, self.confirming, self.confirmed) = (None, None, None);
-            self.wanted_revision = 0;
+            self.abandoned_revision = std::mem::take(&mut self.wanted_revision);
         }
         self.replica.install(store);
         self.end_poll(None, now);
@@ -437,6 +457,11 @@ impl Follower {
         self.confirming.map(|it| it.sent + CONFIRM_TIMEOUTS[usize::from(self.failures.rounds > 0)])
     }
 
+    fn read_deadline(&self, now: Instant) -> Option<Instant> {
+        let is_outage = self.failures.rounds > 0 && matches!(self.freshness(now), Freshness::Stale { .. });
+        self.waiting_since.map(|since| since + if is_outage { OUTAGE_READ_TIMEOUT } else { PATIENCE })
+    }
+
     fn paused_until(&self) -> Option<Instant> {
         let doublings_max =
             if self.waiting_since.is_some() { PAUSE_DOUBLINGS_MAX[0] } else { PAUSE_DOUBLINGS_MAX[1] };
@@ -449,7 +474,8 @@ impl Follower {
             self.poll_deadline(),
             self.confirm_deadline(),
             self.poll.map(|poll| poll.due + POLL_GRACE),
-            self.waiting_since.map(|since| since + PATIENCE),
+            self.read_deadline(now),
+            self.stuck_since.map(|since| since + PATIENCE),
             self.current_as_of.map(|as_of| as_of + CONFIRM_AFTER),
             self.current_as_of.map(|as_of| as_of + STALE_AFTER),
         ];
@@ -458,10 +484,13 @@ impl Follower {
 
     fn expire(&mut self, now: Instant) {
         let is_past = |deadline: Option<Instant>| deadline.is_some_and(|deadline| now >= deadline);
-        if is_past(self.waiting_since.map(|since| since + PATIENCE)) {
+        if is_past(self.read_deadline(now)) {
             self.issued = self.issued.max(self.requested);
             self.tickets.failed = self.requested;
             self.waiting_since = None;
+        }
+        if self.stuck_since.take_if(|since| now >= *since + PATIENCE).is_some() {
+            self.abandoned_revision = self.wanted_revision;
         }
         let is_poll_lost = is_past(self.poll_deadline());
         if is_poll_lost {

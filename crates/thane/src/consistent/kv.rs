@@ -8,7 +8,7 @@ use thane_core::Freshness;
 use thane_core::consistent::{Command, ConsistentStore, Outcome, Pair, Session, SessionId, Step};
 
 use super::unchanged::Reduced;
-use super::{Changes, ConsistentError, IdenticalCas, PATIENCE, Replica, Scope};
+use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope};
 use crate::node::Node;
 
 /// Keys with one truth for all members. Clones are cheap.
@@ -211,7 +211,7 @@ impl ConsistentKv {
     pub(super) async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
         let revision = self.node.decide(command.encode()).await?;
         let view = self.node.view();
-        self.node.within(PATIENCE, view.reaches(revision)).await;
+        view.reaches(revision).await;
         match view.replica().outcome(revision) {
             Some(Outcome::Done(pairs)) => Ok(pairs),
             Some(Outcome::Refused(refusals)) => Err(ConsistentError::Refused(refusals)),

@@ -49,6 +49,7 @@ struct Shared {
     follower: Mutex<Follower>,
     wake: Notify,
     tickets: watch::Sender<Tickets>,
+    abandoned_revision: watch::Sender<u64>,
     phase: watch::Sender<Phase>,
 }
 
@@ -70,6 +71,7 @@ impl View {
             replica,
             wake: Notify::new(),
             tickets: watch::Sender::default(),
+            abandoned_revision: watch::Sender::default(),
             phase: watch::Sender::new(Phase::Loading),
         }))
     }
@@ -134,12 +136,18 @@ impl View {
         if ended.is_ok_and(|it| it.confirmed >= ticket) { Ok(()) } else { Err(self.problem()) }
     }
 
-    /// Waits until the replica has a revision that the voters have acknowledged. The view leaves a voter that is slow to deliver it.
+    /// Waits until the replica has a revision that the voters have acknowledged. The view leaves a voter that is slow to deliver it, and
+    /// gives up after 10 s without progress.
     pub async fn reaches(&self, revision: u64) {
         if self.follower().expect(revision, Instant::now()) {
             self.0.wake.notify_one();
         }
-        self.0.replica.reaches(revision).await;
+        let mut abandoned = self.0.abandoned_revision.subscribe();
+        tokio::select! {
+            biased;
+            () = self.0.replica.reaches(revision) => {}
+            _ = abandoned.wait_for(|abandoned| *abandoned >= revision) => {}
+        }
     }
 
     /// Follows the voters until the member stops.
@@ -193,7 +201,8 @@ impl View {
             self.0.phase.send_replace(phase);
             log_change(before, phase, follower);
         }
-        let tickets = follower.tickets();
+        let (tickets, abandoned) = (follower.tickets(), follower.abandoned_revision());
+        self.0.abandoned_revision.send_if_modified(|it| std::mem::replace(it, abandoned) != abandoned);
         self.0.tickets.send_if_modified(|it| std::mem::replace(it, tickets) != tickets);
     }
 }
@@ -219,8 +228,9 @@ struct Stopped<'a>(&'a View);
 
 impl Drop for Stopped<'_> {
     fn drop(&mut self) {
-        let Shared { phase, tickets, .. } = &*self.0.0;
+        let Shared { phase, tickets, abandoned_revision, .. } = &*self.0.0;
         phase.send_replace(Phase::Stopped);
+        abandoned_revision.send_replace(u64::MAX);
         tickets.send_modify(|it| it.failed = u64::MAX);
     }
 }

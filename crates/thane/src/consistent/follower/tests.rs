@@ -123,6 +123,17 @@ fn a_late_poll_is_abandoned_only_if_the_voter_fails_a_confirmation_too() {
 }
 
 #[test]
+fn a_write_stops_waiting_for_a_revision_that_never_arrives() {
+    let mut script = Script::loaded(3);
+    script.follower.expect(5, script.now);
+    script.respond(Lane::Poll, assured(&Answer::Commands(history(4)), 4));
+    script.after(PATIENCE / 2);
+    assert_eq!(script.follower.abandoned_revision(), 0);
+    script.after(PATIENCE / 2);
+    assert_eq!(script.follower.abandoned_revision(), 5);
+}
+
+#[test]
 fn an_older_voter_is_followed_and_its_leader_confirms() {
     let mut script = Script::new();
     script.respond(Lane::Poll, Answer::Commands(history(3)).encode());
@@ -169,6 +180,10 @@ fn reads_wait_for_an_election_and_fail_promptly_in_an_outage() {
         (problem.kind(), problem.message()),
         (ErrorKind::Unavailable, "no quorum: 1 of 3 voters reachable")
     );
+    // A read does not wait for voters that have turned silent.
+    let ticket = script.follower.start_read(script.now);
+    script.after(OUTAGE_READ_TIMEOUT);
+    assert!(script.follower.tickets().failed >= ticket);
 }
 
 #[test]
