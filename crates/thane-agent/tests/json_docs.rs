@@ -46,7 +46,11 @@ fn ask(arguments: &[String]) -> Answer {
         _ => "127.0.0.1:7373",
     };
     let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), here(agent))]);
-    thane(&arguments.iter().map(|argument| here(argument)).collect::<Vec<_>>(), &env)
+    let file = std::env::temp_dir().join(format!("thane-json-{}.backup", std::process::id()));
+    let local = |argument: &String| here(argument).replace("/tmp/nightly.backup", file.to_str().unwrap());
+    let answer = thane(&arguments.iter().map(local).collect::<Vec<_>>(), &env);
+    drop(std::fs::remove_file(file));
+    answer
 }
 
 /// The first line of the log that a monitor prints, and the user event that is sent then. What the commands before have changed may be told

@@ -242,6 +242,15 @@ fn recovery_advice(name: &str, highest: u64) -> String {
     )
 }
 
+/// Returns the current voters if an operator has replaced all of the configured ones. Their empty disks are no disaster then.
+async fn successors<M: Member>(member: &M, setup: &Setup) -> Option<String> {
+    let Ok(Reply::Routes { card: Some(card), .. }) = member.tell_topics(Request::Routes(Vec::new())).await
+    else {
+        return None;
+    };
+    card.voters.iter().all(|voter| !setup.voters.contains(voter)).then(|| card.voters.join(","))
+}
+
 /// Bootstraps the groups that have not begun, once all configured voters are reachable and have empty disks: a part of them might start a second log beside the first one. Nor is
 /// there a new log if other members remember an order, so that the voters must have lost their disks.
 async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups: Vec<Arc<RaftGroup<M>>>) {
@@ -293,7 +302,12 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
             if let PastOrder::Order { highest } = before
                 && std::mem::replace(&mut remembers, true)
             {
-                held = Some(recovery_advice(&member.name(), highest));
+                held = Some(match successors(&member, &setup).await {
+                    Some(voters) => format!(
+                        "the cluster's voters are now {voters}, so this member does not start a new log; set -order-voters={voters} and restart it"
+                    ),
+                    None => recovery_advice(&member.name(), highest),
+                });
             }
             // One voter initializes Raft, and replicates the configuration to the others.
             if before == PastOrder::Nothing && setup.voters.first() == Some(&member.name()) {

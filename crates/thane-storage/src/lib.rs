@@ -82,7 +82,7 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// The file is damaged, or was not written by Thane.
-    #[error("{} cannot be read: {problem}; put back a good copy of the whole folder, or move the folder away: the member then starts without its history, and with a new key", .path.display())]
+    #[error("{} cannot be read: {problem}; move the data directory aside, and the member starts with a new key and copies the data from the others. A member that is not a voter can instead start from a copy of its whole directory", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

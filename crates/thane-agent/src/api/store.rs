@@ -140,7 +140,11 @@ impl StoreOperation for KeysStatus {
     const NEEDS_KEYS: bool = false;
 
     async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Self::Output, Error> {
-        Ok(numbers(&kv.status().await?))
+        let mut numbers = numbers(&kv.status().await?);
+        if let thane::Freshness::Stale { age } = kv.freshness() {
+            numbers.insert("stale_seconds".to_owned(), age.as_secs().to_string());
+        }
+        Ok(numbers)
     }
 }
 

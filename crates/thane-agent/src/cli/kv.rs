@@ -441,6 +441,9 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         return Ok(output.line(&as_json(&StoreStatus::of(&found))?)?);
     }
     let state = match (number("complete"), number("to_come"), number("differs")) {
+        _ if found.contains_key("stale_seconds") => {
+            format!("stale for {} s: the other members are unreachable", number("stale_seconds"))
+        }
         (0, 0, _) => "not compared with another member yet".to_owned(),
         (0, to_come, _) => format!("about {to_come} keys are still to come"),
         (_, _, 0 | 1) => "complete".to_owned(),

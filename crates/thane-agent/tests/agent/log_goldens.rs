@@ -62,12 +62,13 @@ fn is_listed(story: &Story, line: &str) -> bool {
         || line.starts_with("[ERR] serf: Node name conflicts with another node")
 }
 
-/// What Thane says instead of two of those.
+/// What Thane says instead of two of those, and about its store, which Serf does not have.
 fn is_ours(line: &str) -> bool {
     [
         "[INFO] serf: the others know beta at BETA; asking whether it still runs there",
         "[ERR] serf: beta is claimed by BETA and held by SECOND; names must be unique",
         "[ERR] serf: the name beta belongs to BETA; this node stops",
+        "[INFO] serf: the store is stale: the other replicas are unreachable; serving the local copy",
     ]
     .contains(&line)
 }

@@ -31,10 +31,15 @@ fn parameters(api: &mut Document) {
     api.parameter("dc", string(), "The datacenter (cell) to query. Defaults to the agent's own.");
     api.parameter("ns", one_of("default"), "The namespace. Only the default namespace exists.");
     api.parameter("partition", one_of("default"), "The admin partition. Only the default partition exists.");
-    api.presence_flag("stale", "Read from this agent's local state. This is the default.");
+    api.presence_flag("stale", "Read from this agent's local state. This is the default, except for keys and sessions with `-http-kv=order`.");
+    api.parameter(
+        "max_stale",
+        string(),
+        "Like `stale`, unless the local replica is older than this duration.",
+    );
     api.presence_flag(
         "consistent",
-        "Make the read linearizable. Affects only keys and sessions, and only with `-http-kv=order`.",
+        "Make the read linearizable. Only keys and sessions with `-http-kv=order` support this, and it is their default.",
     );
     api.presence_flag("cached", "Accepted for compatibility. The response has `X-Cache: MISS`.");
 

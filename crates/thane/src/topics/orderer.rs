@@ -43,6 +43,8 @@ const CHANGE_PATIENCE: Duration = Duration::from_secs(70);
 /// With so many publishers at once, waiting a moment for more saves requests.
 const MANY: usize = 4;
 const GATHER: Duration = Duration::from_millis(1);
+/// How long the route of the consistent keys is reused. Looking it up takes a round trip to the node's thread.
+const COMMAND_ROUTE_KEPT: Duration = Duration::from_millis(100);
 /// How many hints to another leader are followed in a row.
 const HINTS_MAX: u32 = 3;
 /// The pause before the next try.
@@ -83,6 +85,9 @@ impl Orderer {
         }
     }
 }
+
+/// This member as a publisher, the voters, and the route of each topic.
+type Routes = (Sender, Option<Card>, Vec<Route>);
 
 type Outcome = Result<Published, CommandError>;
 
@@ -280,7 +285,7 @@ impl Node {
         _ = self.within(time, std::future::pending::<()>()).await;
     }
 
-    async fn routes(&self, topics: Vec<String>) -> Result<(Sender, Option<Card>, Vec<Route>), CommandError> {
+    async fn routes(&self, topics: Vec<String>) -> Result<Routes, CommandError> {
         match self.tell_from_authority(Request::Routes(topics)).await? {
             Reply::Routes { sender, card, routes } => Ok((sender, card, routes)),
             other => Err(unexpected_reply(&other)),
@@ -420,6 +425,7 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut all: Vec<Waiting> = Vec::new();
     // A new member may not know the authority yet.
     let mut is_without: Option<Instant> = None;
+    let mut command_route: Option<(Instant, Routes)> = None;
     while !all.is_empty() || waiting.recv_many(&mut all, WAITING_MAX).await > 0 {
         if all.len() >= MANY {
             // Publishers come together, so a moment later there are more.
@@ -434,7 +440,16 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
         let mut names: Vec<String> = all.iter().map(|it: &Waiting| it.topic.to_string()).collect();
         names.sort_unstable();
         names.dedup();
-        let (sender, card, routes) = match handle.routes(names.clone()).await {
+        let is_only_commands = names == [KEYS];
+        let found = match &command_route {
+            Some((at, found)) if is_only_commands && at.elapsed() < COMMAND_ROUTE_KEPT => Ok(found.clone()),
+            _ => handle.routes(names.clone()).await.inspect(|found| {
+                if is_only_commands && found.1.is_some() {
+                    command_route = Some((Instant::now(), found.clone()));
+                }
+            }),
+        };
+        let (sender, card, routes) = match found {
             Ok(found) => found,
             Err(error) => {
                 all.drain(..).for_each(|it: Waiting| it.end(Err(error.clone())));
@@ -520,6 +535,8 @@ struct Standing {
     outage: Option<[Instant; 2]>,
     /// When it was last checked whether this member distrusts the group's key, and the result.
     doubt: Option<(Instant, bool)>,
+    /// The topics whose numbers were checked for reuse in the last [`DOUBT`], and when.
+    checked: BTreeMap<u64, Instant>,
 }
 
 impl Standing {
@@ -531,6 +548,17 @@ impl Standing {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_le_bytes();
         let step = thane_wire::gossip::digest(&[&chance[..], &now[..]].concat()) >> 32;
         self.number = self.number.wrapping_add(1 + step);
+    }
+
+    /// Whether to check that these messages get unused numbers. A busy topic is only checked now and then: reuse begins after an outage.
+    fn is_reuse_check_due(&mut self, all: &[Routed]) -> bool {
+        let now = Instant::now();
+        self.checked.retain(|_, at| now - *at < DOUBT);
+        let before = self.checked.len();
+        for topic in all.iter().map(|it| it.item.topic).filter(|topic| *topic != KEYS_TOPIC) {
+            self.checked.entry(topic).or_insert(now);
+        }
+        self.checked.len() > before
     }
 
     /// How long the outage has lasted, now that it is seen again.
@@ -601,7 +629,7 @@ async fn order(
 ) {
     let since = all.iter().map(|it| it.from.since).min().unwrap_or_else(Instant::now);
     let (mut may_be_there, mut failures, mut hints) = (false, 0, 0);
-    let known_ends = if standing.is_doubted(node, way.group).await {
+    let known_ends = if standing.is_reuse_check_due(&all) || standing.is_doubted(node, way.group).await {
         node.ends(way.group, &all).await
     } else {
         BTreeMap::new()
@@ -625,7 +653,11 @@ async fn order(
             }
             Ok(Answer::Published { firsts, .. }) if firsts.len() == all.len() => {
                 standing.outage = None;
+                let count = all.len();
                 let numbered = reject_reused(node, &known_ends, all.into_iter().zip(firsts));
+                if numbered.len() < count {
+                    standing.checked.clear();
+                }
                 return end_published(node, standing, way.group, &sender, numbered.into_iter()).await;
             }
             Err(Failed::Refused(error)) if error.kind() == ErrorKind::Disabled => {
@@ -699,7 +731,7 @@ async fn order(
 }
 
 /// Fails the publishers whose messages got numbers that this member already has, and returns the others. This happens if
-/// reinstalled voters used a new log before they met any member that remembers the earlier one.
+/// a voter was recovered without the last messages, or if reinstalled voters used a new log before they met any member that remembers the earlier one.
 fn reject_reused(
     node: &Node,
     known_ends: &BTreeMap<u64, u64>,
@@ -709,7 +741,7 @@ fn reject_reused(
         all.partition(|(routed, first)| known_ends.get(&routed.item.topic).is_some_and(|end| first < end));
     for (routed, first) in reused {
         let why = format!(
-            "the voters assigned number {first}, which an earlier message already has: they started a new log after losing their disks; recover them with 'thane order recover -above'"
+            "the voters assigned number {first}, which an earlier message already has: their log has lost messages that this member has, so subscribers will not receive this one; publish it again, and if all voters lost their disks, run 'thane order recover -above' first"
         );
         end_all(node, vec![routed], Error::in_doubt(why));
     }

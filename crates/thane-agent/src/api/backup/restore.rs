@@ -112,6 +112,12 @@ impl Caller {
         let mut plan = Plan::default();
         if let Some(keys) = backup.store {
             match self.call_if_enabled(InspectStore(Kv::clone)).await? {
+                // The restore could not delete keys that only the other members have.
+                Some(kv) if matches!(kv.freshness(), thane::Freshness::Stale { .. }) => {
+                    return Err(Error::unavailable(
+                        "this agent is cut off from other members, so the restore would be incomplete; use another agent, or remove members that are gone permanently with 'thane force-leave'",
+                    ));
+                }
                 Some(kv) => plan.store = Some((kv, keys)),
                 None if keys.is_empty() => {}
                 None => return Err(unsupported("keys of the store", "this agent runs with disable_kv")),

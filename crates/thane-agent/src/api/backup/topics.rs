@@ -109,7 +109,13 @@ fn missing_messages<'a>(
         return None;
     }
     let (start, rest) = saved.split_at_checked(present.len())?;
-    start.iter().zip(present).all(|(saved, present)| saved.payload == present.payload).then_some(rest)
+    // Without a total order, each member interleaves the publishers differently.
+    let sorted = |messages: &[Message]| {
+        let mut payloads: Vec<_> = messages.iter().map(|message| message.payload.clone()).collect();
+        payloads.sort_unstable();
+        payloads
+    };
+    (sorted(start) == sorted(present)).then_some(rest)
 }
 
 async fn publish(topic: &Topic, messages: &[Message]) -> Result<(), Error> {
@@ -144,6 +150,7 @@ mod tests {
             ("an interrupted restore", "a", 0, Some("bc")),
             ("an interrupted restore of an old backup", "a", 200, Some("bc")),
             ("unchanged", "abc", 0, Some("")),
+            ("another member's interleaving", "bac", 0, Some("")),
             ("has newer messages", "abcd", 0, None),
             ("has other messages", "x", 0, None),
             ("partly expired", "bc", 0, None),

@@ -115,6 +115,9 @@ impl Watched {
     }
 }
 
+/// How often a follower with unconfirmed deletions checks whether the store has become current.
+const STALE_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
+
 /// Passes the changes of one pattern to the hub. Its methods return `None` when the node has stopped.
 struct Follower {
     pattern: Arc<str>,
@@ -168,6 +171,7 @@ impl Follower {
         };
         // Recorded keys that the listing in progress has not included yet.
         let mut unlisted = record.keys();
+        let mut is_listed = false;
         loop {
             let update = match &mut changes {
                 Some(changes) => tokio::select! {
@@ -179,13 +183,21 @@ impl Follower {
                     }
                     update = all.next() => update?,
                 },
-                None => all.next().await?,
+                None => tokio::select! {
+                    update = all.next() => update?,
+                    () = tokio::time::sleep(STALE_CHECK_INTERVAL), if is_listed && !unlisted.is_empty() => Update::Complete,
+                },
             };
             let is_complete = update == Update::Complete;
+            is_listed = is_complete || is_listed && update != Update::Again;
             let keys = match update {
                 Update::Is(Entry { key, .. }) | Update::Gone(key) => {
                     unlisted.remove(&key);
                     [key].into()
+                }
+                // A stale store may have lost its files, so a key that is missing from it was not necessarily deleted.
+                Update::Complete if changes.is_none() && self.kv.freshness() != thane::Freshness::Current => {
+                    [].into()
                 }
                 Update::Complete => std::mem::take(&mut unlisted),
                 Update::Again => {

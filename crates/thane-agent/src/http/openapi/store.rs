@@ -138,7 +138,8 @@ fn schemas(api: &mut Document) {
             .field("keys", integer(), "")
             .field("bytes", integer(), "")
             .field("conflicts", integer(), "The number of keys with concurrent values.")
-            .field("complete", boolean(), "Whether this replica has caught up with the other members.")
+            .field("complete", boolean(), "Whether this replica has finished its first copy.")
+            .optional("stale_seconds", integer(), "The age of this replica, while it is stale.")
             .field("to_come", integer(), "The number of keys that are still being transferred.")
             .field(
                 "differs",

@@ -231,6 +231,7 @@ fn keys(api: &mut Document) {
         },
     );
     api.get("/v1/kv/{key}", "Read a key, or all keys with a prefix")
+        .params("max_stale")
         .query(
             "separator",
             string(),
