@@ -91,7 +91,8 @@ pub(super) fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> 
     let mut command = Command::new(OsStr::from_bytes(parsed.arg_bytes(1)));
     command.args((2..parsed.args().len()).map(|at| OsStr::from_bytes(parsed.arg_bytes(at))));
     let background = if parsed.bool("ignore-background") { Background::Ignored } else { Background::Awaited };
-    let code = match Job::start(command, name, fence, background, lock.claim.kill_grace()) {
+    let limit = lock.claim.last_safe_moment().unwrap_or_else(Instant::now);
+    let code = match Job::start(command, name, fence, background, lock.claim.kill_grace(), limit) {
         Ok(job) => {
             let status = lock.supervise(job);
             status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default())

@@ -133,6 +133,13 @@ fn an_orphan_without_the_environment_ends_when_thane_lock_is_killed() {
 }
 
 #[test]
+fn a_watchdog_that_starts_after_thane_lock_has_died_leaves_its_new_siblings_alone() {
+    // The shell stands for the process that adopts the watchdog. No process has the ID of the original parent.
+    let script = "sleep 1 & THANE_LOCK=none THANE_LOCK_WATCHDOG='2147483647 1 100' \"$0\" lock watchdog </dev/null && wait $!";
+    assert!(Command::new("sh").args(["-c", script, env!("CARGO_BIN_EXE_thane")]).status().unwrap().success());
+}
+
+#[test]
 fn waiters_run_in_order_and_leave_the_queue_however_they_exit() {
     let (folders, turns) = (Folders::new("lock-queue"), Scratch::new("lock-queue"));
     let a = voter(&folders);

@@ -56,13 +56,14 @@ enum Notice {
 }
 
 impl Job {
-    /// Starts the command. If this process is killed, the job gets SIGTERM, and SIGKILL after `kill_grace`.
+    /// Starts the command. If this process is killed, the job gets SIGTERM, and SIGKILL after `kill_grace`. See [`Job::limit`] for `limit`.
     pub(super) fn start(
         mut command: Command,
         lock: &str,
         fence: u64,
         background: Background,
         kill_grace: Duration,
+        limit: Instant,
     ) -> io::Result<Self> {
         // If this fails, descendants are still found for as long as their parents live.
         #[cfg(target_os = "linux")]
@@ -73,13 +74,18 @@ impl Job {
             let tree = ProcessTree::read();
             unrelated.extend(tree.with_descendants(tree.children(getpid().as_raw_pid())));
         }
+        // The watchdog comes first, so that the job never runs without it.
+        let mut watchdog = Watchdog::start(lock, fence, kill_grace, &unrelated);
+        if let Some(watchdog) = &mut watchdog {
+            watchdog.allow(limit, None);
+            unrelated.insert(watchdog.pid());
+        }
         let child = command
             .env(watchdog::LOCK_VARIABLE, lock)
             .env(watchdog::FENCE_VARIABLE, fence.to_string())
-            .spawn()?;
+            .spawn()
+            .inspect_err(|_| watchdog.take().into_iter().for_each(Watchdog::dismiss))?;
         let command = child.id() as RawPid;
-        let watchdog = Watchdog::start(command, lock, fence, kill_grace, &unrelated);
-        unrelated.extend(watchdog.as_ref().map(Watchdog::pid));
         Ok(Self {
             command,
             status: None,
@@ -111,7 +117,7 @@ impl Job {
     /// Makes the watchdog kill the job at this time, in case this process is suspended by then.
     pub(super) fn limit(&mut self, until: Instant) {
         if let Some(watchdog) = &mut self.watchdog {
-            watchdog.allow(until.saturating_duration_since(Instant::now()));
+            watchdog.allow(until, self.status.is_none().then_some(self.command));
         }
     }
 

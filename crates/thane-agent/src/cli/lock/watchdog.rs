@@ -1,7 +1,7 @@
 //! A helper process that stops the job if `thane lock` cannot, because it was killed or is suspended. It needs `/proc`.
 //!
 //! The helper is this binary, reading a pipe whose other end only `thane lock` has. The pipe closes however `thane lock` dies, and until then
-//! carries one line per renewal: the milliseconds for which the job may keep running.
+//! carries one line per renewal: the milliseconds for which the job may keep running, and the command's process ID while that runs.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -18,7 +18,7 @@ use super::process_tree::{ProcessTree, send};
 /// The job's environment variables.
 pub(super) const LOCK_VARIABLE: &str = "THANE_LOCK";
 pub(super) const FENCE_VARIABLE: &str = "THANE_FENCE";
-/// Makes `thane lock` a watchdog. The value is the command's process ID, the fencing token, the grace period in milliseconds, and the
+/// Makes `thane lock` a watchdog. The value is its parent's process ID, the fencing token, the grace period in milliseconds, and the
 /// IDs of any processes that are not part of the job.
 const WATCHDOG_VARIABLE: &str = "THANE_LOCK_WATCHDOG";
 /// How often the watchdog checks whether the job has ended.
@@ -33,7 +33,6 @@ pub(super) struct Watchdog(Child);
 impl Watchdog {
     /// Returns `None` if the helper cannot be started. The job then runs without one.
     pub(super) fn start(
-        command: RawPid,
         lock: &str,
         fence: u64,
         kill_grace: Duration,
@@ -42,9 +41,10 @@ impl Watchdog {
         let unrelated: Vec<_> = unrelated.iter().map(RawPid::to_string).collect();
         let mut helper = Command::new("/proc/self/exe");
         helper.arg0("thane").args(["lock", "watchdog"]).env(LOCK_VARIABLE, lock);
+        let parent = std::process::id();
         helper.env(
             WATCHDOG_VARIABLE,
-            format!("{command} {fence} {} {}", kill_grace.as_millis(), unrelated.join(" ")),
+            format!("{parent} {fence} {} {}", kill_grace.as_millis(), unrelated.join(" ")),
         );
         // A separate process group keeps the terminal's signals away from it.
         helper.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -55,11 +55,13 @@ impl Watchdog {
         self.0.id() as RawPid
     }
 
-    /// Makes the helper kill the job after this time, unless this is called again.
-    pub(super) fn allow(&mut self, time: Duration) {
+    /// Makes the helper kill the job at this time, unless this is called again.
+    pub(super) fn allow(&mut self, until: Instant, command: Option<RawPid>) {
+        let time = until.saturating_duration_since(Instant::now());
+        let command = command.map(|pid| pid.to_string()).unwrap_or_default();
         if let Some(pipe) = &mut self.0.stdin {
             // It only fails if the helper was killed.
-            _ = pipe.write_all(format!("{}\n", time.as_millis()).as_bytes());
+            _ = pipe.write_all(format!("{} {command}\n", time.as_millis()).as_bytes());
         }
     }
 
@@ -72,14 +74,13 @@ impl Watchdog {
 
 /// Acts as the watchdog if this process was started as one, and returns whether it was.
 pub(super) fn run_if_requested() -> bool {
-    let Some(Settings { command, fence, kill_grace, mut unrelated }) =
+    let Some(Settings { parent, fence, kill_grace, mut unrelated }) =
         env::var(WATCHDOG_VARIABLE).ok().and_then(|value| parse(&value))
     else {
         return false;
     };
     unrelated.insert(std::process::id() as RawPid);
-    let (mut job, deadline) = watch_parent(&unrelated);
-    job.insert(command);
+    let (mut job, deadline) = watch_parent(parent, &unrelated);
     let kill_at = deadline.into_iter().fold(Instant::now() + kill_grace, Instant::min);
     // An orphan that is too new for the last sample has lost its link to the job, but has usually inherited its environment.
     let lock = env::var(LOCK_VARIABLE).unwrap_or_default();
@@ -104,17 +105,25 @@ pub(super) fn run_if_requested() -> bool {
 }
 
 /// Waits until `thane lock` dies or lets its deadline pass. Returns its last known children that belong to the job, and that deadline.
-fn watch_parent(unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>, Option<Instant>) {
+fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>, Option<Instant>) {
     let (sender, deadlines) = mpsc::channel();
     thread::spawn(move || {
-        let allowed = io::stdin().lines().map_while(|line| line.ok()?.parse().ok());
-        allowed.map(Duration::from_millis).try_for_each(|time| sender.send(Instant::now() + time))
+        let parse = |line: String| {
+            let (time_ms, command) = line.split_once(' ')?;
+            Some((
+                Instant::now() + Duration::from_millis(time_ms.parse().ok()?),
+                command.parse::<RawPid>().ok(),
+            ))
+        };
+        io::stdin().lines().map_while(Result::ok).map_while(parse).try_for_each(|limit| sender.send(limit))
     });
-    let path = format!("/proc/{0}/task/{0}/children", parent_id());
-    let (mut children, mut deadline) = (BTreeSet::new(), None::<Instant>);
+    let path = format!("/proc/{parent}/task/{parent}/children");
+    let (mut children, mut deadline, mut command) = (BTreeSet::new(), None::<Instant>, None);
     loop {
-        // While the parent lives, the list includes this process.
-        if let Some(list) = fs::read_to_string(&path).ok().filter(|list| !list.is_empty()) {
+        // The parent may have died even before this process started. Children of any other process are not the job.
+        if let Some(list) =
+            fs::read_to_string(&path).ok().filter(|list| !list.is_empty() && parent_id() == parent)
+        {
             children = list
                 .split_whitespace()
                 .filter_map(|pid| pid.parse().ok())
@@ -123,15 +132,15 @@ fn watch_parent(unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>, Option<Insta
         }
         let left = deadline.map_or(SAMPLE, |at| at.saturating_duration_since(Instant::now()));
         match deadlines.recv_timeout(left.min(SAMPLE)) {
-            Ok(next) => deadline = Some(next),
+            Ok((until, pid)) => (deadline, command) = (Some(until), pid),
             Err(RecvTimeoutError::Timeout) if !left.is_zero() => {}
-            Err(_) => return (children, deadline),
+            Err(_) => return (children.into_iter().chain(command).collect(), deadline),
         }
     }
 }
 
 struct Settings {
-    command: RawPid,
+    parent: u32,
     fence: u64,
     kill_grace: Duration,
     unrelated: BTreeSet<RawPid>,
@@ -140,7 +149,7 @@ struct Settings {
 fn parse(value: &str) -> Option<Settings> {
     let mut words = value.split_whitespace();
     Some(Settings {
-        command: words.next()?.parse().ok()?,
+        parent: words.next()?.parse().ok()?,
         fence: words.next()?.parse().ok()?,
         kill_grace: Duration::from_millis(words.next()?.parse().ok()?),
         unrelated: words.map(|pid| pid.parse().ok()).collect::<Option<_>>()?,
