@@ -322,6 +322,28 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     base..base + count.parse().unwrap_or(default)
 }
 
+/// Returns a seed whose violations contain `trace`. A run with a planted bug may never end, so this does not wait for the other threads.
+fn find_seed(seeds: std::ops::Range<u64>, bug: Bug, trace: &'static str) -> Option<u64> {
+    const THREADS: usize = 3;
+    let (next, end) = (Arc::new(AtomicU64::new(seeds.start)), seeds.end);
+    let (sender, found) = std::sync::mpsc::channel();
+    for _ in 0..THREADS {
+        let (next, sender) = (Arc::clone(&next), sender.clone());
+        std::thread::spawn(move || {
+            let mut seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
+                .take_while(|seed| *seed < end);
+            if let Some(seed) =
+                seeds.find(|seed| simulate(*seed, bug).wrong.iter().any(|it| it.contains(trace)))
+            {
+                next.store(end, Ordering::Relaxed);
+                _ = sender.send(seed);
+            }
+        });
+    }
+    drop(sender);
+    found.recv_timeout(Duration::from_secs(600)).ok()
+}
+
 /// Runs all seeds on all processors, until `looks` finds something in one.
 fn simulate_all<T: Send>(
     seeds: std::ops::Range<u64>,
@@ -418,11 +440,9 @@ fn planted_bugs_are_caught() {
         (Bug::IsNeverStale, "claims to be current"),
     ] {
         let seeds = seeds(2000);
-        let caught = simulate_all(seeds.clone(), bug, |run| {
-            run.wrong.iter().any(|it| it.contains(trace)).then_some(true)
-        });
-        println!("{bug:?}: {:?} of {seeds:?}", caught.keys());
-        assert!(!caught.is_empty(), "{bug:?} was not caught from seed {} on", seeds.start);
+        let caught = find_seed(seeds.clone(), bug, trace);
+        println!("{bug:?}: {caught:?} of {seeds:?}");
+        assert!(caught.is_some(), "{bug:?} was not caught from seed {} on", seeds.start);
     }
 }
 

@@ -132,7 +132,7 @@ fn snapshots(consul: &Consul, folder: &Folder) {
     consul.says(&format!("snapshot save {file}"), "Saved and verified snapshot");
     consul.says(&format!("snapshot inspect {file}"), "Version 1001");
     consul.run(&["kv", "put", "saved", "after"]);
-    consul.fails(&format!("snapshot restore -datacenter=other {file}"), "not forwarded");
+    consul.fails(&format!("snapshot restore -datacenter=other {file}"), "No path to datacenter");
     consul.says(&format!("snapshot restore {file}"), "Restored snapshot");
     consul.says("kv get saved", "before");
     consul.says("kv get -detailed saved", "Flags 42");

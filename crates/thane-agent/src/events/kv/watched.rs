@@ -173,6 +173,7 @@ impl Follower {
         let mut unlisted = record.keys();
         let mut is_listed = false;
         loop {
+            #[allow(clippy::single_match_else, reason = "the two ways to wait are of equal rank")]
             let update = match &mut changes {
                 Some(changes) => tokio::select! {
                     // A change must be pending before it is recorded.
