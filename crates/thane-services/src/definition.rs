@@ -2,6 +2,7 @@
 //!
 //! Both have the same keys, from one table for a service and one for a check. Only their spelling differs.
 
+mod address;
 mod check;
 mod consul;
 mod decoder;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use thane::services::{Health, Service};
 pub use thane_config::duration;
 
+pub use self::address::{InvalidAddress, validate_address};
 pub use self::files::{Definitions, Located, Problem, validate};
 
 /// A service that somebody registers.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::duration;
+use super::{duration, validate_address};
 use crate::document::{Entry, Format, Tree, Value, nearest};
 
 /// Most faults that are told of one document.
@@ -221,6 +221,14 @@ impl Decoder {
         self.text(tree, into);
         if into.contains(char::is_control) {
             self.fault(tree.at, "a name has no control characters");
+        }
+    }
+
+    /// The address of a service or a node.
+    pub(super) fn address(&mut self, tree: &Tree, into: &mut String) {
+        self.text(tree, into);
+        if let Err(invalid) = validate_address(into) {
+            self.fault(tree.at, invalid.to_string());
         }
     }
 

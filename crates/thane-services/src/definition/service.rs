@@ -34,7 +34,7 @@ const FIELDS: &[Field<Draft>] = &[
     field("id", "ID", |it, tree, from| from.id(tree, &mut it.service.id)),
     field("name", "Name", |it, tree, from| from.id(tree, &mut it.service.name)),
     field("port", "Port", |it, tree, from| from.whole(tree, &mut it.service.port)),
-    field("address", "Address", |it, tree, from| from.text(tree, &mut it.service.address)),
+    field("address", "Address", |it, tree, from| from.address(tree, &mut it.service.address)),
     field("tags", "Tags", |it, tree, from| from.texts(tree, &mut it.service.tags)),
     field("meta", "Meta", |it, tree, from| from.map(tree, &mut it.service.meta, Decoder::text)),
     underscored(field("tagged_addresses", "TaggedAddresses", |it, tree, from| {
@@ -74,7 +74,7 @@ const IN_CATALOG: &[Field<Draft>] = &[
 ];
 
 const ADDRESS: &[Field<ServiceAddress>] = &[
-    field("address", "Address", |it, tree, from| from.text(tree, &mut it.address)),
+    field("address", "Address", |it, tree, from| from.address(tree, &mut it.address)),
     field("port", "Port", |it, tree, from| from.whole(tree, &mut it.port)),
 ];
 
