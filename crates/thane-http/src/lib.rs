@@ -107,7 +107,7 @@ pub struct Settings {
     pub dns_addr: Option<SocketAddr>,
     /// The version that clients of Consul see.
     pub consul_version: String,
-    /// Further names under which people reach this server, for the header `Host`.
+    /// Public DNS names to accept in the `Host` header if there is no token.
     pub hosts: Vec<String>,
     /// The token that requests must have.
     pub token: Option<String>,

@@ -28,8 +28,9 @@ async fn agent(settings: Settings, limits: Limits) -> Agent {
 }
 
 #[tokio::test]
-async fn only_names_of_the_agent_are_answered() {
-    let settings = Settings { hosts: vec!["consul".to_owned()], ..Settings::default() };
+async fn without_a_token_public_names_are_refused_unless_configured() {
+    let hosts = vec!["api.example.com".to_owned()];
+    let settings = Settings { hosts, domain: "sd.example.com.".to_owned(), ..Settings::default() };
     let agent = agent(settings, Limits::default()).await;
     for (host, status) in [
         ("127.0.0.1:8500", 200),
@@ -40,11 +41,22 @@ async fn only_names_of_the_agent_are_answered() {
         ("web-1.node.consul:8500", 200),
         ("web-1.node.dc1.consul", 200),
         ("consul:8500", 200),
+        ("thane_cluster", 200),
+        ("consul.service.consul.:8500", 200),
+        ("consul.default.svc.cluster.local", 200),
+        ("host.docker.internal:8500", 200),
+        ("consul.service.SD.example.com", 200),
+        ("api.example.com:8500", 200),
+        ("192.0.2.1:8500", 200),
+        ("[::ffff:192.0.2.1]", 200),
+        ("", 200),
+        ("www.api.example.com", 403),
+        ("xsd.example.com", 403),
+        ("example.com.", 403),
+        ("example.notconsul", 403),
         ("consul.example", 403),
         ("localhost.example:8500", 403),
-        ("192.0.2.1:8500", 403),
         ("127.0.0.1.example", 403),
-        ("", 403),
     ] {
         for path in ["/v1/status/leader", "/v1/thane/own"] {
             let answer = ask(agent.http, &Request::get(path).with("Host", host)).await;
@@ -88,8 +100,14 @@ async fn a_token_is_required_where_there_is_one() {
         ("Authorization", "Bearer", 403),
     ] {
         for path in ["/v1/agent/services", "/v1/thane/own"] {
-            let answer = ask(agent.http, &Request::get(path).with(header, value)).await;
-            assert_eq!(answer.status, status, "{header}: {value:?} {path}");
+            for host in ["localhost", "www.example.com"] {
+                let request = Request::get(path).with("Host", host).with(header, value);
+                assert_eq!(
+                    ask(agent.http, &request).await.status,
+                    status,
+                    "{header}: {value:?} {host}{path}"
+                );
+            }
         }
     }
 }

@@ -42,11 +42,11 @@ impl Site {
         self.1.as_deref()
     }
 
-    /// Answers a request that came to this address of the agent.
-    pub async fn answer(&self, request: Request, local: SocketAddr) -> Response {
+    /// Responds to a request. The local address of its connection does not affect the response.
+    pub async fn answer(&self, request: Request, _local: SocketAddr) -> Response {
         let (api, routes) = &*self.0;
         let (mut parts, body) = request.into_parts();
-        if let Err(refused) = api.admit(&parts, local) {
+        if let Err(refused) = api.admit(&parts) {
             return refused.into_response();
         }
         let method = parts.method.clone();
