@@ -7,6 +7,7 @@
 mod absent;
 mod agent;
 mod blocking;
+mod cache;
 mod catalog;
 mod common_params;
 mod consistent;
@@ -20,6 +21,7 @@ mod fingerprint;
 mod health;
 mod kv;
 pub(crate) mod openapi;
+mod payload;
 mod reads;
 mod records;
 mod selection;

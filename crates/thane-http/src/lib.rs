@@ -5,7 +5,7 @@
 //!
 //! | module | role |
 //! | --- | --- |
-//! | `server` | connections, TLS, the guard (host, origin and token), compression |
+//! | `server` | connections and their limits, TLS, the guard (host, origin and token), compression |
 //! | `consul` | Consul's API, with one module for each group of routes |
 //! | [`openapi`] | `/openapi.json`, to which an application can add its own routes |
 //! | `params`, `error` | the request parts and the error type that handlers use |
@@ -32,7 +32,7 @@ use thane_services::Registry;
 pub use self::consul::{FLAGS_PREFIX, Snapshot, answer_members, event_for, flags_entry, stored_flags};
 pub use self::error::ApiError;
 pub use self::params::Params;
-pub use self::server::{Limits, Observer, Responded, Site, Tls, serve};
+pub use self::server::{Limits, Observer, Refusal, Responded, Site, Tls, serve};
 
 /// The media type of most responses.
 const JSON: &str = "application/json";

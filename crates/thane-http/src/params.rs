@@ -100,7 +100,7 @@ impl<S: Sync> FromRequest<S> for Content {
                 format!("Request body too large, max size: {BODY_BYTES_MAX} bytes"),
             )),
             Ok(Err(_)) => Err(ApiError::bad_request("The request body ended early")),
-            Err(_) => Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "The request body took too long")),
+            Err(_) => Err(ApiError::body_timeout()),
         }
     }
 }

@@ -1,52 +1,60 @@
 //! The HTTP server, for any routes: connection limits, timeouts and TLS.
 //!
 //! [`serve`] accepts connections and passes each request to a [`Site`], which runs the `guard`, calls the router and formats the response.
+//! hyper speaks HTTP/1.1. Between it and the socket, `connection` accepts what Go's server would accept, because Consul clients rely on that.
 
-pub(crate) mod compression;
+mod connection;
+pub(crate) mod encoding;
+mod exchange;
+mod framing;
 mod guard;
 mod observer;
-mod rest;
+mod patience;
+mod redirect;
+mod refusals;
 mod site;
+pub(crate) mod size;
+mod upload;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
+use self::connection::{Connection, Transport};
+use self::exchange::Exchange;
 pub use self::observer::{Observer, Responded};
+pub use self::refusals::Refusal;
+use self::refusals::RefusalLog;
 pub use self::site::Site;
 
-/// The pause after an error of the operating system, such as too many open files.
+/// The pause after an operating system error, such as too many open files.
 const RETRY: Duration = Duration::from_millis(100);
-/// What a client is told that has too many connections.
-const TOO_MANY: &[u8] =
-    b"HTTP/1.1 429 Too Many Requests\r\nConnection: close\r\nContent-Type: text/plain; charset=utf-8\r\n\
-    Content-Length: 53\r\n\r\nThis address has too many connections to this agent.\n";
 
-/// What clients may use of a server.
+/// Limits on the clients of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Connections at the same time. Blocked queries have one each.
+    /// Maximum number of concurrent connections. Each blocking query uses one.
     pub connections: usize,
-    /// Those of one address. Clients on the same machine share one.
+    /// Maximum number of connections from one IP address. Clients on the same host share an address.
     pub connections_per_address: usize,
-    /// Bytes of the first line and the headers of a request.
+    /// Maximum size of a request line and its headers.
     pub header_bytes: usize,
-    /// The time that a client has to send them, and also that a connection may be idle: Go's clients keep one for 90 s.
+    /// Maximum time to receive the headers, which is also the idle timeout. Go clients keep an idle connection for 90 s.
     pub header_time: Duration,
-    /// The time that a TLS handshake may take.
+    /// Maximum duration of a TLS handshake.
     pub handshake_time: Duration,
 }
 
@@ -73,10 +81,10 @@ impl std::fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads the certificate with those that have signed it, and its key, from PEM files.
+    /// Reads a certificate chain and its private key from PEM files.
     ///
     /// # Errors
-    /// With a sentence that names the file.
+    /// If a file cannot be read or used. The message names the file.
     pub fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
         let cannot =
             |path: &Path, why: &dyn std::fmt::Display| format!("cannot use {}: {why}", path.display());
@@ -96,86 +104,121 @@ impl Tls {
     }
 }
 
-/// Answers requests until the future is dropped. Its connections end with it.
+/// Serves requests until the future is dropped, which closes all connections.
 pub async fn serve(listener: TcpListener, site: Site, limits: Limits, tls: Option<Tls>) {
+    let server = Arc::new(Server { site, limits, tls, refusals: RefusalLog::default() });
     let slots = Slots::default();
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
-            accepted = listener.accept(), if connections.len() < limits.connections => accepted,
+            // Finished connections must not count toward the limit.
+            biased;
             Some(_ended) = connections.join_next() => continue,
+            accepted = listener.accept() => accepted,
         };
-        let (stream, peer) = match accepted {
-            Ok(accepted) => accepted,
+        let (stream, client) = match accepted {
+            Ok((stream, peer)) => (stream, peer.ip().to_canonical()),
             Err(error) => {
                 tracing::warn!(target: "thane::http", kind = "accept_failed", %error, "cannot accept HTTP connections at the moment: {error}");
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
         };
-        match slots.take(peer.ip().to_canonical(), limits.connections_per_address) {
-            Some(slot) => {
-                let connection = connect(stream, site.clone(), limits, tls.clone());
-                connections.spawn(async move {
-                    connection.await;
-                    drop(slot);
-                });
-            }
-            // Whoever does not speak TLS yet would not understand it.
-            None if tls.is_none() => _ = stream.try_write(TOO_MANY),
-            None => {}
+        if connections.len() >= limits.connections {
+            server.turn_away(&stream, client, Refusal::Connections, "This agent has too many connections.");
+        } else if let Some(slot) = slots.take(client, limits.connections_per_address) {
+            connections.spawn(Arc::clone(&server).connect(stream, slot));
+        } else {
+            let text = "This address has too many connections to this agent.";
+            server.turn_away(&stream, client, Refusal::ConnectionsPerAddress, text);
         }
     }
 }
 
-async fn connect(stream: TcpStream, site: Site, limits: Limits, tls: Option<Tls>) {
-    let Ok(local) = stream.local_addr() else { return };
-    // Answers are written whole, and a client waits for the last packet.
-    _ = stream.set_nodelay(true);
-    match tls {
-        None => converse(stream, site, local, limits).await,
-        // Connections without TLS must not have room for it: thousands may wait.
-        Some(Tls(acceptor)) => {
-            let secured = async move {
-                let handshake = tokio::time::timeout(limits.handshake_time, acceptor.accept(stream));
-                if let Ok(Ok(stream)) = handshake.await {
-                    converse(stream, site, local, limits).await;
-                }
-            };
-            Box::pin(secured).await;
-        }
-    }
-}
-
-async fn converse(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
+/// The state that all connections share.
+struct Server {
     site: Site,
-    local: SocketAddr,
     limits: Limits,
-) {
-    let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
-        let site = site.clone();
-        let responded = site.observer().map(|observer| observer.begin(request.method(), request.uri()));
-        async move {
-            let response = rest::answer(request, |request| site.answer(request, local)).await;
-            if let Some(responded) = responded {
-                responded(response.status());
-            }
-            Ok::<_, Infallible>(response)
+    tls: Option<Tls>,
+    refusals: RefusalLog,
+}
+
+impl Server {
+    fn report(&self, refusal: Refusal, client: IpAddr) {
+        self.refusals.write(refusal, client);
+        if let Some(observer) = self.site.observer() {
+            observer.refused(refusal);
         }
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(limits.header_time)
-        .max_buf_size(limits.header_bytes)
-        .serve_connection(TokioIo::new(stream), service);
-    if let Err(error) = connection.await {
-        // Clients go away, or send what is no HTTP. Neither concerns the agent.
-        tracing::debug!(target: "thane::http", kind = "connection_ended", %error, "an HTTP connection ended: {error}");
+    }
+
+    /// Rejects a connection without waiting for its request, so that it holds no file descriptor.
+    fn turn_away(&self, stream: &TcpStream, client: IpAddr, refusal: Refusal, text: &str) {
+        self.report(refusal, client);
+        // A TLS client would not understand a plain response.
+        if self.tls.is_none() {
+            let response = format!(
+                "HTTP/1.1 429 Too Many Requests\r\nConnection: close\r\nContent-Type: text/plain; charset=utf-8\r\n\
+                Content-Length: {}\r\n\r\n{text}\n",
+                text.len() + 1
+            );
+            _ = stream.try_write(response.as_bytes());
+        }
+    }
+
+    async fn connect(self: Arc<Self>, stream: TcpStream, slot: Slot) {
+        // Responses are written whole, and the client waits for their last packet.
+        _ = stream.set_nodelay(true);
+        match &self.tls {
+            None => self.converse(stream, slot.address).await,
+            Some(Tls(acceptor)) => {
+                let secured = async {
+                    let handshake = tokio::time::timeout(self.limits.handshake_time, acceptor.accept(stream));
+                    if let Ok(Ok(stream)) = handshake.await {
+                        self.converse(stream, slot.address).await;
+                    }
+                };
+                // Boxed, so that thousands of plain connections do not reserve memory for TLS.
+                Box::pin(secured).await;
+            }
+        }
+    }
+
+    async fn converse(&self, transport: impl Transport, client: IpAddr) {
+        let exchange = &Exchange::default();
+        let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
+            exchange.begin(&request);
+            let responded =
+                self.site.observer().map(|observer| observer.begin(request.method(), request.uri()));
+            async move {
+                let response = upload::respond(request, |request| self.site.respond(request)).await;
+                if response.status() == StatusCode::REQUEST_TIMEOUT {
+                    self.report(Refusal::ReadTimeout, client);
+                }
+                if let Some(responded) = responded {
+                    responded(response.status());
+                }
+                Ok::<_, Infallible>(exchange.respond(response))
+            }
+        });
+        let mut connection = Connection::new(transport, exchange.clone());
+        let served = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(self.limits.header_time)
+            .max_buf_size(self.limits.header_bytes)
+            // Some clients, such as nginx-upsync, only recognize Go's spelling.
+            .title_case_headers(true)
+            .serve_connection(TokioIo::new(&mut connection), service);
+        let Err(error) = served.await else { return };
+        if connection.has_timed_out() {
+            self.report(Refusal::WriteTimeout, client);
+        } else {
+            // The client has disconnected, or sent something other than HTTP.
+            tracing::debug!(target: "thane::http", kind = "connection_ended", %error, "an HTTP connection ended: {error}");
+        }
     }
 }
 
-/// The connections of each address.
+/// The number of connections from each address.
 #[derive(Debug, Clone, Default)]
 struct Slots(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 

@@ -5,21 +5,24 @@
 #[allow(dead_code, unreachable_pub, reason = "tests share it")]
 mod replay;
 
+use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
-use axum::routing::get;
+use axum::http::{Method, Uri};
+use axum::routing::{any, get};
 use flate2::read::GzDecoder;
 use replay::agent::Agent;
 use replay::client::{Answer, Request, ask, send};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
-use thane_http::{Limits, Settings, Tls, serve};
+use thane_http::{Limits, Observer, Refusal, Responded, Settings, Tls, serve};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsConnector;
 
 async fn agent(settings: Settings, limits: Limits) -> Agent {
@@ -226,22 +229,181 @@ async fn a_connection_can_be_used_after_a_refusal() {
     }
 }
 
-#[tokio::test]
-async fn an_address_has_a_limited_number_of_connections() {
-    let limits = Limits { connections_per_address: 2, ..Limits::default() };
-    let agent = agent(Settings::default(), limits).await;
-    let mut open = Vec::new();
-    for _ in 0..2 {
-        let mut stream = TcpStream::connect(agent.http).await.unwrap();
-        stream.write_all(b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
-        stream.read_u8().await.unwrap();
-        open.push(stream);
+/// Records the refusals of a server.
+#[derive(Debug, Default)]
+struct Refusals(Mutex<Vec<Refusal>>);
+
+impl Observer for Refusals {
+    fn begin(&self, _method: &Method, _uri: &Uri) -> Responded {
+        Box::new(|_status| {})
     }
-    assert_eq!(Answer::read(&send(agent.http, b"").await).status, 429);
-    open.clear();
-    // The server notices a moment later.
-    while Answer::read(&send(agent.http, b"GET / HTTP/1.0\r\n\r\n").await).status != 200 {
-        tokio::task::yield_now().await;
+
+    fn refused(&self, refusal: Refusal) {
+        self.0.lock().unwrap().push(refusal);
+    }
+}
+
+/// Serves an agent's routes on a second port, until the test ends.
+async fn observed(agent: &Agent, limits: Limits) -> (SocketAddr, Arc<Refusals>) {
+    let (listener, refusals) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<Refusals>::default());
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(serve(listener, agent.site.clone().observed_by(refusals.clone()), limits, None));
+    (address, refusals)
+}
+
+async fn open(address: SocketAddr, request: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream
+}
+
+async fn read_to_end(mut stream: TcpStream) -> String {
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await.unwrap();
+    text
+}
+
+#[tokio::test]
+async fn connections_beyond_a_limit_are_refused_and_reported() {
+    let agent = agent(Settings::default(), Limits::default()).await;
+    for (limits, refusal) in [
+        (Limits { connections: 2, ..Limits::default() }, Refusal::Connections),
+        (Limits { connections_per_address: 2, ..Limits::default() }, Refusal::ConnectionsPerAddress),
+    ] {
+        let (address, refusals) = observed(&agent, limits).await;
+        let mut streams = Vec::new();
+        for _ in 0..2 {
+            let mut stream = open(address, "GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
+            stream.read_u8().await.unwrap();
+            streams.push(stream);
+        }
+        assert_eq!(Answer::read(&send(address, b"").await).status, 429);
+        assert_eq!(*refusals.0.lock().unwrap(), [refusal]);
+        streams.clear();
+        // The server notices a moment later.
+        while Answer::read(&send(address, b"GET / HTTP/1.0\r\n\r\n").await).status != 200 {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn any_route_times_out_if_its_client_stalls() {
+    let (started, mut has_started) = mpsc::unbounded_channel();
+    let route = async move |body: axum::body::Body| {
+        started.send(()).unwrap();
+        _ = axum::body::to_bytes(body, usize::MAX).await;
+        // More than the socket buffers hold.
+        vec![0_u8; 64 << 20]
+    };
+    let own = Router::new().route("/own", any(route));
+    let agent = Agent::start_with("a", Settings::default(), Limits::default(), own).await;
+    let (address, refusals) = observed(&agent, Limits::default()).await;
+    let writer = open(address, "PUT /own HTTP/1.1\r\nContent-Length: 10\r\n\r\nhalf").await;
+    let _reader = open(address, "GET /own HTTP/1.1\r\n\r\n").await;
+    for _ in 0..2 {
+        has_started.recv().await.unwrap();
+    }
+    agent.node.shutdown().await;
+    tokio::time::pause();
+    assert!(read_to_end(writer).await.starts_with("HTTP/1.1 408 "));
+    while refusals.0.lock().unwrap().len() < 2 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(*refusals.0.lock().unwrap(), [Refusal::ReadTimeout, Refusal::WriteTimeout]);
+}
+
+#[tokio::test]
+async fn an_oversized_response_is_replaced_by_an_error() {
+    let own = Router::new().route("/own", get(async || vec![0_u8; (128 << 20) + 1]));
+    let agent = Agent::start_with("a", Settings::default(), Limits::default(), own).await;
+    let answer = ask(agent.http, &Request::get("/own")).await;
+    assert!(answer.status == 413 && answer.text().contains("128 MiB"), "{}", answer.status);
+}
+
+#[tokio::test]
+async fn a_half_closed_client_gets_its_responses_and_a_closed_one_is_dropped() {
+    // Each request hands the test a receiver that closes when its handler ends.
+    let (started, mut handlers) = mpsc::unbounded_channel();
+    let gate = Arc::new(Semaphore::new(0));
+    let route = {
+        let gate = Arc::clone(&gate);
+        async move || {
+            let (_running, ended) = mpsc::channel::<()>(1);
+            started.send(ended).unwrap();
+            drop(gate.acquire().await);
+            "late"
+        }
+    };
+    let own = Router::new().route("/slow", any(route));
+    let agent = Agent::start_with("a", Settings::default(), Limits::default(), own).await;
+    let put = "PUT /v1/kv/a HTTP/1.1\r\nContent-Length: 1\r\n\r\nx";
+    let mut half_closed = open(agent.http, &format!("{put}GET /slow HTTP/1.1\r\n\r\n")).await;
+    half_closed.shutdown().await.unwrap();
+    let _waiting = handlers.recv().await.unwrap();
+
+    for request in ["GET /slow HTTP/1.1\r\n\r\n", "PUT /slow?wait=1m HTTP/1.1\r\n\r\n"] {
+        let abandoned = open(agent.http, request).await;
+        let mut handler = handlers.recv().await.unwrap();
+        drop(abandoned);
+        assert_eq!(handler.recv().await, None);
+    }
+
+    gate.add_permits(1);
+    let text = read_to_end(half_closed).await;
+    assert!(text.contains("\r\n\r\ntrueHTTP/1.1 200 OK\r\n") && text.ends_with("\r\n\r\nlate"), "{text}");
+
+    let mut truncated = open(agent.http, "PUT /v1/kv/b HTTP/1.1\r\nContent-Length: 9\r\n\r\nx").await;
+    truncated.shutdown().await.unwrap();
+    assert!(!read_to_end(truncated).await.contains(" 200 "));
+    assert_eq!(ask(agent.http, &Request::get("/v1/kv/b")).await.status, 404);
+}
+
+#[tokio::test]
+async fn targets_and_header_names_are_treated_as_in_go() {
+    let agent = agent(Settings::default(), Limits::default()).await;
+    let value = "GET /\"<a>\" HTTP/1.1\r\n\r\n";
+    let length = value.len();
+    let requests = [
+        format!("PUT /v1/kv/<a>#1 HTTP/1.1\r\nContent-Length: {length}\r\n\r\n{value}"),
+        format!(
+            "PUT /v1/kv/`b` HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{length:x}\r\n{value}\r\n0\r\n\r\n"
+        ),
+        "GET /v1/catalog/nodes?filter=Node==\"Web-1\" HTTP/1.0\r\n\r\n".to_owned(),
+    ];
+    let text = read_to_end(open(agent.http, &requests.concat()).await).await;
+    for part in [r#""Node":"Web-1""#, "\nX-Consul-Index: ", "\nX-Consul-Knownleader: ", "\nContent-Length: "]
+    {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    for key in ["%3Ca%3E%231", "%60b%60"] {
+        assert_eq!(ask(agent.http, &Request::get(&format!("/v1/kv/{key}?raw"))).await.text(), value);
+    }
+}
+
+#[tokio::test]
+async fn a_path_with_two_slashes_is_redirected_unless_it_names_something() {
+    let agent = agent(Settings::default(), Limits::default()).await;
+    for key in ["app/color", "http://host"] {
+        assert_eq!(ask(agent.http, &Request::put(&format!("/v1/kv/{key}"), "1")).await.status, 200);
+    }
+    let index = ask(agent.http, &Request::get("/v1/kv/app/size")).await.headers["x-consul-index"].clone();
+    let blocking = format!("size?index={index}&wait=5m");
+    for (request, status, location) in [
+        (Request::get("/v1/kv/app//color?raw"), 301, "/v1/kv/app/color?raw"),
+        (Request::get("/v1/kv//app/?recurse"), 301, "/v1/kv/app/?recurse"),
+        (Request::get(&format!("/v1/kv/app//{blocking}")), 301, &format!("/v1/kv/app/{blocking}")),
+        (Request::get("/v1/health/service//web"), 301, "/v1/health/service/web"),
+        (Request::put("//v1/kv/app/color", "2"), 308, "/v1/kv/app/color"),
+        (Request::get("/v1/kv/http://host?index=1"), 200, ""),
+        (Request::get("/v1/thane//own"), 404, ""),
+        (Request::get("//example.com/"), 404, ""),
+    ] {
+        let answer = ask(agent.http, &request).await;
+        assert_eq!(
+            (answer.status, answer.headers.get("location").map_or("", String::as_str)),
+            (status, location)
+        );
     }
 }
 

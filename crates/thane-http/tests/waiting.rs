@@ -105,3 +105,33 @@ async fn an_answer_is_kept_until_it_changes() {
     let answer = ask(agent.http, &Request::get("/v1/health/service/s-500?passing=1")).await.json();
     assert_eq!(answer[0]["Service"]["Tags"][0], "new");
 }
+
+#[tokio::test]
+async fn readers_of_the_same_keys_share_one_body_in_every_encoding() {
+    for agent in [Agent::start("a").await, Agent::start_with_voter("a", "shared-body").await] {
+        let put = async |seed: u64| {
+            let value: Vec<_> = (0..4000).map(|number: u64| (number * seed % 10_007).to_string()).collect();
+            assert_eq!(ask(agent.http, &Request::put("/v1/kv/app/a", &value.join(","))).await.status, 200);
+        };
+        let get = async |query: &str, encoding: &str| {
+            let request = axum::http::Request::get(format!("/v1/kv/app/?recurse{query}"));
+            let request =
+                request.header("accept-encoding", encoding).body(axum::body::Body::empty()).unwrap();
+            let response = agent.site.answer(request, agent.http).await;
+            let index = response.headers()["x-consul-index"].to_str().unwrap().to_owned();
+            (index, axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap())
+        };
+        put(1).await;
+        for (seed, (form, encoding)) in
+            (2..).zip([("", ""), ("", "gzip"), ("&pretty", ""), ("&pretty", "gzip")])
+        {
+            let (index, before) = get(form, encoding).await;
+            let query = format!("{form}&index={index}");
+            let ((_, first), (_, second), ()) =
+                tokio::join!(get(&query, encoding), get(&query, encoding), put(seed));
+            let (_, plain) = get(form, encoding).await;
+            assert_ne!(first, before);
+            assert_eq!([second.as_ptr(), plain.as_ptr()], [first.as_ptr(); 2], "{form} {encoding}");
+        }
+    }
+}

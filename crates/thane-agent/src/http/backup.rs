@@ -1,7 +1,5 @@
 //! Backups, for `/v1/thane/backup` and for Consul's `/v1/snapshot`.
 
-use std::time::Duration;
-
 use axum::body::Body;
 use axum::extract::FromRequest as _;
 use axum::http::header::CONTENT_TYPE;
@@ -9,15 +7,11 @@ use axum::response::IntoResponse as _;
 use futures_util::{StreamExt as _, stream};
 use thane::Error;
 use thane_wire::rpc::{RestoreBackup, RestoreReport};
-use tokio::time::timeout;
 
 use super::request::Request;
 use super::response::{Reply, document};
 use crate::api::Caller;
 use crate::api::backup::{Download, RestoreDocument};
-
-/// How long an upload may stall.
-const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn save(mut caller: Caller, request: Request) -> Reply {
     request.allow(&["stale"])?;
@@ -49,8 +43,7 @@ pub(super) async fn restore_from(
     options: RestoreBackup,
 ) -> Result<RestoreReport, Error> {
     let (mut upload, mut file) = (caller.begin_upload().await?, file.into_data_stream());
-    let stalled = |_elapsed| Error::invalid(format!("the upload stalled for {UPLOAD_IDLE_TIMEOUT:?}"));
-    while let Some(data) = timeout(UPLOAD_IDLE_TIMEOUT, file.next()).await.map_err(stalled)? {
+    while let Some(data) = file.next().await {
         upload.append(&data.map_err(|error| Error::invalid(format!("the upload failed: {error}")))?)?;
     }
     Box::pin(caller.restore_backup(upload, options)).await?.finished().await

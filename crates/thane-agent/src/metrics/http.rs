@@ -83,6 +83,7 @@ async fn respond(stream: TcpStream, page: Router, asked: Spoken) -> hyper::Resul
     }));
     http1::Builder::new()
         .keep_alive(false)
+        .half_close(true)
         .max_buf_size(REQUEST_BYTES_MAX)
         .title_case_headers(true)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(page))

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use axum::http::{Method, StatusCode, Uri};
 use thane_dns::RequestCounts;
-use thane_http::{Observer, Responded};
+use thane_http::{Observer, Refusal, Responded};
 
 use super::text::{Histogram, Text};
 
@@ -62,6 +62,7 @@ struct Totals {
     /// By route, method and status.
     counts: BTreeMap<(&'static str, &'static str, u16), u64>,
     durations: BTreeMap<&'static str, Histogram>,
+    refusals: BTreeMap<Refusal, u64>,
 }
 
 /// A request in progress. It is counted when it is dropped, so that abandoned requests are counted too.
@@ -107,6 +108,10 @@ impl Observer for HttpRequests {
         };
         Box::new(move |status| request.finish(status))
     }
+
+    fn refused(&self, refusal: Refusal) {
+        *self.lock().refusals.entry(refusal).or_default() += 1;
+    }
 }
 
 impl HttpRequests {
@@ -125,6 +130,11 @@ impl HttpRequests {
         let help =
             "Completed HTTP requests. Code 499 means that the client disconnected before the response.";
         text.family("thane_http_requests_total", "counter", help, counts);
+        let refusals = Refusal::ALL
+            .iter()
+            .map(|refusal| ([("reason", refusal.name())], totals.refusals.get(refusal).unwrap_or(&0)));
+        let help = "HTTP connections that the agent closed because of a connection limit or a timeout.";
+        text.family("thane_http_connections_refused_total", "counter", help, refusals);
         let name = "thane_http_request_seconds";
         if !totals.durations.is_empty() {
             let help = "Time until the response to an HTTP request starts. Blocking queries are excluded.";

@@ -7,14 +7,16 @@ use std::future::Future;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
 use thane_config::duration;
 use tokio::time::Instant;
 
-use crate::server::compression::Compressed;
+use super::payload::Payload;
+pub(crate) use super::payload::add_index;
+use crate::server::size;
 use crate::{ApiError, JSON, Params};
 
 /// The wait of a query that has an index and no `wait`.
@@ -26,12 +28,11 @@ const SPREAD: u32 = 16;
 /// Bits of an index that are a hash of the answer.
 const HASH_BITS: u32 = 12;
 const HASH: u64 = (1 << HASH_BITS) - 1;
-/// Changes that come within this time after the first one are one answer.
-const SETTLE: Duration = Duration::from_millis(5);
-/// The same after a change that the client has only just learned of, in a rollout for example. Clients read much more after each answer.
-const SETTLE_IN_BURST: Duration = Duration::from_millis(50);
-/// How long such a change is new, in milliseconds.
-const BURST: u64 = 1_000;
+/// Minimum time between two changes that a client is woken for. An isolated change is delivered immediately, but a rollout is combined into
+/// few responses, because clients often do expensive work after each one.
+const RESPONSE_INTERVAL: Duration = Duration::from_millis(50);
+/// Pause after a notification that did not change the response, which bounds the work of checking.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Indexes count milliseconds from here on, in milliseconds since 1970 (2020-01-01). They stay below 2^53 until 2089.
 const BEGIN: u64 = 1_577_836_800_000;
 /// Members learn of a change at slightly different times, and their clocks differ. In milliseconds.
@@ -45,15 +46,11 @@ const DOUBTFUL_WAIT: Duration = Duration::from_secs(1);
 /// An answer that a client can wait for.
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
-    pub(crate) status: StatusCode,
-    pub(crate) content_type: &'static str,
-    pub(crate) body: Bytes,
+    pub(crate) payload: Payload,
     /// A hash of what the answer says, the same on all members. What is no change, such as the output of a check, is left out.
     pub(crate) hash: u64,
     /// When this member learned of the last change, in milliseconds since 1970.
     pub(crate) changed: u64,
-    /// The compressed form, which clones share.
-    compressed: Compressed,
 }
 
 impl Answer {
@@ -64,7 +61,7 @@ impl Answer {
         hash: u64,
         changed: u64,
     ) -> Self {
-        Self { status, content_type, body, hash, changed, compressed: Compressed::default() }
+        Self { payload: Payload::new(status, content_type, body), hash, changed }
     }
 
     /// An answer as JSON.
@@ -72,13 +69,12 @@ impl Answer {
     /// # Errors
     /// When the value has no form in JSON.
     pub(crate) fn json(value: &impl Serialize, hash: u64, changed: u64) -> Result<Self, ApiError> {
-        let body = serde_json::to_vec(value).map_err(ApiError::internal)?.into();
-        Ok(Self::new(StatusCode::OK, JSON, body, hash, changed))
+        Ok(Self { payload: Payload::json(value)?, hash, changed })
     }
 
     /// There is nothing, and a client can wait for something: a 404 without a body.
     pub(crate) fn nothing(changed: u64) -> Self {
-        Self::new(StatusCode::NOT_FOUND, "", Bytes::new(), 0, changed)
+        Self { payload: Payload::nothing(), hash: 0, changed }
     }
 
     /// The number in `X-Consul-Index`: at least 1, and below 2^53.
@@ -152,14 +148,17 @@ impl Wanted {
     }
 }
 
-/// How long a client wants to wait at most.
+/// Reads the maximum wait of a request. As in Consul, zero or less selects the default.
 ///
 /// # Errors
-/// When it is malformed.
+/// If the parameter is malformed.
 pub(crate) fn wait(params: &Params) -> Result<Duration, ApiError> {
-    let Some(wait) = params.get("wait").filter(|it| !it.is_empty()) else { return Ok(WAIT_DEFAULT) };
-    let malformed = || ApiError::bad_request("Invalid wait time: give it a unit, such as 30s");
-    let wait = parse_duration(wait).ok_or_else(malformed)?;
+    let Some(text) = params.get("wait").filter(|text| !text.is_empty()) else { return Ok(WAIT_DEFAULT) };
+    let signed =
+        || duration::nanoseconds(text).map(|nanos| Duration::from_nanos(nanos.max(0).cast_unsigned()));
+    let wait = parse_duration(text).map_or_else(signed, Ok);
+    let wait =
+        wait.map_err(|_malformed| ApiError::bad_request("Invalid wait time: give it a unit, such as 30s"))?;
     Ok(if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) })
 }
 
@@ -168,7 +167,7 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     duration::parse_unsigned(text).ok().filter(|_| !text.contains('\u{3bc}'))
 }
 
-/// Answers at once, or waits for a change if the client knows the present answer.
+/// Responds immediately, or waits for a change if the client already has the current response. A waiting client holds no body.
 ///
 /// # Errors
 /// When the parameters are malformed, or `evaluate` fails.
@@ -181,34 +180,40 @@ pub(crate) async fn respond(
     let mut answer = evaluate()?;
     let Some(Wanted { index: known, wait }) = wanted else {
         let index = answer.index();
-        return Ok(with_index(answer, index));
+        return Ok(answer.payload.with_index(index));
     };
     if !answer.is_known_by(known, now()) && answer.is_old_for(known) {
-        // It returns earlier if this member learns something.
+        drop(answer);
+        // This ends early if the member learns of a change.
         _ = tokio::time::timeout(CATCH_UP, changes.changed()).await;
         answer = evaluate()?;
     }
     let begun = now();
     if !answer.is_known_by(known, begun) {
         let index = if is_possible(known, begun) { answer.index_after(known) } else { answer.index() };
-        return Ok(with_index(answer, index));
+        return Ok(answer.payload.with_index(index));
     }
     // The index may be of another member, which has learned of the same change earlier, or of the change before.
     let is_doubtful = time_of(known) < answer.changed;
     let wait = if is_doubtful { wait.min(DOUBTFUL_WAIT) } else { wait + wait / SPREAD * spread() / 64 };
     let until = Instant::now() + wait;
     let hash = answer.hash;
-    let mut has_time = true;
-    while has_time && answer.hash == hash {
-        has_time = tokio::time::timeout_at(until, changes.changed()).await.is_ok();
-        if has_time {
-            let is_burst = now() < time_of(known).saturating_add(BURST);
-            tokio::time::sleep(if is_burst { SETTLE_IN_BURST } else { SETTLE }).await;
+    drop(answer);
+    let mut pause =
+        RESPONSE_INTERVAL.saturating_sub(Duration::from_millis(begun.saturating_sub(time_of(known))));
+    loop {
+        if !pause.is_zero() {
+            // `changes` remembers a notification that arrives in the meantime.
+            tokio::time::sleep_until(until.min(Instant::now() + pause)).await;
         }
-        answer = evaluate()?;
+        _ = tokio::time::timeout_at(until, changes.changed()).await;
+        let answer = evaluate()?;
+        if answer.hash != hash || Instant::now() >= until {
+            let index = if answer.hash == hash && !is_doubtful { known } else { answer.index_after(known) };
+            return Ok(answer.payload.with_index(index));
+        }
+        pause = RECHECK_INTERVAL;
     }
-    let index = if answer.hash == hash && !is_doubtful { known } else { answer.index_after(known) };
-    Ok(with_index(answer, index))
 }
 
 /// Whether a client waits at all. If not, nobody has to watch for changes.
@@ -234,7 +239,7 @@ pub(crate) async fn respond_after<T: Serialize>(
     }
     let answer = Answer::json(&evaluate.await, 0, now())?;
     let index = wanted.map_or_else(|| answer.index(), |it| answer.index_after(it.index));
-    Ok(with_index(answer, index))
+    Ok(answer.payload.with_index(index))
 }
 
 /// An answer that nobody can wait for, as JSON.
@@ -242,28 +247,7 @@ pub(crate) async fn respond_after<T: Serialize>(
 /// # Errors
 /// When the value has no form in JSON.
 pub(crate) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
-    let body = serde_json::to_vec(value).map_err(ApiError::internal)?;
-    Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))], body).into_response())
-}
-
-fn with_index(answer: Answer, index: u64) -> Response {
-    let Answer { status, content_type, body, compressed, .. } = answer;
-    let mut response = (status, body).into_response();
-    response.extensions_mut().insert(compressed);
-    let headers = response.headers_mut();
-    headers.remove(header::CONTENT_TYPE);
-    if !content_type.is_empty() {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    }
-    add_index(headers, index);
-    response
-}
-
-/// Adds the headers of answers that clients can wait for.
-pub(crate) fn add_index(headers: &mut HeaderMap, index: u64) {
-    headers.insert("x-consul-index", index.into());
-    headers.insert("x-consul-knownleader", HeaderValue::from_static("true"));
-    headers.insert("x-consul-lastcontact", HeaderValue::from_static("0"));
+    Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))], size::json(value)?).into_response())
 }
 
 /// Another number from 0 to 63 for each client that waits, spread evenly.
@@ -327,6 +311,31 @@ mod tests {
         ] {
             assert_eq!(present.is_known_by(index, TODAY), is_known, "{index}");
         }
+    }
+
+    #[test]
+    fn a_wait_of_zero_or_less_is_the_default() {
+        let read = |text: &str| wait(&Params::parse(&format!("wait={text}"))).ok();
+        assert_eq!(["0", "0s", "-5s", ""].map(read), [Some(WAIT_DEFAULT); 4]);
+        assert_eq!(["%2B5s", "11m", "5"].map(read), [Some(Duration::from_secs(5)), Some(WAIT_MAX), None]);
+    }
+
+    /// Returns the virtual time until a waiting client gets a change, if the previous change happened at `previous`.
+    async fn delay_after(previous: u64) -> Duration {
+        let (hash, changes) = tokio::sync::watch::channel(1);
+        let params = Params::parse(&format!("index={}", answer(1, previous).index()));
+        let begun = Instant::now();
+        let response = respond(&params, changes, || Ok(answer(*hash.borrow(), previous)));
+        let (response, _former) = tokio::join!(biased; response, async { hash.send_replace(2) });
+        assert!(response.is_ok());
+        begun.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_change_that_closely_follows_another_is_delayed() {
+        assert_eq!(delay_after(now() - 100).await, Duration::ZERO);
+        // A time slightly in the future counts as recent however slowly this test runs.
+        assert_eq!(delay_after(now() + CLOCKS_DIFFER_MAX / 2).await, RESPONSE_INTERVAL);
     }
 
     #[test]

@@ -11,14 +11,14 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::Response;
 use thane::Freshness;
 use thane::consistent::{ConsistentError, ConsistentKv, ConsistentStore, Scope, Why};
 use tokio::time::{Instant, sleep_until};
 
-use super::blocking;
+use super::blocking::{self, Answer};
+use super::payload::{KNOWN_LEADER, LAST_CONTACT, Payload};
 use crate::{Api, ApiError, Params, Parts};
 
 /// The header that says how current an answer is.
@@ -47,24 +47,6 @@ fn undecided(error: ConsistentError) -> ApiError {
         }
         Some(why) => ApiError::bad_request(why.to_string()),
         None => ApiError::internal(format!("No cluster leader: {error}")),
-    }
-}
-
-/// An answer, and what it depends on.
-struct Answer {
-    status: StatusCode,
-    content_type: &'static str,
-    body: Bytes,
-}
-
-impl Answer {
-    fn json(value: &impl serde::Serialize) -> Result<Self, ApiError> {
-        let body = serde_json::to_vec(value).map_err(ApiError::internal)?.into();
-        Ok(Self { status: StatusCode::OK, content_type: crate::JSON, body })
-    }
-
-    const fn nothing() -> Self {
-        Self { status: StatusCode::NOT_FOUND, content_type: "", body: Bytes::new() }
     }
 }
 
@@ -102,11 +84,14 @@ impl Mode {
 ///
 /// The index of a response is the revision of the last change in its scope, as Patroni expects. A blocking query that is not `stale` fails when
 /// the agent loses the leader, because that is how Consul's clients learn that their lock may be gone.
+///
+/// Reads with the same `request` share one body.
 async fn respond(
     api: &Api,
     params: &Params,
     scope: Scope,
-    read: impl Fn(&ConsistentStore) -> Result<Answer, ApiError> + Send,
+    request: Option<&str>,
+    read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError> + Send,
 ) -> Result<Response, ApiError> {
     let known: u64 = match params.get("index").filter(|it| !it.is_empty()).map(str::parse) {
         None => 0,
@@ -137,12 +122,41 @@ async fn respond(
             };
             continue;
         }
-        let (answer, changed) = kv.read_scope(&scope, &read);
+        let Answer { payload, changed, .. } = match request {
+            Some(request) => read_shared(api, &kv, &scope, request, &read)?,
+            None => read_once(&kv, &scope, &read)?,
+        };
         let index = if is_new || changed > known { changed } else { known };
-        let mut response = with_index(answer?, index);
+        let mut response = payload.with_index(index.max(1));
         add_freshness(response.headers_mut(), &kv, last_contact, params.has("consistent"));
         return Ok(response);
     }
+}
+
+fn read_once(
+    kv: &ConsistentKv,
+    scope: &Scope,
+    read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError>,
+) -> Result<Answer, ApiError> {
+    let (payload, changed) = kv.read_scope(scope, read);
+    Ok(Answer { payload: payload?, hash: 0, changed })
+}
+
+fn read_shared(
+    api: &Api,
+    kv: &ConsistentKv,
+    scope: &Scope,
+    request: &str,
+    read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError>,
+) -> Result<Answer, ApiError> {
+    let cache = &api.keys().answers;
+    // A restore changes the revision of every prefix, but can give a single key other contents at the same revision.
+    let is_versioned = matches!(scope, Scope::Prefix(_));
+    if is_versioned && let Some(cached) = cache.get(request, kv.read_scope(scope, |_| ()).1) {
+        return Ok(cached);
+    }
+    let answer = read_once(kv, scope, read)?;
+    Ok(cache.share(request, is_versioned.then_some(answer.changed), answer))
 }
 
 /// Adds the headers that say how current a response is. `last_contact` is `None` if the leader has confirmed it.
@@ -159,22 +173,11 @@ fn add_freshness(
         return;
     };
     let is_leader_known = if kv.leader().is_some() { "true" } else { "false" };
-    headers.insert("x-consul-knownleader", HeaderValue::from_static(is_leader_known));
-    headers.insert("x-consul-lastcontact", (last_contact.as_millis() as u64).into());
+    headers.insert(KNOWN_LEADER, HeaderValue::from_static(is_leader_known));
+    headers.insert(LAST_CONTACT, (last_contact.as_millis() as u64).into());
 }
 
 /// Clients that have begun together should not all return at once.
 fn with_spread(wait: Duration) -> Duration {
     wait + wait / 16 * blocking::spread() / 64
-}
-
-fn with_index(Answer { status, content_type, body }: Answer, index: u64) -> Response {
-    let mut response = (status, body).into_response();
-    let headers = response.headers_mut();
-    headers.remove(header::CONTENT_TYPE);
-    if !content_type.is_empty() {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    }
-    blocking::add_index(headers, index.max(1));
-    response
 }

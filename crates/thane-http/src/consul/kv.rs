@@ -27,8 +27,10 @@ use self::flags::Flags;
 use self::indexes::Indexes;
 use self::waiting::Waiting;
 use super::blocking::{self, Answer};
+use super::cache::Cache;
 use super::fingerprint::Fingerprint;
 use crate::params::{Content, Name};
+use crate::server::size::json;
 use crate::{Api, ApiError, Params};
 
 /// Bytes of a value that clients may write, as in Consul.
@@ -58,6 +60,8 @@ fn no_locks() -> ApiError {
 pub(crate) struct Keys {
     indexes: Indexes,
     waiting: Arc<Waiting>,
+    /// The latest responses of either backend.
+    pub(super) answers: Cache<u64>,
     /// Whether the node is known to have a store.
     has_store: AtomicBool,
 }
@@ -108,15 +112,20 @@ pub(crate) enum Wanted<'a> {
 
 impl<'a> Wanted<'a> {
     pub(crate) fn read(params: &'a Params) -> Self {
-        if params.has("recurse") {
-            Self::Tree
-        } else if params.has("keys") {
+        if params.has("keys") {
             Self::Names { separator: params.get("separator").unwrap_or_default() }
+        } else if params.has("recurse") {
+            Self::Tree
         } else if params.has("raw") {
             Self::Raw
         } else {
             Self::Pair
         }
+    }
+
+    /// Returns a string that is equal for all reads with the same response.
+    pub(crate) fn identify(self, key: &str) -> String {
+        format!("{self:?} {key}")
     }
 
     pub(crate) const fn is_one_key(self) -> bool {
@@ -134,26 +143,37 @@ async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result
     // Before the first look, so that no change is missed.
     let waiting = if blocking::waits(&params)? { Some(keys.waiting.watch(&store, &key)?) } else { None };
     let known = params.get("index").and_then(|it| it.parse().ok());
+    let (request, waits) = (wanted.identify(&key), waiting.is_some());
     blocking::respond(&params, waiting, || {
         // A member that started alone is loading again when it meets other replicas.
         store.ensure_loaded().map_err(ApiError::internal)?;
-        let found = match wanted {
-            Wanted::Pair | Wanted::Raw => one(&store, &key, wanted)?,
-            Wanted::Tree => tree(&store, &key)?,
-            Wanted::Names { separator } => listed(&store, &key, separator)?,
+        // The version can lag behind a write. A watcher is woken when it catches up, but a plain read must see the write.
+        let version = if waits { keys.waiting.version(&key) } else { None };
+        let mut answer = match version.and_then(|version| keys.answers.get(&request, version)) {
+            Some(cached) => cached,
+            None => keys.answers.share(&request, version, find(&store, &key, wanted)?),
         };
-        let Found { body, hash, written } = found;
         // Some clients wait with the index of the pair instead of that of the answer.
-        let is_known = wanted.is_one_key() && known == Some(blocking::index(written, hash));
-        let changed =
-            if is_known { written } else { keys.indexes.changed(format!("{wanted:?}{key}"), hash, written) };
-        let content_type = if wanted == Wanted::Raw { TEXT } else { crate::JSON };
-        Ok(match body {
-            Some(body) => Answer::new(StatusCode::OK, content_type, body, hash, changed),
-            None => Answer::nothing(changed),
-        })
+        if !(wanted.is_one_key() && known == Some(answer.index())) {
+            answer.changed = keys.indexes.changed(request.clone(), answer.hash, answer.changed);
+        }
+        Ok(answer)
     })
     .await
+}
+
+/// Builds the response to a read. Its time is that of the latest write that it contains.
+fn find(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Answer, ApiError> {
+    let Found { body, hash, written } = match wanted {
+        Wanted::Pair | Wanted::Raw => one(store, key, wanted)?,
+        Wanted::Tree => tree(store, key)?,
+        Wanted::Names { separator } => listed(store, key, separator)?,
+    };
+    let content_type = if wanted == Wanted::Raw { TEXT } else { crate::JSON };
+    Ok(match body {
+        Some(body) => Answer::new(StatusCode::OK, content_type, body, hash, written),
+        None => Answer::nothing(written),
+    })
 }
 
 /// The contents of an answer.
@@ -224,10 +244,6 @@ fn one(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Found, ApiError> {
         _ => json(&[pair(&entry, &value, flags)])?,
     };
     Ok(Found { body: Some(body), hash, written })
-}
-
-fn json(value: &impl Serialize) -> Result<Bytes, ApiError> {
-    serde_json::to_vec(value).map(Bytes::from).map_err(ApiError::internal)
 }
 
 /// Counts what goes into an answer.

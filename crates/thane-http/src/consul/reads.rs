@@ -1,8 +1,6 @@
 //! Reads of the catalog. Clients that ask the same share one answer, until what it is about changes.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Mutex, PoisonError};
 
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
@@ -13,14 +11,12 @@ use thane::services::{Catalog, Index, Subject};
 use tokio::sync::watch;
 
 use super::blocking::{self, Answer, Changes};
+use super::cache::Cache;
 use super::filter::Filter;
 use super::filter::fields::Kind;
+use crate::server::size;
 use crate::{Api, ApiError, Params};
 
-/// Answers that are kept.
-const ANSWERS_MAX: usize = 4096;
-/// Their bytes, keys included.
-const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// Parameters that do not change what an answer has.
 const WITHOUT_EFFECT: [&str; 10] =
     ["index", "wait", "stale", "consistent", "cached", "pretty", "token", "dc", "ns", "partition"];
@@ -61,7 +57,7 @@ pub(crate) struct Found {
 impl Found {
     /// One value, with a hash of what it says.
     pub(crate) fn one(value: &impl Serialize, hash: u64) -> Result<Self, ApiError> {
-        Ok(Self { body: serde_json::to_vec(value).map_err(ApiError::internal)?.into(), hash })
+        Ok(Self { body: size::json(value)?, hash })
     }
 
     /// A list. Each element comes with a hash of what it says.
@@ -80,6 +76,7 @@ impl Found {
                 body.push(b',');
             }
             serde_json::to_writer(&mut body, &element).map_err(ApiError::internal)?;
+            size::check(body.len())?;
         }
         body.push(b']');
         Ok(Self { body: body.into(), hash })
@@ -131,10 +128,10 @@ impl Read {
             let Found { body, hash } = find(&index)?;
             drop(index);
             let answer = Answer::new(axum::http::StatusCode::OK, crate::JSON, body, hash, changed);
-            if let Some(key) = &self.key {
-                api.answers().put(key, version, &answer);
-            }
-            Ok(answer)
+            Ok(match &self.key {
+                Some(key) => api.answers().share(key, Some(version), answer),
+                None => answer,
+            })
         };
         blocking::respond(&self.params, watched, evaluate).await
     }
@@ -175,42 +172,10 @@ impl<C: Changes> Changes for Option<C> {
 
 /// Answers stay the same while these times do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Version {
+pub(crate) struct Version {
     changed: u64,
     outputs_changed: u64,
 }
 
-/// The last answers, by what was asked.
-#[derive(Debug, Default)]
-pub(crate) struct Answers(Mutex<Kept>);
-
-#[derive(Debug, Default)]
-struct Kept {
-    answers: BTreeMap<Box<str>, (Version, Answer)>,
-    bytes: usize,
-}
-
-impl Answers {
-    fn get(&self, key: &str, version: Version) -> Option<Answer> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.answers.get(key).filter(|(of, _)| *of == version).map(|(_, answer)| answer.clone())
-    }
-
-    fn put(&self, key: &str, version: Version, answer: &Answer) {
-        let size = |key: &str, answer: &Answer| key.len() + answer.body.len();
-        let bytes = size(key, answer);
-        if bytes > ANSWER_BYTES_MAX {
-            return;
-        }
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, former)) = kept.answers.remove(key) {
-            kept.bytes -= size(key, &former);
-        }
-        if kept.answers.len() >= ANSWERS_MAX || kept.bytes + bytes > ANSWER_BYTES_MAX {
-            // What is still asked for comes back at once.
-            *kept = Kept::default();
-        }
-        kept.bytes += bytes;
-        kept.answers.insert(key.into(), (version, answer.clone()));
-    }
-}
+/// The latest responses from the catalog.
+pub(crate) type Answers = Cache<Version>;

@@ -4,6 +4,8 @@ use std::fmt;
 
 use axum::http::{Method, StatusCode, Uri};
 
+use super::Refusal;
+
 /// Receives the status of a response before it is sent. It is dropped without being called if the client disconnects first.
 pub type Responded = Box<dyn FnOnce(StatusCode) + Send>;
 
@@ -11,4 +13,7 @@ pub type Responded = Box<dyn FnOnce(StatusCode) + Send>;
 pub trait Observer: fmt::Debug + Send + Sync {
     /// Notes that a request has arrived. The client is not authenticated yet, so the URI can be anything.
     fn begin(&self, method: &Method, uri: &Uri) -> Responded;
+
+    /// Notes that the server has closed a connection to enforce a limit.
+    fn refused(&self, _refusal: Refusal) {}
 }

@@ -1,4 +1,4 @@
-//! The steps that every request goes through: the guard, common parameters, routing, indentation and compression.
+//! The steps that every request goes through: the guard, common parameters, routing, the size limit and encoding.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -7,25 +7,26 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
+use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tower_service::Service;
 
-use super::{Observer, compression};
+use super::encoding::Encoding;
+use super::redirect::Redirect;
+use super::{Observer, size};
 use crate::consul::CommonParams;
-use crate::{Api, JSON, Params, openapi};
+use crate::{Api, Params, openapi};
 
-/// Methods in the order in which `Allow` has them.
+/// Methods in the order in which `Allow` lists them.
 const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "PATCH"];
-/// Longer answers are not indented.
-const PRETTY_BYTES_MAX: usize = 16 << 20;
 
 /// Routes behind the guard of an [`Api`]. Clones are cheap.
 #[derive(Debug, Clone)]
 pub struct Site(Arc<(Api, Router)>, Option<Arc<dyn Observer>>);
 
 impl Api {
-    /// Puts routes behind the guard: those of [`Api::router`], and the program's own.
+    /// Puts routes behind the guard: those of [`Api::router`] and the application's own.
     pub fn guard(&self, routes: Router) -> Site {
         Site(Arc::new((self.clone(), routes)), None)
     }
@@ -44,24 +45,36 @@ impl Site {
 
     /// Responds to a request. The local address of its connection does not affect the response.
     pub async fn answer(&self, request: Request, _local: SocketAddr) -> Response {
-        let (api, routes) = &*self.0;
-        let (mut parts, body) = request.into_parts();
-        if let Err(refused) = api.admit(&parts) {
+        self.respond(request).await
+    }
+
+    pub(super) async fn respond(&self, request: Request) -> Response {
+        let (parts, body) = request.into_parts();
+        if let Err(refused) = self.0.0.admit(&parts) {
             return refused.into_response();
         }
+        match Redirect::of(&parts) {
+            None => self.route(parts, body).await,
+            Some(redirect) => {
+                Box::pin(redirect.unless_found(parts, body, |parts, body| self.route(parts, body))).await
+            }
+        }
+    }
+
+    async fn route(&self, mut parts: Parts, body: Body) -> Response {
+        let (api, routes) = &*self.0;
         let method = parts.method.clone();
-        let is_compressed = compression::is_accepted(&parts.headers);
         let is_api = parts.uri.path().starts_with("/v1/");
         let params = Params::parse(parts.uri.query().filter(|_| is_api).unwrap_or_default());
         let common = match CommonParams::read(api, parts.uri.path(), &params) {
             Ok(common) => common,
             Err(refused) => return refused.into_response(),
         };
-        let is_pretty = params.has("pretty");
+        let encoding = Encoding::read(&parts.headers, &params);
         // A blocking query can wait for minutes.
         drop(params);
         if is_api && method == Method::HEAD {
-            // No route has this method, so the answer says which ones there are. axum would answer HEAD like GET.
+            // No route has this method, so the response lists the allowed ones. axum would treat HEAD like GET.
             parts.method = Method::TRACE;
         }
         if parts.uri.path() == openapi::PATH {
@@ -76,14 +89,15 @@ impl Site {
             response = wrong_method(&method, &response);
         }
         common.add_headers(&mut response);
-        if is_pretty {
-            response = indent(response).await;
+        let length = response.body().size_hint().exact().unwrap_or_default();
+        match size::check(usize::try_from(length).unwrap_or(usize::MAX)) {
+            Ok(()) => encoding.apply(response).await,
+            Err(too_large) => too_large.into_response(),
         }
-        if is_compressed { compression::compress(response).await } else { response }
     }
 }
 
-/// The answer to a method that a path does not have, in the words of Consul.
+/// Consul's response to a method that a path does not support.
 fn wrong_method(method: &Method, response: &Response) -> Response {
     let allowed = response.headers().get(header::ALLOW).and_then(|it| it.to_str().ok()).unwrap_or_default();
     let methods = METHODS.into_iter().filter(|it| allowed.split(',').any(|allowed| allowed == *it));
@@ -94,19 +108,4 @@ fn wrong_method(method: &Method, response: &Response) -> Response {
     } else {
         (StatusCode::METHOD_NOT_ALLOWED, allow, format!("method {method} not allowed")).into_response()
     }
-}
-
-async fn indent(response: Response) -> Response {
-    let is_json = response.headers().get(header::CONTENT_TYPE).is_some_and(|it| it == JSON);
-    let length = response.body().size_hint().exact().and_then(|it| usize::try_from(it).ok());
-    if !is_json || length.is_none_or(|it| it > PRETTY_BYTES_MAX) {
-        return response;
-    }
-    let (mut parts, body) = response.into_parts();
-    let body = axum::body::to_bytes(body, PRETTY_BYTES_MAX).await.unwrap_or_default();
-    let value = serde_json::from_slice::<serde_json::Value>(&body).ok();
-    let pretty = value.and_then(|it| serde_json::to_string_pretty(&it).ok());
-    parts.headers.remove(header::CONTENT_LENGTH);
-    parts.extensions.remove::<compression::Compressed>();
-    Response::from_parts(parts, pretty.map_or_else(|| Body::from(body), |it| Body::from(it + "\n")))
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use thane::consistent::{ConsistentStore, IdenticalCas, Pair, Scope, SessionId, Step, Why, limits};
 
-use super::{Answer, keys_of, respond, undecided};
+use super::{Payload, keys_of, respond, undecided};
 use crate::consul::blocking;
 use crate::consul::kv::{self, ANSWER_BYTES_MAX, TEXT, Wanted};
 use crate::params::{Content, Name};
@@ -57,32 +57,30 @@ async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result
         return Err(ApiError::bad_request("Missing key name"));
     }
     let scope = if wanted.is_one_key() { Scope::Key(key.clone()) } else { Scope::Prefix(key.clone()) };
-    respond(&api, &params, scope, |store| match wanted {
+    respond(&api, &params, scope, Some(&wanted.identify(&key)), |store| match wanted {
         Wanted::Pair => match store.get(&key) {
-            Some(pair) => Answer::json(&[PairDocument::of(pair)]),
-            None => Ok(Answer::nothing()),
+            Some(pair) => Payload::json(&[PairDocument::of(pair)]),
+            None => Ok(Payload::nothing()),
         },
-        Wanted::Raw => Ok(store.get(&key).map_or_else(Answer::nothing, |pair| Answer {
-            status: StatusCode::OK,
-            content_type: TEXT,
-            body: pair.value.clone(),
-        })),
+        Wanted::Raw => Ok(store
+            .get(&key)
+            .map_or_else(Payload::nothing, |pair| Payload::new(StatusCode::OK, TEXT, pair.value.clone()))),
         Wanted::Tree => tree(store, &key),
         Wanted::Names { separator } => {
             let names = kv::names(store.list(&key, None).map(|it| &*it.key), &key, separator);
-            if names.is_empty() { Ok(Answer::nothing()) } else { Answer::json(&names) }
+            if names.is_empty() { Ok(Payload::nothing()) } else { Payload::json(&names) }
         }
     })
     .await
 }
 
-fn tree(store: &ConsistentStore, prefix: &str) -> Result<Answer, ApiError> {
+fn tree(store: &ConsistentStore, prefix: &str) -> Result<Payload, ApiError> {
     let pairs = || store.list(prefix, None);
     if pairs().map(|it| it.key.len() + it.value.len()).sum::<usize>() > ANSWER_BYTES_MAX {
         return Err(kv::too_many());
     }
     let pairs: Vec<_> = pairs().map(PairDocument::of).collect();
-    if pairs.is_empty() { Ok(Answer::nothing()) } else { Answer::json(&pairs) }
+    if pairs.is_empty() { Ok(Payload::nothing()) } else { Payload::json(&pairs) }
 }
 
 /// A condition of a write.

@@ -15,7 +15,7 @@ use thane_config::duration;
 
 use self::checks::failed_check;
 pub(super) use self::checks::watch_checks;
-use super::{Answer, keys_of, respond, undecided};
+use super::{Payload, keys_of, respond, undecided};
 use crate::consul::blocking::{self, parse_duration};
 use crate::params::{Content, Name};
 use crate::{Api, ApiError, Params};
@@ -241,9 +241,9 @@ async fn sessions(
     params: &Params,
     is_meant: impl Fn(SessionId, &Session) -> bool + Send + Sync,
 ) -> Result<Response, ApiError> {
-    respond(api, params, Scope::Sessions, |store| {
+    respond(api, params, Scope::Sessions, None, |store| {
         let found = store.sessions().filter(|(id, session)| is_meant(*id, session));
-        Answer::json(&found.map(SessionDocument::of).collect::<Vec<_>>())
+        Payload::json(&found.map(SessionDocument::of).collect::<Vec<_>>())
     })
     .await
 }

@@ -155,3 +155,12 @@ async fn writing_the_same_value_wakes_no_blocking_query() {
         assert_eq!(agent.get(&format!("/v1/kv/{query}")).await.index(), index, "{query}");
     }
 }
+
+#[tokio::test]
+async fn keys_takes_precedence_over_recurse() {
+    let agent = Agent::start().await;
+    set(&agent, "/v1/kv/app/color", "blue").await;
+    set(&agent, "/v1/kv/motd", "hello").await;
+    let names = agent.get("/v1/kv/?recurse=True&keys=True&separator=%2F").await.json();
+    assert_eq!(names, json!(["app/", "motd"]));
+}

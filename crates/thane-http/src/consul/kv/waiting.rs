@@ -15,8 +15,10 @@ pub(super) struct Waiting(Mutex<Places>);
 
 #[derive(Debug, Default)]
 struct Places {
-    /// How often keys with a prefix may have changed.
+    /// The version of each watched prefix.
     prefixes: BTreeMap<String, watch::Sender<u64>>,
+    /// The number of changes so far. Versions come from it, so a prefix that is watched again never reuses a version for other contents.
+    changes: u64,
     is_followed: bool,
 }
 
@@ -29,8 +31,15 @@ impl Waiting {
             tokio::spawn(follow(Arc::downgrade(self), changes));
             places.is_followed = true;
         }
-        let changes = places.prefixes.entry(prefix.to_owned()).or_default().subscribe();
+        let version = places.changes;
+        let changes = places.prefixes.entry(prefix.to_owned()).or_insert_with(|| watch::Sender::new(version));
+        let changes = changes.subscribe();
         Ok(Place { changes, prefix: prefix.to_owned(), waiting: Arc::clone(self), store: store.clone() })
+    }
+
+    /// Returns the version of a watched prefix. It changes shortly after any key with that prefix does.
+    pub(super) fn version(&self, prefix: &str) -> Option<u64> {
+        self.lock().prefixes.get(prefix).map(|changes| *changes.borrow())
     }
 
     fn lock(&self) -> MutexGuard<'_, Places> {
@@ -38,19 +47,24 @@ impl Waiting {
     }
 
     fn changed(&self, key: &str) {
-        let places = self.lock();
+        let mut places = self.lock();
+        places.changes += 1;
         if places.prefixes.is_empty() {
             return;
         }
         let key = flags::owner(key);
         let ends = (0..=key.len()).filter(|end| key.is_char_boundary(*end));
         for changes in ends.filter_map(|end| places.prefixes.get(&key[..end])) {
-            changes.send_modify(|count| *count += 1);
+            changes.send_replace(places.changes);
         }
     }
 
     fn all_changed(&self) {
-        self.lock().prefixes.values().for_each(|changes| changes.send_modify(|count| *count += 1));
+        let mut places = self.lock();
+        places.changes += 1;
+        for changes in places.prefixes.values() {
+            changes.send_replace(places.changes);
+        }
     }
 }
 

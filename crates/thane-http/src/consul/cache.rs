@@ -1,0 +1,97 @@
+//! Recent responses, so that clients with the same request share one body and the work of building it.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::blocking::Answer;
+
+/// Maximum number of cached responses.
+const ENTRIES_MAX: usize = 4096;
+/// Maximum total size of the cached requests and bodies. A single larger response is cached alone, because it needs sharing the most.
+const BYTES_MAX: usize = 32 << 20;
+/// Minimum size of a body that is cached only to save memory.
+const SHARED_BYTES_MIN: usize = 16 << 10;
+
+/// The latest response to each request, with the version `V` of the data that it was built from.
+#[derive(Debug)]
+pub(crate) struct Cache<V>(Mutex<Entries<V>>);
+
+#[derive(Debug)]
+struct Entries<V> {
+    by_request: BTreeMap<Box<str>, (Option<V>, Answer)>,
+    bytes: usize,
+}
+
+impl<V> Default for Cache<V> {
+    fn default() -> Self {
+        Self(Mutex::new(Entries { by_request: BTreeMap::new(), bytes: 0 }))
+    }
+}
+
+impl<V: Copy + PartialEq> Cache<V> {
+    fn lock(&self) -> MutexGuard<'_, Entries<V>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn get(&self, request: &str, version: V) -> Option<Answer> {
+        let entries = self.lock();
+        let (cached, answer) = entries.by_request.get(request)?;
+        (*cached == Some(version)).then(|| answer.clone())
+    }
+
+    /// Stores a response, whose version may be unknown. If the cached body is identical, the result uses that body instead of its own.
+    pub(crate) fn share(&self, request: &str, mut version: Option<V>, mut answer: Answer) -> Answer {
+        if version.is_none() && answer.payload.size() < SHARED_BYTES_MIN {
+            return answer;
+        }
+        let size = |answer: &Answer| request.len() + answer.payload.size();
+        let mut entries = self.lock();
+        if let Some((former_version, former)) = entries.by_request.remove(request) {
+            entries.bytes -= size(&former);
+            if former.payload == answer.payload {
+                answer.payload = former.payload;
+                version = version.or(former_version);
+            }
+        }
+        if entries.by_request.len() >= ENTRIES_MAX || entries.bytes + size(&answer) > BYTES_MAX {
+            // Responses that are still in demand are cached again by their next request.
+            entries.by_request.clear();
+            entries.bytes = 0;
+        }
+        entries.bytes += size(&answer);
+        entries.by_request.insert(request.into(), (version, answer.clone()));
+        answer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::StatusCode;
+
+    use super::*;
+
+    fn answer(bytes: usize) -> Answer {
+        Answer::new(StatusCode::OK, crate::JSON, vec![0; bytes].into(), 0, 0)
+    }
+
+    #[test]
+    fn a_version_only_finds_its_own_body() {
+        let cache = Cache::default();
+        cache.share("a", Some(1), answer(SHARED_BYTES_MIN));
+        assert!(cache.get("a", 1).is_some() && cache.get("a", 2).is_none() && cache.get("b", 1).is_none());
+        cache.share("a", None, answer(SHARED_BYTES_MIN));
+        assert!(cache.get("a", 1).is_some(), "the body is the same");
+        cache.share("a", None, answer(SHARED_BYTES_MIN + 1));
+        assert!(cache.get("a", 1).is_none());
+    }
+
+    #[test]
+    fn an_oversized_response_is_only_cached_alone() {
+        let cache = Cache::default();
+        cache.share("small", Some(1), answer(SHARED_BYTES_MIN));
+        cache.share("large", Some(1), answer(BYTES_MAX));
+        assert!(cache.get("large", 1).is_some() && cache.get("small", 1).is_none());
+        cache.share("small", Some(1), answer(SHARED_BYTES_MIN));
+        assert!(cache.get("large", 1).is_none() && cache.get("small", 1).is_some());
+    }
+}

@@ -1,0 +1,99 @@
+//! The progress of the current request on a connection, which hyper does not expose.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use axum::body::{Body, HttpBody};
+use axum::http::{Method, Request, Response, header};
+use bytes::Bytes;
+use hyper::body::{Frame, SizeHint};
+
+use crate::Params;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Phase {
+    /// Every response has been written to the socket.
+    #[default]
+    Idle,
+    /// A handler is running.
+    Handling,
+    /// A handler is waiting to change something, for example to acquire a lock. It must not outlive its client.
+    WaitingToWrite,
+    /// hyper is reading a response body.
+    Sending,
+    /// hyper is reading an event stream, which may never end.
+    Streaming,
+    /// The rest of the response is in hyper's buffer.
+    Flushing,
+}
+
+/// The phase of one connection. The service advances it, and the [`Connection`](super::connection::Connection) acts on it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Exchange(Arc<Mutex<Phase>>);
+
+impl Exchange {
+    fn lock(&self) -> MutexGuard<'_, Phase> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        *self.lock()
+    }
+
+    pub(super) fn begin<B>(&self, request: &Request<B>) {
+        let waits_to_write = request.method() != Method::GET
+            && request.uri().query().is_some_and(|query| Params::parse(query).has("wait"));
+        *self.lock() = if waits_to_write { Phase::WaitingToWrite } else { Phase::Handling };
+    }
+
+    pub(super) fn respond(&self, response: Response<Body>) -> Response<Outgoing> {
+        let is_stream = response.body().size_hint().exact().is_none()
+            && response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
+        *self.lock() = if is_stream { Phase::Streaming } else { Phase::Sending };
+        response.map(|body| Outgoing { body, exchange: self.clone() })
+    }
+
+    /// Notes that hyper's buffer is empty, and returns whether that has completed a response.
+    pub(super) fn flushed(&self) -> bool {
+        let mut phase = self.lock();
+        let is_complete = *phase == Phase::Flushing;
+        if is_complete {
+            *phase = Phase::Idle;
+        }
+        is_complete
+    }
+}
+
+/// A response body that reports when hyper is done with it.
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    body: Body,
+    exchange: Exchange,
+}
+
+impl HttpBody for Outgoing {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for Outgoing {
+    fn drop(&mut self) {
+        *self.exchange.lock() = Phase::Flushing;
+    }
+}

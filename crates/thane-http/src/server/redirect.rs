@@ -1,0 +1,108 @@
+//! Redirects from paths with `//`, `.` or `..`, which templates produce when they join a prefix and a name.
+//!
+//! Go's router always redirects such a path. Here, keys and IDs may contain these sequences, so the path is taken literally first, and the
+//! redirect replaces a 404.
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+
+/// Routes that return an empty list instead of a 404 for an unknown name.
+const NEVER_NOT_FOUND: [&str; 2] = ["/v1/catalog/", "/v1/health/"];
+
+/// A redirect to the canonical form of a path in Consul's API.
+#[derive(Debug)]
+pub(super) struct Redirect {
+    status: StatusCode,
+    location: String,
+}
+
+impl Redirect {
+    /// Returns `None` if the path is canonical already.
+    pub(super) fn of(request: &Parts) -> Option<Self> {
+        let mut location = canonical(request.uri.path())?;
+        if !location.starts_with("/v1/") || location.starts_with("/v1/thane/") {
+            return None;
+        }
+        location.extend(request.uri.query().into_iter().flat_map(|query| ["?", query]));
+        // Differs from Consul: after its 301, Go's client repeats a write as a GET, and the write is silently lost.
+        let status = if request.method == Method::GET {
+            StatusCode::MOVED_PERMANENTLY
+        } else {
+            StatusCode::PERMANENT_REDIRECT
+        };
+        Some(Self { status, location })
+    }
+
+    /// Sends the request to `route`, and redirects it if its path names nothing.
+    pub(super) async fn unless_found<F: Future<Output = Response>>(
+        self,
+        request: Parts,
+        body: Body,
+        route: impl Fn(Parts, Body) -> F,
+    ) -> Response {
+        let is_missing = request.method == Method::GET
+            && (NEVER_NOT_FOUND.iter().any(|prefix| self.location.starts_with(prefix))
+                || match without_blocking(&request) {
+                    Some(lookup) => route(lookup, Body::empty()).await.status() == StatusCode::NOT_FOUND,
+                    None => false,
+                });
+        if !is_missing {
+            let response = route(request, body).await;
+            if response.status() != StatusCode::NOT_FOUND {
+                return response;
+            }
+        }
+        (self.status, [(header::LOCATION, self.location)]).into_response()
+    }
+}
+
+/// Turns a blocking query into a plain read, so that it does not wait for a key that only exists under the canonical path.
+fn without_blocking(request: &Parts) -> Option<Parts> {
+    let blocks = |pair: &&str| pair.starts_with("index=") || pair.starts_with("hash=");
+    let (blocking, others): (Vec<_>, Vec<_>) = request.uri.query()?.split('&').partition(blocks);
+    if blocking.is_empty() {
+        return None;
+    }
+    let lookup = Request::get(format!("{}?{}", request.uri.path(), others.join("&"))).body(());
+    Some(lookup.ok()?.into_parts().0)
+}
+
+/// Cleans a path like `cleanPath` in Go's `net/http`. Returns `None` if that changes nothing.
+fn canonical(path: &str) -> Option<String> {
+    if !path.as_bytes().windows(2).any(|pair| matches!(pair, b"//" | b"/.")) {
+        return None;
+    }
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => _ = segments.pop(),
+            name => segments.push(name),
+        }
+    }
+    segments.extend(path.ends_with('/').then_some(""));
+    Some(format!("/{}", segments.join("/"))).filter(|cleaned| cleaned != path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_cleaned_as_in_go() {
+        for (path, expected) in [
+            ("/v1/kv/a/b/", None),
+            ("/v1/kv/.hidden/..a", None),
+            ("/v1/kv/a%2F%2Fb", None),
+            ("/v1/kv/a//b", Some("/v1/kv/a/b")),
+            ("//v1/kv/a///", Some("/v1/kv/a/")),
+            ("/v1/kv/./a/b/../c/.", Some("/v1/kv/a/c")),
+            ("/../..//", Some("/")),
+        ] {
+            assert_eq!(canonical(path).as_deref(), expected, "{path}");
+        }
+    }
+}
