@@ -11,6 +11,7 @@
 mod address;
 mod banner;
 mod config;
+mod file_limit;
 pub(crate) mod home;
 pub(crate) mod host;
 mod keyring_file;

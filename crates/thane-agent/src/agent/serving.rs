@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use thane_dns::Server as DnsServer;
-use thane_http::{Api, KeysFrom, Limits, Tls};
+use thane_http::{Api, KeysFrom, Tls};
 use thane_services::Registry;
 use thane_services::definition::Definitions;
 use tokio::net::TcpListener;
@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::config::Layer;
+use super::file_limit::FileLimit;
 use super::settings::Settings;
 use crate::api::{Agent, Backend, doctor};
 use crate::hostport;
@@ -126,6 +127,7 @@ impl Serving {
         settings: &Settings,
         agent: &Arc<Agent>,
         backend: &Arc<Backend>,
+        files: FileLimit,
     ) -> Result<Self, String> {
         let (serving, token) = (&settings.serving, settings.rpc_auth.as_deref());
         let mut servers = JoinSet::new();
@@ -205,7 +207,7 @@ impl Serving {
             servers.spawn(async move {
                 // Until then, connections wait in the socket.
                 catalog.compared(patience).await;
-                thane_http::serve(listener, site, Limits::default(), tls).await;
+                thane_http::serve(listener, site, files.http_limits(), tls).await;
             });
         }
         Ok(Self { _servers: servers, _dns: dns, _for_cells: for_cells })

@@ -12,6 +12,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tracing::{info, warn};
 
 use super::banner::{self, Row};
+use super::file_limit::FileLimit;
 use super::serving::Serving;
 use super::settings::{Place, Settings};
 use super::{host, keyring_file};
@@ -75,6 +76,7 @@ pub(super) async fn start(
     place: &Place,
 ) -> Result<Running, String> {
     console.output("Starting Serf agent...");
+    let files = FileLimit::raise();
     let protocol = checked_protocol(settings.protocol);
     let (tags, tags_claim) =
         set_up(settings).map_err(|reason| format!("Failed to setup the Serf agent: {reason}"))?;
@@ -106,9 +108,9 @@ pub(super) async fn start(
     };
     let backend = Arc::new(Backend::new(Arc::clone(&agent)));
     let listening = match listening {
-        Ok((discovery, server)) => {
-            Serving::start(settings, &agent, &backend).await.map(|serving| (discovery, server, serving))
-        }
+        Ok((discovery, server)) => Serving::start(settings, &agent, &backend, files)
+            .await
+            .map(|serving| (discovery, server, serving)),
         Err(reason) => Err(reason),
     };
     let (discovery, server, serving) = match listening {
