@@ -36,15 +36,12 @@ mod watches;
 mod write;
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::wire::{self, wire};
 
 use self::command::KvCommand;
 use self::contents::Contents;
 pub use self::entry::{Entry, Value};
-use self::freshness::PeerState;
 use self::identity::Identity;
 pub(crate) use self::messages::Digests;
 use self::replica::Replica;
@@ -56,6 +53,8 @@ use crate::command::execute_encoded;
 use crate::event::Event;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::output::StreamId;
+pub use crate::replication::expect_join;
+use crate::replication::{PeerState, handle_expect_join};
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 18;
@@ -69,22 +68,6 @@ mod timer {
     pub(super) const END: u64 = crate::replication::timer::OWN;
     pub(super) const IDENTITY: u64 = END + 1;
     pub(super) const FRESHNESS: u64 = END + 2;
-}
-
-/// Commands of the driver. They are numbered apart from [`KvCommand`], which is a closed set.
-#[derive(Debug)]
-enum DriverCommand {
-    ExpectJoin { patience_ms: u64 },
-}
-
-wire! {
-    enum DriverCommand { 64 ExpectJoin { patience_ms } }
-}
-
-/// Encodes the command which announces that the application is about to join a cluster. The store is loading until
-/// that join has ended or `patience` has passed, as if the node had seeds.
-pub fn expect_join(patience: Duration) -> Bytes {
-    wire::encode(&DriverCommand::ExpectJoin { patience_ms: contents::milliseconds(patience) }).into()
 }
 
 /// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
@@ -204,10 +187,7 @@ impl Layer for Kv {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        if let Ok(DriverCommand::ExpectJoin { patience_ms }) = wire::decode(&Bytes::copy_from_slice(command))
-        {
-            let deadline = cx.now() + Duration::from_millis(patience_ms);
-            cx.cx.search.seeds.begin(deadline);
+        if handle_expect_join(cx, command) {
             return Ok(Bytes::new());
         }
         execute_encoded::<KvCommand>(self, cx, command)
@@ -219,20 +199,15 @@ impl Layer for Kv {
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
-        match event {
-            Event::Joined(_) => {
-                self.replica.members_joined(cx);
-                self.replica.review_arrival(cx);
-            }
-            Event::Updated(_) => self.replica.review_arrival(cx),
-            Event::Left(_) => self.replica.review_departure(cx),
-            _ => self.replica.review_freshness(cx),
+        if matches!(event, Event::Joined(_)) {
+            self.replica.members_joined(cx);
         }
+        self.replica.judge.member_changed(cx, self.replica.judged(), event);
         self.view.freshness.set(self.replica.judge.verdict());
     }
 
     fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
-        self.replica.review_freshness(cx);
+        self.replica.judge.review(cx, self.replica.judged());
         self.view.freshness.set(self.replica.judge.verdict());
     }
 

@@ -8,6 +8,7 @@
 //! * Changes travel by gossip until a [rule](crate::stop) ends it. Long records are fetched (`replica`). Anti-entropy repairs what gossip
 //!   lost (`anti_entropy`).
 //! * With storage, the own records survive restarts (`persistence`). Those of others are copied anew.
+//! * A replica knows whether it is loading, current or stale (`freshness`).
 //! * Each member forgets by itself the records of those that have left, or that failed long ago.
 //!
 //! Applications write with [commands](command), and read through a [`View`].
@@ -16,6 +17,7 @@ mod anti_entropy;
 pub mod command;
 mod contents;
 mod execute;
+mod freshness;
 #[cfg(test)]
 mod golden;
 pub mod limits;
@@ -33,12 +35,14 @@ use bytes::Bytes;
 
 use self::command::ServicesCommand;
 use self::contents::Contents;
+use self::freshness::CATALOG;
 use self::replica::Replica;
 pub use self::view::{Change, View};
 use crate::command::execute_encoded;
 use crate::event::Event;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::output::StreamId;
+use crate::replication::handle_expect_join;
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 19;
@@ -56,6 +60,7 @@ mod timer {
     pub(super) const REFUTE: u64 = OWN + 2;
     pub(super) const JOINED: u64 = OWN + 3;
     pub(super) const BEGIN: u64 = OWN + 4;
+    pub(super) const FRESHNESS: u64 = OWN + 5;
 }
 
 /// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
@@ -120,8 +125,11 @@ impl Services {
     ) -> R {
         let contents = &mut self.view.change();
         self.replica.begin_life(cx, contents);
+        self.replica.judge.has_own_data = !contents.own.is_empty();
         let result = run(&mut self.replica, cx, contents);
         self.replica.persistence.flush(cx, contents);
+        self.replica.judge.review_comparisons(cx, CATALOG);
+        self.view.publish(contents, self.replica.judge.verdict());
         result
     }
 }
@@ -148,11 +156,15 @@ impl Layer for Services {
             timer::REFUTE => replica.renew(cx, contents),
             timer::JOINED => replica.meet_newcomers(cx, contents),
             timer::COMPARE => replica.compare(cx, contents),
+            timer::FRESHNESS => replica.freshness_round(cx, contents),
             _ => {}
         });
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        if handle_expect_join(cx, command) {
+            return Ok(Bytes::new());
+        }
         execute_encoded::<ServicesCommand>(self, cx, command)
     }
 
@@ -161,7 +173,9 @@ impl Layer for Services {
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
+        self.replica.judge.member_changed(cx, CATALOG, event);
         if !self.replica.is_alive() {
+            self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
             // The records of an earlier process may still be restored. The first life begins with all members.
             _ = cx.set_timer(timer::BEGIN, BEGIN_AFTER);
             return;
@@ -181,6 +195,11 @@ impl Layer for Services {
             Event::Left(change) | Event::Reaped(change) => contents.member_gone(&change.member.name),
             _ => {}
         });
+    }
+
+    fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
+        self.replica.judge.review(cx, CATALOG);
+        self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
     }
 
     fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {

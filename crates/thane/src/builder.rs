@@ -223,9 +223,9 @@ impl Builder {
         self
     }
 
-    /// Announces that the application is about to call [`Node::join`] instead of using [`Builder::seeds`]. The store then
-    /// reports [`Freshness::Loading`](crate::Freshness::Loading) from the start, rather than claiming to be current and
-    /// empty. If the join fails or has not ended within `patience`, the store is stale until it reaches another member.
+    /// Announces that the application is about to call [`Node::join`] instead of using [`Builder::seeds`]. The store and the
+    /// catalog then report [`Freshness::Loading`](crate::Freshness::Loading) from the start, rather than claiming to be current
+    /// and empty. If the join fails or has not ended within `patience`, they are stale until the node reaches another member.
     pub fn expect_join(mut self, patience: Duration) -> Self {
         self.layers.join_patience = Some(patience);
         self

@@ -159,7 +159,7 @@ pub(crate) fn start(
     let (services_kept, services_durable) = watch::channel(OnDisk::default());
     let desk: Arc<Desk> = Arc::default();
     let (shared_kept, shared_durable) = watch::channel(OnDisk::default());
-    let catalog = Catalog::new(services.clone());
+    let catalog = Catalog::new(services.clone(), start);
     let node = Node::new(Inner {
         name: core.config().name.clone(),
         local_addr: sockets.addr,

@@ -41,21 +41,16 @@ pub use thane_core::kv::{Entry, Kind, Update, Value, limits};
 use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::driver::Told;
+use crate::loading;
+pub use crate::loading::LOADING_WAIT_MAX;
 use crate::node::Node;
 use crate::topics::now;
 use crate::{Error, Freshness};
 
 /// How long a write waits for a disk that does not answer.
 const DISK_MAX: Duration = Duration::from_secs(10);
-
-/// Maximum time that [`Kv::loaded`] waits. Consul holds a request equally long while it has no leader.
-pub const LOADING_WAIT_MAX: Duration = Duration::from_secs(7);
-/// The first and the longest interval at which it checks.
-const LOADING_CHECK_MIN: Duration = Duration::from_millis(1);
-const LOADING_CHECK_MAX: Duration = Duration::from_millis(50);
 
 /// What the handles of a node share to reach its store.
 #[derive(Debug, Clone)]
@@ -139,16 +134,7 @@ impl Kv {
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the node has stopped.
     pub async fn loaded(&self) -> Result<(), Error> {
-        let (mut deadline, mut pause) = (None, LOADING_CHECK_MIN);
-        while !self.freshness().is_loaded() {
-            let now = Instant::now();
-            if now >= *deadline.get_or_insert(now + LOADING_WAIT_MAX) {
-                return Err(self.still_loading());
-            }
-            self.node.pause_until(now + pause).await.ok_or(CommandError::Stopped)?;
-            pause = (pause * 2).min(LOADING_CHECK_MAX);
-        }
-        Ok(())
+        loading::wait(LOADING_WAIT_MAX, || self.ensure_loaded(), |until| self.node.pause_until(until)).await
     }
 
     /// Like [`Kv::loaded`], but does not wait.

@@ -104,6 +104,7 @@ mod keys;
 mod killed;
 pub mod kv;
 pub mod layer;
+mod loading;
 mod log;
 mod member_filter;
 mod node;

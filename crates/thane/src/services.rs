@@ -9,6 +9,8 @@
 //! let services = node.services();
 //! let web = Service { id: "web-1".into(), name: "web".into(), port: 8080, ..Service::default() };
 //! services.register(web, &[]).await?;
+//! // After a start, the catalog first has to be copied from another member.
+//! services.loaded().await?;
 //! let catalog = services.catalog().read();
 //! let found: Vec<_> = catalog.service("web").filter(|it| it.health() == Health::Passing).collect();
 //! assert_eq!((found[0].address(), found[0].service.port), ("127.0.0.1", 8080));
@@ -35,8 +37,10 @@ use tokio::sync::watch;
 
 pub use self::catalog::{Catalog, Index, Instance, InstanceEvent, MEMBER_CHECK, Subject};
 pub use self::record::{Check, Health, NodeRecord, Record, RecordId, Service, ServiceAddress, Weights};
+use crate::Error;
 use crate::driver::Told;
 use crate::kv::{WriteError, wait_for_disk};
+use crate::loading::{self, LOADING_WAIT_MAX};
 use crate::node::Node;
 
 /// Bytes of an output that travel with its check. A longer one is a record of its own, so that it does not hold up the state.
@@ -80,6 +84,15 @@ impl Services {
     /// All services of the cluster.
     pub fn catalog(&self) -> &Catalog {
         &self.node.inner.directory.catalog
+    }
+
+    /// Waits until the catalog is no longer [loading](Catalog::freshness), for at most [`LOADING_WAIT_MAX`].
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the node has stopped.
+    pub async fn loaded(&self) -> Result<(), Error> {
+        let ensure_loaded = || self.catalog().ensure_loaded();
+        loading::wait(LOADING_WAIT_MAX, ensure_loaded, |until| self.node.pause_until(until)).await
     }
 
     /// Registers a service of this member, or replaces the one with the same ID. `private` is kept on this member's disk beside it.

@@ -157,9 +157,10 @@ pub(crate) fn begin(
             tell(KvCommand::Keep)?;
         }
     }
-    let store =
-        if has_kv { Some(kv::NUMBER) } else { core.config().cell.as_ref().map(|_| kv::SHARED_NUMBER) };
-    if let (Some(layer), Some(patience)) = (store, layers.join_patience) {
+    let has_cell = core.config().cell.is_some();
+    let replicas = [(has_kv, kv::NUMBER), (has_cell, kv::SHARED_NUMBER), (has_services, services::NUMBER)];
+    let replica = replicas.into_iter().find_map(|(is_on, layer)| is_on.then_some(layer));
+    if let (Some(layer), Some(patience)) = (replica, layers.join_patience) {
         tell(&mut core, Input::Layer { layer, command: kv::expect_join(patience) })?;
     }
     Ok(Begun { core, view, shared, services: directory, keep: layers.keep, storage })

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::contents::{Contents, hash_of};
-use super::freshness::PeerState;
 use super::hash_tree::HashRange;
 use super::limits::{FETCHES_MAX, LISTED_MAX, TURN_BYTES_MAX};
 use super::messages::{self, ChangeId, Digests, Message, Part, SHORT, WriteRef};
@@ -24,7 +23,7 @@ use crate::interval_set::IntervalSet;
 use crate::layer::{LayerContext, Talk};
 use crate::notice::{self, Level};
 use crate::output::StreamId;
-use crate::replication::AntiEntropySchedule;
+use crate::replication::{AntiEntropySchedule, PeerState};
 use crate::time::Time;
 
 /// Longer values are offered first, since the other side may have seen them.

@@ -8,7 +8,6 @@ use super::Kv;
 use super::command::{Action, Edit, KvAnswer, KvCommand, Status};
 use super::contents::{Contents, milliseconds};
 use super::entry::version;
-use super::freshness::Verdict;
 use super::limits::{COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PARTS_MAX, WRITE_COST};
 use super::messages::{Change, is_key};
 use super::replica::Replica;
@@ -18,6 +17,7 @@ use crate::Error;
 use crate::command::Command;
 use crate::digest::mix;
 use crate::layer::LayerContext;
+use crate::replication::Verdict;
 use crate::time::Time;
 
 const DAY: u64 = 86_400_000;

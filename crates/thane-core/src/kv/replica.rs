@@ -10,7 +10,6 @@ use thane_wire::wire;
 
 use super::anti_entropy::AntiEntropy;
 use super::contents::{Contents, hash_of, milliseconds};
-use super::freshness::Judge;
 use super::identity::{Identity, print_of, short};
 use super::limits::WRITERS_MAX;
 use super::messages::{self, Change, ChangeId, Digests, Message, Part};
@@ -22,7 +21,7 @@ use super::write::{Dot, TIME_MAX, Write};
 use crate::interval_set::GAPS_MAX;
 use crate::layer::{Heard, LayerContext};
 use crate::notice::{self, Level};
-use crate::replication::{Encoded, PATIENCE, Rumor, Rumors};
+use crate::replication::{Encoded, Judge, PATIENCE, Rumor, Rumors};
 use crate::stop::{self, Turn};
 use crate::time::Time;
 

@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::command::Action;
-use super::freshness::PeerState;
 use super::limits::{BYTES_MAX, KEYS_MAX, VALUE_BYTES_MAX};
 use super::limits::{SHARED_BYTES_MAX, SHARED_KEYS_MAX, SHARED_VALUE_BYTES_MAX};
 use super::messages::{Change, Digests};
@@ -20,6 +19,7 @@ use super::write::{Dot, Write};
 use super::{Kv, NUMBER, SHARED_NUMBER};
 use crate::layer::LayerContext;
 use crate::output::StreamId;
+use crate::replication::PeerState;
 
 /// Shared keys that begin so are the directory of cells. Applications may read and delete them.
 pub const DIRECTORY_PREFIX: &str = "cells/";

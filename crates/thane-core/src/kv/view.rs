@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use super::contents::Contents;
 use super::entry::Entry;
-use super::freshness::Published;
 use super::limits::WATCHES_MAX;
 use super::watches::{Changed, Wanted};
 use crate::freshness::Freshness;
+use crate::replication::Published;
 use crate::time::Time;
 
 /// Entries that are read under one lock.

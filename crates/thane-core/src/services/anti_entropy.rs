@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::contents::Contents;
+use super::freshness::CATALOG;
 use super::limits::TURN_BYTES_MAX;
 use super::messages::{self, Message, Part};
 use super::owner::{Change, Dot, Summary};
@@ -16,7 +17,7 @@ use super::replica::{Replica, send_part};
 use super::timer;
 use crate::layer::{LayerContext, Talk};
 use crate::output::StreamId;
-use crate::replication::AntiEntropySchedule;
+use crate::replication::{AntiEntropySchedule, PeerState};
 
 /// Sessions for single changes at the same time.
 const FETCHES_MAX: usize = 16;
@@ -30,6 +31,9 @@ const SOON: Duration = Duration::from_millis(20);
 const AGAIN: Duration = Duration::from_secs(1);
 /// Members that are told so at one time.
 const GREETED_MAX: usize = 3;
+/// Maximum number of sessions that do not count as caught up because the peer had records of unknown members. The member list
+/// usually follows within moments, but a member that failed before this one joined may never become known.
+const RETRIES_FOR_MEMBERS_MAX: u32 = 4;
 
 /// An owner whose records are being copied.
 #[derive(Debug)]
@@ -51,6 +55,10 @@ struct Session {
     /// Owners behind this name are still to be compared.
     later: Option<Arc<str>>,
     turns: u32,
+    /// The state that the peer reported in its first reply.
+    peer_state: Option<PeerState>,
+    /// The peer has records of a member that this node does not know.
+    has_unknown_owner: bool,
 }
 
 #[derive(Debug, Default)]
@@ -63,11 +71,18 @@ pub(super) struct AntiEntropy {
     joined: usize,
     /// How often this member still announces its own records.
     announcements: u32,
+    /// See [`RETRIES_FOR_MEMBERS_MAX`].
+    retries_for_members: u32,
 }
 
 impl AntiEntropy {
     pub(super) fn has_news(&mut self, cx: &mut LayerContext<'_>) {
         self.schedule.restart(cx);
+    }
+
+    /// Returns whether a session that compares all owners is open.
+    pub(super) fn is_comparing(&self) -> bool {
+        self.sessions.values().any(|session| session.about.is_none())
     }
 
     pub(super) fn break_off(&mut self) {
@@ -93,21 +108,34 @@ impl AntiEntropy {
     }
 }
 
-/// What a member says to compare its contents with those of another one.
-fn comparison(cx: &LayerContext<'_>, contents: &Contents, to: &str, part: &Part) -> Vec<u8> {
-    let mut message = Message::by(&cx.own_name());
-    message.push(part);
-    if let Some(owner) = contents.owner(to).filter(|owner| owner.len() > 0) {
-        message.push(&Part::Known { seen: owner.seen(), digest: owner.digest() });
-    }
-    message.into_bytes()
-}
-
 impl Replica {
     // ---- peers and schedule ----
 
-    /// Another replica has the same digest.
-    pub(super) fn is_same(&mut self, contents: &mut Contents) {
+    /// Encodes one step of a comparison with the member `to`.
+    fn comparison(&self, cx: &LayerContext<'_>, contents: &Contents, to: &str, part: &Part) -> Vec<u8> {
+        let mut message = Message::by(&cx.own_name());
+        message.push(part);
+        if let Some(owner) = contents.owner(to).filter(|owner| owner.len() > 0) {
+            message.push(&Part::Known { seen: owner.seen(), digest: owner.digest() });
+        }
+        self.report_state(&mut message);
+        message.into_bytes()
+    }
+
+    pub(super) fn send_comparison(
+        &self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        to: &str,
+        part: &Part,
+    ) {
+        // If that member has gone, the next round asks another one.
+        _ = cx.send(to, &self.comparison(cx, contents, to, part));
+    }
+
+    /// Records that `peer` has the same digest.
+    pub(super) fn is_same(&mut self, contents: &mut Contents, peer: &str, state: PeerState) {
+        self.judge.compared(peer, state);
         self.anti_entropy.schedule.matched();
         contents.compared();
     }
@@ -126,8 +154,7 @@ impl Replica {
         }
         let newcomers = std::mem::take(&mut self.anti_entropy.newcomers);
         for name in &newcomers {
-            // If it has gone, it needs nothing.
-            _ = cx.send(name, &comparison(cx, contents, name, &Part::Compare(contents.digest())));
+            self.send_comparison(cx, contents, name, &Part::Compare(contents.digest()));
         }
         if 10 * joined > others {
             // A partition has healed, or it is a young cluster.
@@ -148,10 +175,7 @@ impl Replica {
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         if self.anti_entropy.schedule.is_due(cx.now()) {
             match cx.choose(1).first() {
-                // If that member has gone, the next round asks another one.
-                Some(to) => {
-                    _ = cx.send(to, &comparison(cx, contents, to, &Part::Compare(contents.digest())));
-                }
+                Some(to) => self.send_comparison(cx, contents, to, &Part::Compare(contents.digest())),
                 None => self.anti_entropy.schedule.stop(),
             }
         }
@@ -162,12 +186,24 @@ impl Replica {
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
-        by: &str,
+        (by, state): (&str, PeerState),
         theirs: u64,
     ) {
-        if theirs == contents.digest() {
-            send_part(cx, by, &Part::Same);
-            self.is_same(contents);
+        let ours = contents.digest();
+        if theirs == ours {
+            self.is_same(contents, by, state);
+            self.judge.review_comparisons(cx, CATALOG);
+            let mut reply = Message::by(&cx.own_name());
+            reply.push(&Part::Same);
+            self.report_state(&mut reply);
+            // The peer asks again if the reply is lost.
+            _ = cx.send(by, &reply.into_bytes());
+        } else if state == PeerState::Behind {
+            // Only the side that opens a session learns that it has caught up.
+            self.send_comparison(cx, contents, by, &Part::Differ(ours));
+            if theirs != 0 {
+                self.begin(cx, contents, by, theirs, false);
+            }
         } else {
             self.begin(cx, contents, by, theirs, true);
         }
@@ -185,27 +221,29 @@ impl Replica {
         let ours = contents.digest();
         let Some(heard) = heard else {
             let is_needed = ours != 0 || !contents.is_compared();
-            return is_needed.then(|| comparison(cx, contents, "", &Part::Compare(ours)));
+            return is_needed.then(|| self.comparison(cx, contents, "", &Part::Compare(ours)));
         };
         let Ok((by, parts)) = messages::read(heard) else {
             drop_malformed(cx);
             return None;
         };
+        let state = self.peer_state(by, &parts);
         let mut reply = None;
         for part in parts {
             match part {
                 Part::Compare(theirs) if theirs == ours => {
-                    self.is_same(contents);
+                    self.is_same(contents, by, state);
                     reply = Some(Part::Same);
                 }
                 Part::Compare(_) => reply = Some(Part::Differ(ours)),
                 Part::Differ(theirs) => self.begin(cx, contents, by, theirs, true),
-                Part::Same => self.is_same(contents),
+                Part::Same => self.is_same(contents, by, state),
                 Part::Known { seen, digest } => self.check_own(cx, contents, seen, digest),
                 _ => {}
             }
         }
-        reply.map(|part| comparison(cx, contents, by, &part))
+        self.judge.review_comparisons(cx, CATALOG);
+        reply.map(|part| self.comparison(cx, contents, by, &part))
     }
 
     // ---- the side that opens a session ----
@@ -219,7 +257,7 @@ impl Replica {
         theirs: u64,
         tells: bool,
     ) {
-        if self.anti_entropy.sessions.values().any(|session| session.about.is_none()) {
+        if self.anti_entropy.is_comparing() {
             self.anti_entropy.schedule.extend(cx);
             return;
         }
@@ -246,8 +284,17 @@ impl Replica {
     ) {
         let mut message = Message::by(&cx.own_name());
         message.push(first);
-        let session =
-            Session { with: with.into(), about, theirs, copying: BTreeMap::new(), later: None, turns: 0 };
+        self.report_state(&mut message);
+        let session = Session {
+            with: with.into(),
+            about,
+            theirs,
+            copying: BTreeMap::new(),
+            later: None,
+            turns: 0,
+            peer_state: None,
+            has_unknown_owner: false,
+        };
         // If the member has gone or has too many sessions, another one is asked later.
         if let Ok(stream) = cx.open(with, &message.into_bytes()) {
             self.anti_entropy.sessions.insert(stream, session);
@@ -265,7 +312,7 @@ impl Replica {
         what: Talk<'_>,
     ) {
         match (self.anti_entropy.sessions.remove(&stream), what) {
-            (None, Talk::Said(said)) => match answer(cx, contents, said) {
+            (None, Talk::Said(said)) => match self.answer(cx, contents, said) {
                 // The other side waits for an answer, or for the end of the stream.
                 Some(answer) if cx.answer(stream, &answer).is_ok() => {}
                 _ => cx.close(stream),
@@ -299,7 +346,10 @@ impl Replica {
             drop_malformed(cx);
             return None;
         };
-        session.later = None;
+        if session.about.is_none() && session.peer_state.is_none() {
+            session.peer_state = Some(self.peer_state(&session.with, &parts));
+            self.judge.copy_began();
+        }
         let mut has_progress = false;
         for part in parts {
             match part {
@@ -313,6 +363,7 @@ impl Replica {
                     has_progress = true;
                     self.handle_summary(cx, contents, session, &owner, Summary { seen, digest, dots });
                 }
+                Part::Summary { owner, .. } => session.has_unknown_owner |= !contents.is_member(&owner),
                 Part::Record { owner, change } => {
                     let Some(copying) = session.copying.get_mut(&owner) else { continue };
                     if copying.lacking.remove(&change.dot) {
@@ -402,24 +453,52 @@ impl Replica {
     }
 
     fn finish(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, session: &Session) {
-        if !session.copying.is_empty() {
+        let state = session.peer_state.unwrap_or(PeerState::Behind);
+        if !session.copying.is_empty() || session.later.is_some() {
             self.anti_entropy.schedule.extend(cx);
         } else if session.about.is_none() {
             contents.compared();
+            let retries = &mut self.anti_entropy.retries_for_members;
+            if session.has_unknown_owner && *retries < RETRIES_FOR_MEMBERS_MAX {
+                *retries += 1;
+            } else {
+                self.judge.compared(&session.with, state);
+            }
         }
         match session.theirs {
-            Some(theirs) if theirs == contents.digest() => self.is_same(contents),
+            Some(theirs) if theirs == contents.digest() => self.is_same(contents, &session.with, state),
             Some(_) => {
-                let differs = Part::Differ(contents.digest());
-                _ = cx.send(&session.with, &comparison(cx, contents, &session.with, &differs));
+                self.judge.review_comparisons(cx, CATALOG);
+                self.send_comparison(cx, contents, &session.with, &Part::Differ(contents.digest()));
             }
             None => {}
         }
     }
+
+    // ---- the side that responds ----
+
+    /// Returns the reply to a request, or `None` to close the session.
+    fn answer(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, said: &[u8]) -> Option<Vec<u8>> {
+        let Ok((by, parts)) = messages::read(said) else {
+            drop_malformed(cx);
+            return None;
+        };
+        let state = self.peer_state(by, &parts);
+        let mut reply = Message::by(&cx.own_name());
+        for part in parts {
+            answer_part(contents, part, &mut reply);
+        }
+        // A peer that is behind needs even an empty reply: it cannot tell a closed stream from a failure.
+        if reply.is_empty() && state == PeerState::Current {
+            return None;
+        }
+        self.report_state(&mut reply);
+        Some(reply.into_bytes())
+    }
 }
 
 impl Session {
-    fn next_request(&self, own_name: &str, contents: &Contents) -> Option<Vec<u8>> {
+    fn next_request(&mut self, own_name: &str, contents: &Contents) -> Option<Vec<u8>> {
         let mut message = Message::by(own_name);
         let mut room = WANTED_MAX;
         for (owner, copying) in &self.copying {
@@ -430,8 +509,8 @@ impl Session {
             room -= dots.len();
             message.push(&Part::Want { owner: Arc::clone(owner), dots });
         }
-        if let Some(after) = self.later.as_ref().filter(|_| message.is_empty()) {
-            message.push(&Part::Groups { after: Arc::clone(after), sums: contents.sums().to_vec() });
+        if let Some(after) = self.later.take_if(|_| message.is_empty()) {
+            message.push(&Part::Groups { after, sums: contents.sums().to_vec() });
         }
         (!message.is_empty()).then(|| message.into_bytes())
     }
@@ -445,55 +524,45 @@ fn forget_lost(cx: &LayerContext<'_>, contents: &mut Contents) {
     }
 }
 
-// ---- the side that answers ----
-
 fn summary(owner: &Arc<str>, Summary { seen, digest, dots }: Summary) -> Part {
     Part::Summary { owner: Arc::clone(owner), seen, digest, dots }
 }
 
-/// Answers a request. `None`: there is nothing to say.
-fn answer(cx: &mut LayerContext<'_>, contents: &Contents, said: &[u8]) -> Option<Vec<u8>> {
-    let Ok((_, parts)) = messages::read(said) else {
-        drop_malformed(cx);
-        return None;
-    };
-    let mut reply = Message::by(&cx.own_name());
-    for part in parts {
-        match part {
-            Part::Groups { after, sums } => {
-                let mut last = after;
-                for (owner, it) in contents.differing(&sums, &last.clone()) {
-                    if reply.len() > TURN_BYTES_MAX {
-                        reply.push(&Part::Later(last));
-                        break;
-                    }
-                    reply.push(&summary(owner, it));
-                    last = Arc::clone(owner);
+/// Adds to `reply` what one part of a request asks for.
+fn answer_part(contents: &Contents, part: Part, reply: &mut Message) {
+    match part {
+        Part::Groups { after, sums } => {
+            let mut last = after;
+            for (owner, known) in contents.differing(&sums, &last.clone()) {
+                if reply.len() > TURN_BYTES_MAX {
+                    reply.push(&Part::Later(last));
+                    break;
                 }
+                reply.push(&summary(owner, known));
+                last = Arc::clone(owner);
             }
-            Part::Show(owner) => {
-                if let Some(known) = contents.owner(&owner) {
-                    reply.push(&summary(&owner, known.summary()));
-                }
-            }
-            Part::Want { owner, dots } => {
-                let Some(known) = contents.owner(&owner) else { continue };
-                let changes = known.changes(&dots);
-                if changes.len() < dots.len() {
-                    // Some have been replaced since.
-                    reply.push(&summary(&owner, known.summary()));
-                }
-                for change in changes {
-                    if reply.len() > TURN_BYTES_MAX {
-                        break;
-                    }
-                    reply.push(&Part::Record { owner: Arc::clone(&owner), change });
-                }
-            }
-            _ => {}
         }
+        Part::Show(owner) => {
+            if let Some(known) = contents.owner(&owner) {
+                reply.push(&summary(&owner, known.summary()));
+            }
+        }
+        Part::Want { owner, dots } => {
+            let Some(known) = contents.owner(&owner) else { return };
+            let changes = known.changes(&dots);
+            if changes.len() < dots.len() {
+                // Some have been replaced since.
+                reply.push(&summary(&owner, known.summary()));
+            }
+            for change in changes {
+                if reply.len() > TURN_BYTES_MAX {
+                    break;
+                }
+                reply.push(&Part::Record { owner: Arc::clone(&owner), change });
+            }
+        }
+        _ => {}
     }
-    (!reply.is_empty()).then(|| reply.into_bytes())
 }
 
 fn drop_malformed(cx: &mut LayerContext<'_>) {

@@ -234,8 +234,13 @@ impl Contents {
     /// This member has now what another one has.
     pub(super) fn compared(&mut self) {
         if !std::mem::replace(&mut self.is_compared, true) {
-            self.news.member_changed(&self.own_name);
+            self.notify_reader();
         }
+    }
+
+    /// Makes the reader look at the view again, although no record has changed.
+    pub(super) fn notify_reader(&mut self) {
+        self.news.member_changed(&self.own_name);
     }
 
     // ---- news for the reader ----

@@ -42,6 +42,9 @@ pub(crate) enum Part {
     Want { owner: Arc<str>, dots: Vec<Dot> },
     /// A record.
     Record { owner: Arc<str>, change: Change },
+    // ---- in comparisons of any kind ----
+    /// The sender is loading or stale, so matching it proves nothing. Earlier releases neither send nor read this.
+    Behind { has_own_data: bool },
 }
 
 wire! {
@@ -59,7 +62,8 @@ wire! {
         11 Summary { owner, seen, digest, dots: Flat<2> },
         12 Later(owner),
         13 Want { owner, dots: Flat<2> },
-        14 Record { owner, change }
+        14 Record { owner, change },
+        15 Behind { has_own_data }
     }
 }
 
@@ -125,6 +129,7 @@ mod tests {
             Part::Later(Arc::clone(&owner)),
             Part::Want { owner: Arc::clone(&owner), dots: vec![dot] },
             Part::Record { owner, change: change(Some("blue".into())) },
+            Part::Behind { has_own_data: true },
         ];
         let mut message = Message::by("ada");
         assert!(message.is_empty());

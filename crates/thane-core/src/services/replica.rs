@@ -16,7 +16,7 @@ use super::persistence::Persistence;
 use super::timer;
 use crate::layer::{Heard, LayerContext};
 use crate::notice::{Level, Subsystem};
-use crate::replication::{Encoded, PATIENCE, Rumor, Rumors};
+use crate::replication::{Encoded, Judge, PATIENCE, Rumor, Rumors};
 use crate::stop::{self, Turn};
 use crate::time::Time;
 
@@ -58,6 +58,7 @@ pub(super) struct Replica {
     is_alive: bool,
     pub(super) rumors: Rumors<News>,
     pub(super) anti_entropy: AntiEntropy,
+    pub(super) judge: Judge,
     pub(super) persistence: Persistence,
     pub(super) pacing: Pacing,
     /// Owners that gossip has named before they were known as members, and who did.
@@ -248,6 +249,7 @@ impl Replica {
         message: &[u8],
     ) -> Heard {
         let Ok((by, parts)) = messages::read(message) else { return Heard::Malformed };
+        let state = self.peer_state(by, &parts);
         for part in parts {
             match part {
                 Part::Update { hops, owner, change } => {
@@ -272,10 +274,11 @@ impl Replica {
                         send_part(cx, by, &Part::Update { hops, owner, change });
                     }
                 }
-                Part::Compare(theirs) => self.handle_compare(cx, contents, by, theirs),
+                Part::Compare(theirs) => self.handle_compare(cx, contents, (by, state), theirs),
                 Part::Differ(theirs) => self.begin(cx, contents, by, theirs, false),
-                Part::Same => self.is_same(contents),
+                Part::Same => self.is_same(contents, by, state),
                 Part::Known { seen, digest } => self.check_own(cx, contents, seen, digest),
+                Part::Behind { .. } => {}
                 _ => return Heard::Malformed,
             }
         }

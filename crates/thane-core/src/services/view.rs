@@ -1,6 +1,7 @@
 //! Lock-based read access to the directory from any thread.
 
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
@@ -8,11 +9,18 @@ use bytes::Bytes;
 
 use super::command::OwnRecord;
 use super::contents::Contents;
+use crate::freshness::Freshness;
 use crate::member::Member;
+use crate::replication::{Published, Verdict};
+use crate::time::Time;
 
 /// Read access to the directory of one member. Clones are cheap.
 #[derive(Debug, Clone, Default)]
-pub struct View(Arc<Mutex<Contents>>);
+pub struct View {
+    contents: Arc<Mutex<Contents>>,
+    freshness: Published,
+    loads: Arc<AtomicU64>,
+}
 
 /// Something that differs from what [`View::take_changes`] returned before.
 #[derive(Debug, Clone, PartialEq)]
@@ -41,7 +49,27 @@ pub enum Change {
 
 impl View {
     pub(super) fn change(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Publishes a verdict. The lock on `contents` keeps the reader from taking changes that it does not cover yet.
+    pub(super) fn publish(&self, contents: &mut Contents, verdict: Verdict) {
+        if verdict != Verdict::Loading && !self.freshness(Time::ZERO).is_loaded() {
+            self.loads.fetch_add(1, Ordering::Release);
+            contents.notify_reader();
+        }
+        self.freshness.set(verdict);
+    }
+
+    /// Returns whether this replica is loading, current or stale. This takes no lock.
+    pub fn freshness(&self, now: Time) -> Freshness {
+        self.freshness.at(now)
+    }
+
+    /// Returns how often this replica has finished loading. A reader with its own copy has caught up once it has
+    /// applied the result of a [`View::take_changes`] that followed the latest increase.
+    pub fn loads(&self) -> u64 {
+        self.loads.load(Ordering::Acquire)
     }
 
     /// The records of this member, with what only it keeps beside them.

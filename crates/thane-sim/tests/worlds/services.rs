@@ -1,6 +1,8 @@
 //! The directory of services in simulated clusters: what an owner says of its services is the same everywhere in the end, nobody else can
 //! change it, and a check that flaps floods nobody.
 
+mod freshness;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::panic::{self, AssertUnwindSafe};

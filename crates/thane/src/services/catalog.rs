@@ -3,17 +3,22 @@
 //! Reads are local. Each change has a time, which only rises, and wakes those who wait for its subject.
 
 mod index;
+mod slots;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLockReadGuard};
 use std::time::Duration;
 
 use thane_core::services::View;
 use tokio::sync::{broadcast, watch};
+use tokio::time::{Instant, sleep_until};
 
 use self::index::Applied;
 pub use self::index::{Index, Instance, InstanceEvent, MEMBER_CHECK, Node};
+use self::slots::Slots;
 use crate::topics::now;
+use crate::{Error, Freshness, Time, loading};
 
 /// Events that a subscriber can be behind.
 const EVENTS_MAX: usize = 1024;
@@ -49,7 +54,11 @@ pub struct Catalog(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     view: View,
-    index: RwLock<Index>,
+    /// Time zero of the node's clock. `None` for a catalog without a node.
+    start: Option<Instant>,
+    index: Slots<Index>,
+    /// The value of [`View::loads`] that the index has caught up with.
+    loads_applied: AtomicU64,
     /// The time of the last change of each subject that somebody waits for.
     waited_for: Mutex<BTreeMap<Subject, watch::Sender<u64>>>,
     is_compared: watch::Sender<bool>,
@@ -58,20 +67,71 @@ struct Shared {
 }
 
 impl Catalog {
-    pub(crate) fn new(view: View) -> Self {
-        Self(Arc::new(Shared { view, index: RwLock::new(Index::new(now())), ..Shared::default() }))
+    pub(crate) fn new(view: View, start: Instant) -> Self {
+        let index = Slots::new(Index::new(now()));
+        Self(Arc::new(Shared { view, start: Some(start), index, ..Shared::default() }))
     }
 
-    /// The present contents. Do not hold them for long, and not while you wait for something else.
+    /// Returns whether the catalog is loading, current or stale, by the same rules as [`Kv::freshness`](crate::kv::Kv::freshness). This
+    /// takes no lock.
+    pub fn freshness(&self) -> Freshness {
+        let Shared { view, start, loads_applied, .. } = &*self.0;
+        let freshness =
+            view.freshness(Time::from_start(start.map_or(Duration::ZERO, |start| start.elapsed())));
+        // The index follows the node's replica with a short delay.
+        if loads_applied.load(Ordering::Acquire) == view.loads() { freshness } else { Freshness::Loading }
+    }
+
+    /// Like [`Services::loaded`](super::Services::loaded), but does not wait.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) while the catalog is loading.
+    pub fn ensure_loaded(&self) -> Result<(), Error> {
+        if self.freshness().is_loaded() {
+            return Ok(());
+        }
+        Err(Error::unavailable(
+            "the service catalog is still loading on this agent, so it may be incomplete; retry shortly, or use another agent",
+        ))
+    }
+
+    /// Like [`Services::loaded`](super::Services::loaded), but waits for at most `limit`. Requires a tokio runtime.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the catalog is still loading.
+    pub async fn loaded_within(&self, limit: Duration) -> Result<(), Error> {
+        let pause_until = |until| async move {
+            sleep_until(until).await;
+            Some(())
+        };
+        loading::wait(limit, || self.ensure_loaded(), pause_until).await
+    }
+
+    /// Returns the contents, even if they are incomplete. Use [`Catalog::read_loaded`] if a missing service would be misleading.
+    ///
+    /// Do not hold the result across an `await`. Holding it for long delays neither the node nor other readers, but it makes the next
+    /// change copy the index.
     pub fn read(&self) -> RwLockReadGuard<'_, Index> {
-        self.0.index.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.index.read()
+    }
+
+    /// Like [`Catalog::read`], but never returns a partial copy.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) while the catalog is loading.
+    pub fn read_loaded(&self) -> Result<RwLockReadGuard<'_, Index>, Error> {
+        // Loading can both end and begin while the lock is being taken.
+        self.ensure_loaded()?;
+        let index = self.read();
+        self.ensure_loaded()?;
+        Ok(index)
     }
 
     /// A receiver that is notified when the subject changes. Its value is the time of the last change.
     pub fn watch(&self, subject: Subject) -> watch::Receiver<u64> {
-        let index = self.read();
+        // Locked first, so that a change which the read misses still finds the sender.
         let mut waited_for = self.waited_for();
-        let changed = index.changed(&subject);
+        let changed = self.read().changed(&subject);
         if !waited_for.contains_key(&subject) && waited_for.len().is_power_of_two() {
             // Whoever waits for many names, one after the other, must not fill the memory while nothing changes.
             waited_for.retain(|_, sender| sender.receiver_count() > 0);
@@ -89,22 +149,23 @@ impl Catalog {
         self.0.waited_for.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes over what has changed on the node.
+    /// Applies the node's changes to the index.
     pub(super) fn refresh(&self) {
-        let mut index = self.0.index.write().unwrap_or_else(PoisonError::into_inner);
-        let is_compared = self.0.view.is_compared();
+        let mut writer = self.0.index.writer();
+        let (is_compared, loads) = (self.0.view.is_compared(), self.0.view.loads());
         let changes = self.0.view.take_changes();
         if changes.is_empty() {
+            self.0.loads_applied.store(loads, Ordering::Release);
             return;
         }
-        let Applied { subjects, events } = index.apply(changes, now());
+        let Applied { subjects, events } = writer.change(|index| index.apply(changes, now()));
+        self.0.loads_applied.store(loads, Ordering::Release);
         if let Some(subscribers) = self.0.events.get() {
             for event in events {
-                // Nobody may be subscribed any more.
+                // All subscribers may have gone.
                 _ = subscribers.send(event);
             }
         }
-        drop(index);
         let mut waited_for = self.waited_for();
         for (subject, at) in subjects {
             if let Some(sender) = waited_for.get(&subject) {
@@ -117,8 +178,8 @@ impl Catalog {
         }
     }
 
-    /// Waits until this member has once had all services that another one knows, at most for this long. Before that, a missing service may
-    /// only be one that it has not heard of since its start.
+    /// Waits for at most `limit` until this member has completed a comparison with another one. Prefer
+    /// [`Services::loaded`](super::Services::loaded), which also knows whether that member was complete, and whether there is one.
     pub async fn compared(&self, limit: Duration) {
         let mut is_compared = self.0.is_compared.subscribe();
         // After that time, nobody else may be there.

@@ -92,7 +92,7 @@ type NodeKey = (Arc<str>, Arc<str>);
 type InstanceKey = (NodeKey, Arc<str>);
 
 /// All nodes and services.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Index {
     nodes: BTreeMap<NodeKey, Arc<Node>>,
     /// The instances by node and ID.

@@ -1,0 +1,31 @@
+//! Waiting for a replicated view to finish loading.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::{CommandError, Error};
+
+/// Maximum time that a request waits for a view that is loading. Consul holds a request equally long while it has no leader.
+pub const LOADING_WAIT_MAX: Duration = Duration::from_secs(7);
+/// The first and the longest interval between checks.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(50);
+
+/// Repeats `ensure_loaded` until it succeeds, and returns its error after `limit`. `pause_until` returns `None` if the node has stopped.
+pub(crate) async fn wait<Pause: Future<Output = Option<()>>>(
+    limit: Duration,
+    ensure_loaded: impl Fn() -> Result<(), Error>,
+    pause_until: impl Fn(Instant) -> Pause,
+) -> Result<(), Error> {
+    let (mut begun, mut interval) = (None, CHECK_INTERVAL_MIN);
+    while let Err(loading) = ensure_loaded() {
+        let now = Instant::now();
+        if now - *begun.get_or_insert(now) >= limit {
+            return Err(loading);
+        }
+        pause_until(now + interval).await.ok_or(CommandError::Stopped)?;
+        interval = (interval * 2).min(CHECK_INTERVAL_MAX);
+    }
+    Ok(())
+}
