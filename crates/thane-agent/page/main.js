@@ -100,9 +100,10 @@ function drawSoon() {
 }
 
 function navigation() {
-  const { members, services, topics, store } = app.model;
+  const { members, services, topics, store, catalog } = app.model;
   const keys = store?.freshness === 'loading' ? null : store?.keys;
-  const numbers = { members: members.size, services: services.size, topics: topics.size, store: keys };
+  const named = catalog?.freshness === 'loading' ? null : services.size;
+  const numbers = { members: members.size, services: named, topics: topics.size, store: keys };
   each(
     nav,
     Object.keys(views).filter((view) => view !== 'cells' || app.model.agent.cell),

@@ -64,6 +64,8 @@ export class Model {
     this.topics = new Map();
     /** @type {Store|null} */
     this.store = null;
+    /** @type {{freshness: string, age_s: number} | null} */
+    this.catalog = null;
     /** @type {{with: string, at: number, same: boolean}|null} whom the agent has compared its list with */
     this.compared = null;
     this.ready = false;
@@ -113,7 +115,7 @@ export class Model {
       if (topic.gone) this.topics.delete(topic.name);
       else this.topics.set(topic.name, topic);
     }
-    for (const part of /** @type {const} */ (['findings', 'order', 'store', 'compared', 'until'])) {
+    for (const part of /** @type {const} */ (['findings', 'order', 'store', 'catalog', 'compared', 'until'])) {
       if (part in parts) this[part] = parts[part];
     }
   }

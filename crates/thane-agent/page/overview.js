@@ -19,7 +19,7 @@ export function overview(app) {
   /** It knows nothing of earlier times. */
   function draw() {
     element.inert = app.at != null;
-    const all = [...model.services.keys()]
+    const all = (model.catalog?.freshness === 'loading' ? [] : [...model.services.keys()])
       .map((name) => model.health(name))
       .sort((a, b) => RANK[a.level] - RANK[b.level] || byName(a.name, b.name));
     each(
@@ -53,7 +53,7 @@ export function overview(app) {
 
   /** @returns {{view: string, level: import('./marks.js').Level, words: string}[]} */
   function facts() {
-    const { order, topics, store } = model;
+    const { order, topics, store, catalog } = model;
     const apart = [...topics.values()].filter((topic) => topic.differs).map((topic) => topic.name);
     /** @type {ReturnType<typeof facts>} */
     const found = [];
@@ -72,6 +72,8 @@ export function overview(app) {
         level: apart.length ? 'warn' : 'ok',
         words: apart.length ? `${names(apart)}: members differ` : `${many(topics.size, 'topic')} in step`,
       });
+    if (catalog && catalog.freshness !== 'current')
+      found.push({ view: 'services', level: 'warn', words: `the service catalog is ${catalog.freshness}` });
     if (store && store.freshness !== 'current')
       found.push({ view: 'store', level: 'warn', words: `the store is ${store.freshness}` });
     else if (store?.keys)

@@ -1,19 +1,23 @@
 // All services with their health, and the reason if that is not good.
 
-import { each, h } from './dom.js';
+import { each, h, say } from './dom.js';
 import { finder } from './find.js';
 import { mark } from './marks.js';
-import { byName, count, names } from './words.js';
+import { byName, count, names, span } from './words.js';
 
 /** @param {import('./app.js').App} app */
 export function services(app) {
   const { model } = app;
   const list = h('ul.services');
-  const element = h('section.list', { 'aria-label': 'Services' }, list);
+  const notice = h('p');
+  const element = h('section.list', { 'aria-label': 'Services' }, notice, list);
 
   function draw() {
+    const warning = freshness(model.catalog);
+    say(notice, warning);
+    notice.hidden = !warning;
     const meant = finder(model, app.find);
-    const found = [...model.services.keys()]
+    const found = (model.catalog?.freshness === 'loading' ? [] : [...model.services.keys()])
       .map((name) => ({ ...model.health(name), reason: reason(name) }))
       .filter(
         ({ name }) =>
@@ -56,4 +60,11 @@ export function services(app) {
   }
 
   return { element, draw };
+}
+
+/** Explains why the list may be incomplete. @param {import('./model.js').Model['catalog']} catalog */
+function freshness(catalog) {
+  if (catalog?.freshness === 'loading') return 'Loading. This agent is still copying the catalog from another member.';
+  if (catalog?.freshness !== 'stale') return '';
+  return `Stale for ${span(catalog.age_s * 1000)}: this agent has lost contact with other members, and may be missing changes.`;
 }

@@ -21,6 +21,8 @@ pub(crate) struct Replicas {
     pub(crate) consistent_usage: Option<ConsistentUsage>,
     /// The store and the shared store, if the agent has them.
     pub(crate) stores: Vec<StoreReplica>,
+    /// `None` if the agent runs without services.
+    pub(crate) catalog: Option<Freshness>,
 }
 
 /// The contents of a replica of the consistent keys, in numbers.
@@ -62,14 +64,22 @@ impl Replicas {
             consistent: node.consistent_freshness(),
             consistent_usage: ConsistentUsage::read(node),
             stores,
+            catalog: catalog_freshness(node).await,
         }
     }
 
     /// Returns the name and the freshness of each view that the agent replicates.
     pub(crate) fn freshness(&self) -> impl Iterator<Item = (&'static str, Freshness)> {
         let stores = self.stores.iter().map(|store| (store.view(), store.freshness));
-        self.consistent.map(|freshness| (CONSISTENT, freshness)).into_iter().chain(stores)
+        let catalog = self.catalog.map(|freshness| ("catalog", freshness));
+        self.consistent.map(|freshness| (CONSISTENT, freshness)).into_iter().chain(stores).chain(catalog)
     }
+}
+
+/// Returns `None` if the node runs without services.
+pub(crate) async fn catalog_freshness(node: &Node) -> Option<Freshness> {
+    let services = node.services();
+    services.status().await.ok().map(|_| services.catalog().freshness())
 }
 
 impl ConsistentUsage {

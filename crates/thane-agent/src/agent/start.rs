@@ -32,7 +32,7 @@ use crate::rpc_server::RpcServer;
 
 /// Room that the leave's time limit has beyond what the node itself may take.
 const LEAVE_MARGIN: Duration = Duration::from_secs(2);
-/// Maximum time that the store waits for the first attempt to join, before it serves its local copy.
+/// Maximum time that the store and the catalog wait for the first attempt to join, before they serve their local copies.
 const JOIN_PATIENCE: Duration = Duration::from_secs(15);
 /// The same for multicast DNS, where the lack of a response is the only sign that there is no other agent.
 const DISCOVERY_PATIENCE: Duration = Duration::from_secs(1);

@@ -39,8 +39,10 @@ pub(crate) enum View {
     StoreStatus(Store),
     /// Consistent keys, sessions and locks.
     ConsistentKeys,
-    /// Services and their checks.
+    /// The services and checks of the whole cluster.
     Catalog,
+    /// This agent's own services and checks, which can be changed while the catalog is loading.
+    Registry,
     /// The directory of cells.
     Cells,
 }
@@ -137,7 +139,11 @@ impl Backend {
             }
             View::Store(store) => return store.of(node).loaded().await,
             View::Cells if !has_cell => "this agent has no cell: start it with -cell",
-            View::Catalog => return self.agent.registry().map(drop),
+            View::Catalog => {
+                self.agent.registry()?;
+                return node.services().loaded().await;
+            }
+            View::Registry => return self.agent.registry().map(drop),
             View::ConsistentKeys if consistency == Consistency::Linearizable => {
                 // Boxed, so that the futures of all other operations stay small.
                 return Box::pin(consistent::catch_up(node)).await;

@@ -37,7 +37,7 @@ impl Operation for ListServices {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let Self { name } = self;
         let services = cx.node().services();
-        let catalog = services.catalog().read();
+        let catalog = services.catalog().read_loaded()?;
         Ok(if name.is_empty() {
             catalog.instances().map(entry).collect()
         } else {
@@ -70,7 +70,7 @@ impl Operation for ListChecks {
             },
         };
         let services = cx.node().services();
-        let catalog = services.catalog().read();
+        let catalog = services.catalog().read_loaded()?;
         let mut checks = Vec::new();
         for it in catalog.nodes().filter(|it| node.is_empty() || *it.name == *node) {
             let on_node: Vec<_> = catalog.on_node(it).collect();
@@ -103,7 +103,7 @@ impl Operation for WaitForServices {
 
 impl Operation for RegisterServices {
     type Output = Vec<String>;
-    const VIEW: View = View::Catalog;
+    const VIEW: View = View::Registry;
 
     async fn run(self, cx: Context<'_>) -> Result<Vec<String>, Error> {
         let Self { file, text } = self;
@@ -124,7 +124,7 @@ impl Operation for RegisterServices {
 
 impl Operation for DeregisterService {
     type Output = ();
-    const VIEW: View = View::Catalog;
+    const VIEW: View = View::Registry;
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let Self { id } = self;
@@ -135,7 +135,7 @@ impl Operation for DeregisterService {
 
 impl Operation for MaintainService {
     type Output = ();
-    const VIEW: View = View::Catalog;
+    const VIEW: View = View::Registry;
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let Self { id, begins, reason } = self;

@@ -1,4 +1,4 @@
-//! Checks of the three key spaces: freshness, capacity, and which of them Consul's `/v1/kv` serves.
+//! Checks of the key spaces and the service catalog: freshness, capacity, and which keys Consul's `/v1/kv` serves.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,8 +14,8 @@ const FULL: u64 = 99;
 /// Loading is normal for this long after the agent starts.
 const LOADING_EXPECTED: Duration = Duration::from_secs(30);
 
-/// A key space, and how to report its problems.
-struct KeySpace {
+/// A replicated view, and how to report its problems.
+struct Replica {
     /// Its section in a diagnosis.
     section: &'static str,
     name: &'static str,
@@ -34,11 +34,11 @@ struct Capacity {
     remedy: &'static str,
 }
 
-const RECONNECT_STORE: &str = "Check the network between this agent and the other members, and its -retry-join addresses. It catches up \
+const RECONNECT_MEMBERS: &str = "Check the network between this agent and the other members, and its -retry-join addresses. It catches up \
                                automatically. If the missing members are gone permanently, remove them with 'thane force-leave'.";
 
-const KEY_SPACES: [KeySpace; 3] = [
-    KeySpace {
+const REPLICAS: [Replica; 4] = [
+    Replica {
         section: "replica_consistent",
         name: "consistent keys",
         stale: ("consistent-stale", Severity::Error),
@@ -60,25 +60,33 @@ const KEY_SPACES: [KeySpace; 3] = [
             },
         ],
     },
-    KeySpace {
+    Replica {
         section: "replica_store",
         name: "store",
         stale: ("kv-stale", Severity::Warning),
         loading: "kv-loading",
-        reconnect: RECONNECT_STORE,
+        reconnect: RECONNECT_MEMBERS,
         capacities: &store_capacities(
             "At the limit, the store rejects writes. Find unused keys with 'thane kv list', and delete them.",
         ),
     },
-    KeySpace {
+    Replica {
         section: "replica_shared",
         name: "shared store",
         stale: ("kv-stale", Severity::Warning),
         loading: "kv-loading",
-        reconnect: RECONNECT_STORE,
+        reconnect: RECONNECT_MEMBERS,
         capacities: &store_capacities(
             "At the limit, the shared store rejects writes. Find unused keys with 'thane kv -shared list', and delete them.",
         ),
+    },
+    Replica {
+        section: "replica_catalog",
+        name: "service catalog",
+        stale: ("catalog-stale", Severity::Warning),
+        loading: "catalog-loading",
+        reconnect: RECONNECT_MEMBERS,
+        capacities: &[],
     },
 ];
 
@@ -89,17 +97,17 @@ const fn store_capacities(remedy: &'static str) -> [Capacity; 2] {
 
 /// Reports the replicas of one agent that are stale or loading.
 pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
-    KEY_SPACES.iter().filter_map(|space| {
-        let state = view.text(space.section, "freshness");
-        let age_ms = view.number(space.section, "age_ms");
+    REPLICAS.iter().filter_map(|replica| {
+        let state = view.text(replica.section, "freshness");
+        let age_ms = view.number(replica.section, "age_ms");
         let stale_since =
             (state == "stale").then(|| view.number("agent", "wall_clock_ms").saturating_sub(age_ms));
         let (kind, severity, what) = match state {
             "stale" => {
                 let age = span(Duration::from_millis(age_ms));
                 (
-                    space.stale.0,
-                    space.stale.1,
+                    replica.stale.0,
+                    replica.stale.1,
                     format!("has been stale for {age}, and may be missing changes"),
                 )
             }
@@ -108,7 +116,7 @@ pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
                     if view.uptime() < LOADING_EXPECTED { Severity::Note } else { Severity::Warning };
                 let uptime = span(view.uptime().max(Duration::from_secs(1)));
                 (
-                    space.loading,
+                    replica.loading,
                     severity,
                     format!("is still loading, and cannot be read; the agent started {uptime} ago"),
                 )
@@ -116,19 +124,20 @@ pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
             _ => return None,
         };
         let what = format!("the replica on {} {what}", view.name());
-        let headline = format!("This agent's replica of the {} is {state}", space.name);
-        let finding = Finding::new(severity, kind, space.name, what, space.reconnect);
-        Some(finding.in_short(space.name, headline, space.reconnect, stale_since))
+        let headline = format!("This agent's replica of the {} is {state}", replica.name);
+        let finding = Finding::new(severity, kind, replica.name, what, replica.reconnect);
+        Some(finding.in_short(replica.name, headline, replica.reconnect, stale_since))
     })
 }
 
 /// Reports the limits that the cluster is close to.
 pub(super) fn capacity(view: &View) -> impl Iterator<Item = Finding> {
-    let limits =
-        KEY_SPACES.iter().flat_map(|space| space.capacities.iter().map(move |capacity| (space, capacity)));
-    limits.filter_map(|(space, &Capacity { unit, kind, remedy })| {
+    let limits = REPLICAS
+        .iter()
+        .flat_map(|replica| replica.capacities.iter().map(move |capacity| (replica, capacity)));
+    limits.filter_map(|(replica, &Capacity { unit, kind, remedy })| {
         let (used, max) =
-            (view.number(space.section, unit), view.number(space.section, &format!("{unit}_max")));
+            (view.number(replica.section, unit), view.number(replica.section, &format!("{unit}_max")));
         let percent = used.saturating_mul(100).checked_div(max).filter(|percent| *percent >= NEARLY_FULL)?;
         let (severity, state) =
             if percent >= FULL { (Severity::Error, "full") } else { (Severity::Warning, "nearly full") };
@@ -139,7 +148,7 @@ pub(super) fn capacity(view: &View) -> impl Iterator<Item = Finding> {
         Some(Finding::new(
             severity,
             kind,
-            space.name,
+            replica.name,
             format!("{state}, with {amount} in use ({percent}%)"),
             remedy,
         ))

@@ -469,6 +469,8 @@ fn a_replica_that_is_not_current_is_reported_with_its_age() {
         ("replica_consistent", "loading", "consistent-loading", Severity::Warning),
         ("replica_store", "stale", "kv-stale", Severity::Warning),
         ("replica_shared", "loading", "kv-loading", Severity::Warning),
+        ("replica_catalog", "loading", "catalog-loading", Severity::Warning),
+        ("replica_catalog", "stale", "catalog-stale", Severity::Warning),
     ] {
         check(&[(section, "freshness", state)], &[(kind, severity)]);
         check(&[(section, "freshness", "current")], &[]);

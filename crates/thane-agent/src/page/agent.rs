@@ -25,6 +25,7 @@ use crate::api::explain::Clock;
 use crate::api::store::InspectStore;
 use crate::api::{Backend, Caller, Operation};
 use crate::places::Measured;
+use crate::replicas::catalog_freshness;
 
 /// One change of a key in this time is told. The others are counted by the store's numbers.
 const KEY_INTERVAL: Duration = Duration::from_secs(1);
@@ -113,6 +114,7 @@ impl Source for AgentSource {
                 findings: examination.report().entries(),
                 topics: self.call(ListTopics).await.ok(),
                 store: node.kv().status().await.ok().map(|status| (status, node.kv().freshness())),
+                catalog: catalog_freshness(node).await,
                 voters: examination.voters,
                 compared,
                 until: None,

@@ -30,6 +30,7 @@ pub(crate) struct Summary {
     pub(crate) voters: Vec<OrderVoter>,
     pub(crate) topics: Option<Vec<Topic>>,
     pub(crate) store: Option<(Status, Freshness)>,
+    pub(crate) catalog: Option<Freshness>,
     pub(crate) compared: Option<Compared>,
     /// When a simulation or a recording ended, in milliseconds since 1970. Time stands still then.
     pub(crate) until: Option<u64>,
@@ -112,6 +113,19 @@ impl From<&(Status, Freshness)> for StoreEntry {
 }
 
 #[derive(Debug, Serialize)]
+struct CatalogEntry {
+    freshness: &'static str,
+    /// For how many seconds the replica has been stale.
+    age_s: u64,
+}
+
+impl From<Freshness> for CatalogEntry {
+    fn from(freshness: Freshness) -> Self {
+        Self { freshness: freshness.name(), age_s: freshness.age().as_secs() }
+    }
+}
+
+#[derive(Debug, Serialize)]
 struct TopicEntry<'a> {
     name: &'a str,
     order: &'a str,
@@ -134,13 +148,14 @@ fn json(value: &impl Serialize) -> String {
 
 impl Summary {
     fn parts(&self) -> Parts {
-        let Self { findings, voters, topics, store, compared, until } = self;
+        let Self { findings, voters, topics, store, catalog, compared, until } = self;
         let order = (!voters.is_empty()).then(|| OrderEntry::of(voters));
         let store = store.as_ref().map(StoreEntry::from);
         let whole = BTreeMap::from([
             ("findings", json(findings)),
             ("order", json(&order)),
             ("store", json(&store)),
+            ("catalog", json(&catalog.map(CatalogEntry::from))),
             ("compared", json(compared)),
             ("until", json(until)),
         ]);

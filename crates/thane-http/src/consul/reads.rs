@@ -7,6 +7,8 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
+use thane::Freshness;
+use thane::kv::LOADING_WAIT_MAX;
 use thane::services::{Catalog, Index, Subject};
 use tokio::sync::watch;
 
@@ -116,10 +118,12 @@ impl Read {
         find: impl Fn(&Index) -> Result<Found, ApiError>,
     ) -> Result<Response, ApiError> {
         let services = api.node().services();
+        services.loaded().await.map_err(ApiError::internal)?;
         let catalog = services.catalog();
         let watched = blocking::waits(&self.params)?.then(|| Watched::new(catalog, subjects));
         let evaluate = || {
-            let index = catalog.read();
+            // A member that started alone is loading again when it meets other members.
+            let index = catalog.read_loaded().map_err(ApiError::internal)?;
             let changed = subjects.iter().map(|it| index.changed(it)).max().unwrap_or_default();
             let version = Version { changed, outputs_changed: index.outputs_changed() };
             if let Some(answer) = self.key.as_ref().and_then(|key| api.answers().get(key, version)) {
@@ -133,19 +137,30 @@ impl Read {
                 None => answer,
             })
         };
-        blocking::respond(&self.params, watched, evaluate).await
+        Ok(with_age(blocking::respond(&self.params, watched, evaluate).await?, catalog))
     }
+}
+
+/// Reports the age of a stale catalog in `X-Consul-LastContact`.
+///
+/// `X-Consul-KnownLeader` stays `true`. The catalog needs no leader, and a client that discards responses without one would lose the
+/// instances that it can still reach in a partition.
+pub(crate) fn with_age(mut response: Response, catalog: &Catalog) -> Response {
+    if let Freshness::Stale { age } = catalog.freshness() {
+        response.headers_mut().insert("x-consul-lastcontact", (age.as_millis() as u64).into());
+    }
+    response
 }
 
 /// Notifications for up to three subjects.
 #[derive(Debug, Default)]
-struct Watched([Option<watch::Receiver<u64>>; 3]);
+struct Watched([Option<watch::Receiver<u64>>; 3], Catalog);
 
 impl Watched {
     fn new(catalog: &Catalog, subjects: &[Subject]) -> Self {
         assert!(subjects.len() <= 3, "{} subjects for one answer", subjects.len());
         let mut subjects = subjects.iter().map(|it| catalog.watch(it.clone()));
-        Self(std::array::from_fn(|_| subjects.next()))
+        Self(std::array::from_fn(|_| subjects.next()), catalog.clone())
     }
 }
 
@@ -157,6 +172,8 @@ impl Changes for Watched {
             () = Changes::changed(second) => {}
             () = Changes::changed(third) => {}
         }
+        // If loading takes longer, the query reports the error.
+        _ = self.1.loaded_within(LOADING_WAIT_MAX).await;
     }
 }
 

@@ -211,7 +211,8 @@ fn add_services(agent: &Agent, sections: &mut Stats) {
     let is_lost = agent.loses_services.load(Ordering::Relaxed);
     sections.insert("services".to_owned(), section([("lost_at_restart", is_lost.to_string())]));
     let services = agent.node.services();
-    let index = services.catalog().read();
+    // A partial copy could make a healthy service look as if all its instances were failing.
+    let Ok(index) = services.catalog().read_loaded() else { return };
     let failing = index.services().filter_map(|(_, instances)| unhealthy(&instances.collect::<Vec<_>>()));
     sections.extend(numbered("service_failing", failing.take(UNHEALTHY_MAX)));
 }

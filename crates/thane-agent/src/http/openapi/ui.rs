@@ -66,6 +66,11 @@ fn stream(api: &mut Document) {
             .optional("findings", list(named("Finding")), "")
             .optional("order", object().nullable(), "The voters.")
             .optional("store", object().nullable(), "The size of the key-value store.")
+            .optional(
+                "catalog",
+                object().nullable(),
+                "The freshness of `services`, which is incomplete while loading.",
+            )
             .optional("topics", list(object()), "")
             .optional("compared", object().nullable(), "The last comparison with another member's view.")
             .optional("until", integer().nullable(), "When a simulation or recording ended."),

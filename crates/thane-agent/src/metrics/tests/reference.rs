@@ -55,7 +55,10 @@ async fn every_metric() -> String {
         status: thane::kv::Status::default(),
     };
     let (consistent, consistent_usage) = (Some(Freshness::Current), Some(ConsistentUsage::default()));
-    replicas::write(&mut text, &Replicas { consistent, consistent_usage, stores: vec![store] });
+    replicas::write(
+        &mut text,
+        &Replicas { consistent, consistent_usage, stores: vec![store], catalog: None },
+    );
     scrape::write_checks(&mut text, &[]);
     let http = HttpRequests::default();
     thane_http::Observer::begin(&http, &Method::GET, &Uri::from_static("/v1/kv/a"))(StatusCode::OK);

@@ -9,8 +9,8 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use thane::services::{Health, Index, Instance};
 
-use crate::consul::blocking;
 use crate::consul::fingerprint::Fingerprint;
+use crate::consul::{blocking, reads};
 use crate::params::Content;
 use crate::{Api, ApiError};
 
@@ -93,13 +93,15 @@ pub(super) async fn endpoints(State(api): State<Api>, Content(body): Content) ->
         return Err(ApiError::bad_request(format!("A request can name {CLUSTERS_MAX} clusters at most")));
     }
     let services = api.node().services();
-    let index = services.catalog().read();
+    services.loaded().await.map_err(ApiError::internal)?;
+    let index = services.catalog().read_loaded().map_err(ApiError::internal)?;
     let resources: Vec<_> = request.resource_names.into_iter().map(|name| assignment(&index, name)).collect();
     drop(index);
     // Envoy takes over an answer only if its version is another one.
     let contents = serde_json::to_vec(&resources).map_err(ApiError::internal)?;
     let version_info = format!("{:016x}", Fingerprint::new().bytes(&contents).finish());
-    blocking::json(&Answer { version_info, resources, type_url: ASSIGNMENT })
+    let response = blocking::json(&Answer { version_info, resources, type_url: ASSIGNMENT })?;
+    Ok(reads::with_age(response, services.catalog()))
 }
 
 /// A service that is not there has no endpoints. Envoy would wait for one that is left out.

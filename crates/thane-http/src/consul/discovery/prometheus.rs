@@ -29,7 +29,8 @@ pub(super) async fn targets(State(api): State<Api>, params: Params) -> Result<Re
     let filter = reads::filter(&params, &INSTANCE)?;
     let datacenter = &api.settings().datacenter;
     let services = api.node().services();
-    let index = services.catalog().read();
+    services.loaded().await.map_err(ApiError::internal)?;
+    let index = services.catalog().read_loaded().map_err(ApiError::internal)?;
     let mut targets = Vec::new();
     for instance in wanted(&index, &params) {
         let is_wanted = selection.has(instance) && (!is_passing || instance.health() == Health::Passing);
@@ -38,7 +39,7 @@ pub(super) async fn targets(State(api): State<Api>, params: Params) -> Result<Re
         }
     }
     drop(index);
-    blocking::json(&targets)
+    Ok(reads::with_age(blocking::json(&targets)?, services.catalog()))
 }
 
 fn wanted<'a>(index: &'a Index, params: &'a Params) -> Box<dyn Iterator<Item = &'a Instance> + 'a> {

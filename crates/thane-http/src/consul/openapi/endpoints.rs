@@ -314,7 +314,7 @@ fn integrations(api: &mut Document) {
         .returns(list(named("PrometheusTarget")));
 
     api.group("discovery:endpoints", "Service discovery for Envoy.", |operation| {
-        operation.errors("bad-request forbidden");
+        operation.errors("bad-request forbidden server-error");
     });
     api.post("/v3/discovery:endpoints", "Get the endpoints of Envoy clusters (EDS over REST)")
         .takes(named("DiscoveryRequest"))
