@@ -103,6 +103,7 @@ const CLIENTS: [Client; 12] = [
         source: Source::Debian("haproxy"),
         tests: &["balancers::haproxy_goes_on_when_an_instance_dies"],
     },
+    Client { name: "nginx", source: Source::Debian("nginx"), tests: &["nginx::nginx_follows_a_service"] },
     Client { name: "chromium", source: Source::Debian("chromium"), tests: PAGE },
     // It has axe-core, which looks for barriers in pages.
     Client {

@@ -11,6 +11,7 @@
 mod address;
 mod banner;
 mod config;
+mod dns_thread;
 mod file_limit;
 pub(crate) mod home;
 pub(crate) mod host;

@@ -9,6 +9,8 @@
 //! | `1.0.0.10.in-addr.arpa` | PTR |
 //! | `consul` | SOA, NS |
 //!
+//! A name that only has names below it, such as `service.consul`, gets an empty answer. NXDOMAIN would deny those too (RFC 8020).
+//!
 //! [`answer`] is a pure function from the bytes of a question to those of its answer. [`Server`] puts it on UDP and TCP, and passes
 //! questions about other domains on to recursors.
 //!
@@ -31,7 +33,6 @@ mod zone;
 
 use thane::services::Index;
 
-use self::lookup::Lookup;
 use self::query::Query;
 pub use self::query::Transport;
 pub use self::server::{RequestCount, RequestCounts, Server, StartError, answer_cells};
@@ -51,7 +52,7 @@ pub fn answer(
     turn: usize,
 ) -> Option<Vec<u8>> {
     match Query::parse(question, transport) {
-        Ok(query) => Some(Lookup { index, zone, turn }.reply(&query).encode(&query, zone)),
+        Ok(query) => Some(lookup::reply(&query, index, zone, turn).encode(&query, zone)),
         Err(refusal) => refusal,
     }
 }

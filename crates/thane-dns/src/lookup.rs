@@ -1,7 +1,9 @@
 //! The records of a name, from the catalog.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use domain::base::iana::{Class, Rcode, Rtype};
 use domain::base::{Serial, Ttl};
@@ -23,14 +25,28 @@ const RETRY_SECONDS: u32 = 600;
 const EXPIRE_SECONDS: u32 = 86_400;
 /// The priority of all instances: their weights share the load.
 const PRIORITY: u16 = 1;
+/// The size of the smallest record, an IPv4 address.
+const RECORD_BYTES_MIN: usize = 16;
+/// Maximum number of instances and nodes that one query examines to resolve host names. Without a limit, a large service whose addresses
+/// name another large service would take quadratic time. Clients look up the remaining names themselves.
+const VISITS_MAX: usize = 20_000;
 
-/// What answers depend on.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Lookup<'a> {
-    pub(crate) index: &'a Index,
-    pub(crate) zone: &'a Zone,
-    /// Rotates addresses.
-    pub(crate) turn: usize,
+/// Returns the reply to a query. `turn` rotates the addresses.
+pub(crate) fn reply(query: &Query, index: &Index, zone: &Zone, turn: usize) -> Reply {
+    let records_max = query.answer_bytes_max / RECORD_BYTES_MIN + 1;
+    Lookup { index, zone, turn, records_max, visits: Cell::new(0) }.reply(query)
+}
+
+/// The state of one query.
+#[derive(Debug)]
+struct Lookup<'a> {
+    index: &'a Index,
+    zone: &'a Zone,
+    turn: usize,
+    /// More records than fit into the response, so that it is still marked as truncated.
+    records_max: usize,
+    /// See [`VISITS_MAX`].
+    visits: Cell<usize>,
 }
 
 /// What a name has.
@@ -43,7 +59,7 @@ enum Found {
 }
 
 impl Lookup<'_> {
-    pub(crate) fn reply(&self, query: &Query) -> Reply {
+    fn reply(&self, query: &Query) -> Reply {
         if query.edns.is_some_and(|edns| edns.version > 0) {
             // The record that extends the answer says so.
             return Reply::failure(Rcode::NOERROR);
@@ -68,7 +84,12 @@ impl Lookup<'_> {
                 }
                 Found::Records(Vec::new())
             }
-            asked => self.find(&asked, query.rtype, 0),
+            asked => match self.find(&asked, query.rtype, 0) {
+                Found::Nothing if self.exists_without_records(&query.name, asked) => {
+                    Found::Records(Vec::new())
+                }
+                found => found,
+            },
         };
         let (rcode, answers) = match found {
             Found::Records(answers) => (Rcode::NOERROR, answers),
@@ -89,42 +110,89 @@ impl Lookup<'_> {
                 }
                 Found::Records(records)
             }),
-            Asked::Address(ip) => {
-                Found::Records(addresses([*ip], rtype).into_iter().map(Record::new).collect())
-            }
+            Asked::Address(ip) => Found::Records(address(*ip, rtype).into_iter().map(Record::new).collect()),
             _ => Found::Nothing,
+        }
+    }
+
+    /// Returns whether a name has names below it, or records of another type. Resolvers walk down from the domain (RFC 9156), and take
+    /// NXDOMAIN to deny everything below a name (RFC 8020).
+    fn exists_without_records(&self, name: &Name, asked: Asked) -> bool {
+        // `_web._tcp.consul` has only SRV records.
+        let is_short_form = asked == Asked::Nothing;
+        match if is_short_form { Asked::read(name, Rtype::SRV, self.zone) } else { asked } {
+            Asked::Branch => true,
+            Asked::Node(name) => self.index.nodes().any(|node| is_below(&node.name, &name)),
+            Asked::Service { name, tag } if tag.is_empty() && name.starts_with('_') => {
+                let tag = &name[1..];
+                tag.eq_ignore_ascii_case("tcp") || self.healthy(self.index.instances(), tag).next().is_some()
+            }
+            Asked::Service { name, tag } if is_short_form => {
+                self.healthy(self.index.service(&name), &tag).next().is_some()
+            }
+            Asked::Service { name, tag } if !tag.is_empty() => self
+                .healthy(self.index.service(&name), "")
+                .any(|(instance, _)| instance.service.tags.iter().any(|longer| is_below(longer, &tag))),
+            _ => false,
         }
     }
 
     // ---- services ----
 
     fn service(&self, name: &str, tag: &str, rtype: Rtype, aliases: usize) -> Found {
-        let has_tag = |it: &&Instance| {
-            tag.is_empty() || it.service.tags.iter().any(|other| other.eq_ignore_ascii_case(tag))
-        };
-        let worst = if self.zone.settings.only_passing { Health::Passing } else { Health::Warning };
-        let healthy: Vec<(&Instance, Health)> = self
-            .index
-            .service(name)
-            .filter(has_tag)
-            .map(|it| (it, it.health()))
-            .filter(|(_, health)| *health <= worst)
-            .collect();
-        if healthy.is_empty() {
+        let instances = self.index.service(name).inspect(|_| {
+            if aliases > 0 {
+                self.visit();
+            }
+        });
+        let mut healthy = self.healthy(instances, tag).peekable();
+        if healthy.peek().is_none() {
             return Found::Nothing;
         }
         if rtype == Rtype::SRV {
-            return Found::Records(self.places(&healthy, aliases));
+            return Found::Records(self.places(healthy, aliases));
         }
-        let hosts: Vec<&str> = healthy.iter().map(|(it, _)| it.address()).collect();
+        let hosts: Vec<_> = healthy.map(|(instance, _)| instance.address()).collect();
         Found::Records(self.host(&hosts, rtype, aliases))
     }
 
+    /// Returns the instances that may be served and have this tag, unless it is empty.
+    fn healthy<'i>(
+        &self,
+        instances: impl Iterator<Item = &'i Instance>,
+        tag: &str,
+    ) -> impl Iterator<Item = (&'i Instance, Health)> {
+        let worst = if self.zone.settings.only_passing { Health::Passing } else { Health::Warning };
+        let has_tag = move |instance: &&Instance| {
+            tag.is_empty() || instance.service.tags.iter().any(|other| other.eq_ignore_ascii_case(tag))
+        };
+        // Instances are ordered by node. A node with many checks and many instances is judged only once.
+        let mut judged: Option<(&'i Arc<Node>, Health)> = None;
+        instances.filter(has_tag).filter_map(move |instance| {
+            let node = &instance.node;
+            let known = judged.filter(|(last, _)| Arc::ptr_eq(last, node));
+            let (_, of_node) = *judged.insert(known.unwrap_or_else(|| (node, Health::worst(&node.checks))));
+            let health = of_node.max(Health::worst(&instance.service.checks));
+            (health <= worst).then_some((instance, health))
+        })
+    }
+
+    fn visit(&self) {
+        self.visits.set(self.visits.get() + 1);
+    }
+
     /// The SRV records of instances, always in the same order, so that load balancers do not start anew.
-    fn places(&self, healthy: &[(&Instance, Health)], aliases: usize) -> Vec<Record> {
+    fn places<'i>(
+        &self,
+        healthy: impl Iterator<Item = (&'i Instance, Health)>,
+        aliases: usize,
+    ) -> Vec<Record> {
         let (mut places, mut targets) = (BTreeSet::new(), BTreeSet::new());
-        let mut records = Vec::with_capacity(healthy.len());
+        let mut records = Vec::new();
         for (instance, health) in healthy {
+            if records.len() == self.records_max {
+                break;
+            }
             let address = instance.address();
             let node = if self.is_at_its_node(instance) { &*instance.node.name } else { "" };
             let port = u16::try_from(instance.service.port).unwrap_or(0);
@@ -139,7 +207,7 @@ impl Lookup<'_> {
             };
             let Some(target) = target else { continue };
             let weights = instance.service.weights;
-            let weight = if *health == Health::Passing { weights.passing } else { weights.warning };
+            let weight = if health == Health::Passing { weights.passing } else { weights.warning };
             let weight = weight.clamp(0, u16::MAX.into()) as u16;
             let mut record = Record::new(Data::Srv(Srv::new(PRIORITY, weight, port, target.clone())));
             match ip {
@@ -165,12 +233,13 @@ impl Lookup<'_> {
     fn host(&self, hosts: &[&str], rtype: Rtype, aliases: usize) -> Vec<Record> {
         let mut seen = BTreeSet::new();
         let ips = hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok());
-        let ips: Vec<IpAddr> = ips.filter(|ip| seen.insert(*ip)).collect();
+        let mut ips: Vec<_> = ips.filter(|ip| seen.insert(*ip)).collect();
         if !ips.is_empty() {
-            let mut found = addresses(ips, rtype);
-            let turn = self.turn.checked_rem(found.len()).unwrap_or(0);
-            found.rotate_left(turn);
-            return found.into_iter().map(Record::new).collect();
+            ips.retain(|ip| address(*ip, rtype).is_some());
+            let turn = self.turn.checked_rem(ips.len()).unwrap_or(0);
+            ips.rotate_left(turn);
+            ips.truncate(self.records_max);
+            return ips.into_iter().filter_map(|ip| address(ip, rtype)).map(Record::new).collect();
         }
         let mut names: Vec<Name> = hosts.iter().filter_map(|host| host_name(host)).collect();
         if names.is_empty() {
@@ -188,7 +257,7 @@ impl Lookup<'_> {
     fn follow(&self, record: &mut Record, host: Name, rtype: Rtype, aliases: usize) {
         match Asked::read(&host, Rtype::A, self.zone) {
             Asked::Elsewhere | Asked::Reverse(_) => record.unresolved = Some((host, rtype)),
-            asked if aliases < ALIASES_MAX => {
+            asked if aliases < ALIASES_MAX && self.visits.get() < VISITS_MAX => {
                 let Found::Records(found) = self.find(&asked, rtype, aliases + 1) else { return };
                 for other in found {
                     record.addresses.extend(other.address().into_iter().chain(other.addresses));
@@ -203,7 +272,8 @@ impl Lookup<'_> {
 
     fn node(&self, name: &str) -> Option<&Node> {
         let exactly = self.index.node(name).or_else(|| self.index.node(&name.to_lowercase()));
-        let in_any_case = || self.index.nodes().find(|node| node.name.eq_ignore_ascii_case(name));
+        let in_any_case =
+            || self.index.nodes().inspect(|_| self.visit()).find(|node| node.name.eq_ignore_ascii_case(name));
         exactly.or_else(in_any_case).map(|node| &**node)
     }
 
@@ -259,14 +329,19 @@ impl Lookup<'_> {
     }
 }
 
-/// Those of the addresses that a question of this type asks for.
-fn addresses(ips: impl IntoIterator<Item = IpAddr>, rtype: Rtype) -> Vec<Data> {
-    let data = |ip| match ip {
+/// Returns the record of an address, if a query of this type asks for it.
+fn address(ip: IpAddr, rtype: Rtype) -> Option<Data> {
+    match ip {
         IpAddr::V4(ip) if matches!(rtype, Rtype::A | Rtype::ANY) => Some(Data::A(A::new(ip))),
         IpAddr::V6(ip) if matches!(rtype, Rtype::AAAA | Rtype::ANY) => Some(Data::Aaaa(Aaaa::new(ip))),
         _ => None,
-    };
-    ips.into_iter().filter_map(data).collect()
+    }
+}
+
+/// Returns whether the dotted `name` consists of further labels in front of `parent`.
+fn is_below(name: &str, parent: &str) -> bool {
+    let Some(dot) = name.len().checked_sub(parent.len() + 1) else { return false };
+    matches!(&name.as_bytes()[dot..], [b'.', rest @ ..] if rest.eq_ignore_ascii_case(parent.as_bytes()))
 }
 
 fn host_name(text: &str) -> Option<Name> {

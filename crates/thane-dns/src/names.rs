@@ -22,6 +22,8 @@ pub(crate) enum Asked {
     Address(IpAddr),
     /// Who has this address.
     Reverse(IpAddr),
+    /// A fixed part of the other names, such as `service.consul`. It exists, but has no records.
+    Branch,
     /// Something that cannot be.
     Nothing,
     /// Something of another datacenter.
@@ -47,7 +49,9 @@ impl Asked {
         };
         let is_short = |label: &String| rtype == Rtype::SRV && label.starts_with('_');
         let Some(at) = labels.iter().rposition(|label| is_kind(label) || is_short(label)) else {
-            return Self::Nothing;
+            let is_datacenter =
+                matches!(labels, [label] if label.eq_ignore_ascii_case(&zone.settings.datacenter));
+            return if is_datacenter { Self::Branch } else { Self::Nothing };
         };
         let (kind, before) = if is_kind(&labels[at]) {
             (labels[at].to_ascii_lowercase(), &labels[..at])
@@ -61,7 +65,7 @@ impl Asked {
             _ => return Self::Nothing,
         }
         match (&*kind, before) {
-            (_, []) => Self::Nothing,
+            (_, []) => Self::Branch,
             ("node", labels) => Self::Node(labels.join(".")),
             ("addr", [digits]) => address(digits).map_or(Self::Nothing, Self::Address),
             ("addr", _) => Self::Nothing,
@@ -71,6 +75,17 @@ impl Asked {
             }
             (_, [tags @ .., name]) => Self::Service { name: name.clone(), tag: tags.join(".") },
         }
+    }
+}
+
+/// Returns the datacenter that a name would belong to if it were another one, such as `dc2` for `web.service.dc2.consul` or `dc2.consul`.
+pub(crate) fn other_datacenter(name: &Name, zone: &Zone) -> Option<String> {
+    match Asked::read(name, Rtype::SRV, zone) {
+        Asked::OtherDatacenter(datacenter) => Some(datacenter),
+        Asked::Nothing if name.label_count() == zone.origin.label_count() + 1 => {
+            Some(text(name.first()).to_ascii_lowercase())
+        }
+        _ => None,
     }
 }
 
@@ -146,7 +161,9 @@ mod tests {
             ("0a000001.x.addr.consul", Asked::Nothing),
             ("web.service.dc2.consul", Asked::OtherDatacenter("dc2".to_owned())),
             ("web.service.dc1.x.consul", Asked::Nothing),
-            ("service.consul", Asked::Nothing),
+            ("service.consul", Asked::Branch),
+            ("addr.dc1.consul", Asked::Branch),
+            ("DC1.consul", Asked::Branch),
             ("web.consul", Asked::Nothing),
             ("consul", Asked::Origin),
             ("example.com", Asked::Elsewhere),
@@ -159,6 +176,18 @@ mod tests {
         }
         let plain = "_web._tcp.consul".parse().unwrap();
         assert_eq!(Asked::read(&plain, Rtype::A, &zone), Asked::Nothing);
+    }
+
+    #[test]
+    fn every_name_on_the_way_to_another_datacenter_belongs_to_it() {
+        let zone = Zone::new(Settings::default()).unwrap();
+        let datacenter = |name: &str| other_datacenter(&name.parse().unwrap(), &zone);
+        for name in ["DC2.consul", "service.dc2.consul", "_tcp.dc2.consul", "a.node.dc2.consul"] {
+            assert_eq!(datacenter(name).as_deref(), Some("dc2"), "{name}");
+        }
+        for name in ["dc1.consul", "service.consul", "web.service.consul", "consul", "dc2.example"] {
+            assert_eq!(datacenter(name), None, "{name}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 mod counts;
 mod datacenters;
+mod packets;
 mod responder;
 
 use std::io;
@@ -15,14 +16,15 @@ use std::time::Duration;
 use thane::Node;
 use thane::cells::Cells;
 use thane::services::Catalog;
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 pub use self::counts::{RequestCount, RequestCounts};
 pub use self::datacenters::answer_cells;
-use self::responder::{Next, Responder};
+use self::packets::{PacketSocket, Route};
+use self::responder::{Next, Responder, Unfinished};
 use crate::query::Transport;
 use crate::recursors::{read_message, write_message};
 use crate::zone::{Settings, SettingsError, Zone};
@@ -35,6 +37,8 @@ const CONNECTIONS_MAX: usize = 256;
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// Questions by UDP that wait for recursors. Those beyond are dropped, and clients ask again.
 const WAITING_MAX: usize = 512;
+/// With this many waiting, a query no longer waits for a catalog that is loading, so that room is left for other domains.
+const WAITING_FOR_CATALOG_MAX: usize = WAITING_MAX / 2;
 /// Pause after a socket failed, so that a failure that lasts costs nothing.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 /// Attempts to find a port that is free for both UDP and TCP.
@@ -98,20 +102,11 @@ impl Server {
         if let Some(own) = zone.settings.recursors.iter().find(|it| **it == addr) {
             return Err(StartError::OwnRecursor(*own));
         }
-        let patience = zone.settings.patience;
-        let responder = Arc::new(Responder::new(catalog.clone(), zone, cells));
+        let responder = Arc::new(Responder::new(catalog, zone, cells));
         let counts = responder.counts.clone();
         let mut tasks = JoinSet::new();
-        // Until then, questions wait in the sockets.
-        let (compared, serving) = (catalog.clone(), Arc::clone(&responder));
-        tasks.spawn(async move {
-            compared.compared(patience).await;
-            serve_packets(Arc::new(packets), serving).await;
-        });
-        tasks.spawn(async move {
-            catalog.compared(patience).await;
-            serve_streams(streams, responder).await;
-        });
+        tasks.spawn(serve_packets(Arc::new(packets), Arc::clone(&responder)));
+        tasks.spawn(serve_streams(streams, responder));
         Ok(Self { addr, counts, tasks })
     }
 
@@ -131,13 +126,13 @@ impl Server {
     }
 }
 
-async fn listen(addr: SocketAddr) -> io::Result<(UdpSocket, TcpListener, SocketAddr)> {
+async fn listen(addr: SocketAddr) -> io::Result<(PacketSocket, TcpListener, SocketAddr)> {
     let mut tries = 0;
     loop {
         let streams = TcpListener::bind(addr).await?;
         let bound = streams.local_addr()?;
         tries += 1;
-        match UdpSocket::bind(bound).await {
+        match PacketSocket::bind(bound).await {
             Ok(packets) => return Ok((packets, streams, bound)),
             // A port that is free for TCP may be taken for UDP.
             Err(_taken) if addr.port() == 0 && tries < PORTS_MAX => {}
@@ -146,15 +141,15 @@ async fn listen(addr: SocketAddr) -> io::Result<(UdpSocket, TcpListener, SocketA
     }
 }
 
-async fn serve_packets(socket: Arc<UdpSocket>, responder: Arc<Responder>) {
+async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
     let mut buffer = vec![0; QUESTION_BYTES_MAX];
     let mut waiting = JoinSet::new();
     loop {
         let received = tokio::select! {
-            received = socket.recv_from(&mut buffer) => received,
+            received = socket.receive(&mut buffer) => received,
             Some(_ended) = waiting.join_next() => continue,
         };
-        let (length, from) = match received {
+        let (length, route) = match received {
             Ok(received) => received,
             Err(error) => {
                 tracing::debug!(target: "agent.dns", "cannot read a question: {error}");
@@ -164,23 +159,28 @@ async fn serve_packets(socket: Arc<UdpSocket>, responder: Arc<Responder>) {
         };
         match responder.begin(&buffer[..length], Transport::Udp) {
             Next::Nothing => responder.counts.dropped(Transport::Udp),
-            Next::Answer(answer) => send(&socket, &answer, from, &responder.counts).await,
-            Next::Ask(_) if waiting.len() >= WAITING_MAX => responder.counts.dropped(Transport::Udp),
-            Next::Ask(unfinished) => {
-                let (socket, responder) = (Arc::clone(&socket), Arc::clone(&responder));
-                waiting.spawn(async move {
-                    let answer = responder.finish(*unfinished).await;
-                    send(&socket, &answer, from, &responder.counts).await;
-                });
-            }
+            Next::Answer(answer) => send(&socket, &answer, route, &responder.counts).await,
+            Next::Ask(unfinished) => match *unfinished {
+                Unfinished::Loading { query, .. } if waiting.len() >= WAITING_FOR_CATALOG_MAX => {
+                    send(&socket, &responder.failure(&query), route, &responder.counts).await;
+                }
+                _ if waiting.len() >= WAITING_MAX => responder.counts.dropped(Transport::Udp),
+                unfinished => {
+                    let (socket, responder) = (Arc::clone(&socket), Arc::clone(&responder));
+                    waiting.spawn(async move {
+                        let answer = responder.finish(unfinished).await;
+                        send(&socket, &answer, route, &responder.counts).await;
+                    });
+                }
+            },
         }
     }
 }
 
-async fn send(socket: &UdpSocket, answer: &[u8], to: SocketAddr, counts: &RequestCounts) {
+async fn send(socket: &PacketSocket, answer: &[u8], route: Route, counts: &RequestCounts) {
     counts.answered(Transport::Udp, answer);
-    if let Err(error) = socket.send_to(answer, to).await {
-        tracing::debug!(target: "agent.dns", "cannot answer {to}: {error}");
+    if let Err(error) = socket.send(answer, route).await {
+        tracing::debug!(target: "agent.dns", "cannot respond to {}: {error}", route.client);
     }
 }
 

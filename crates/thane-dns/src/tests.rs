@@ -130,6 +130,55 @@ fn host_names_of_this_domain_are_followed_and_circles_end() {
 }
 
 #[test]
+fn only_a_name_with_nothing_below_it_is_denied() {
+    let tagged = |name: &str, tag: &str, health| Service {
+        tags: vec![tag.to_owned()],
+        checks: vec![Check { health, ..Check::default() }],
+        ..service(name, name, "", 1)
+    };
+    let services = vec![
+        tagged("web", "v1.2", Health::Passing),
+        tagged("api", "blue", Health::Passing),
+        tagged("down", "red.x", Health::Critical),
+    ];
+    let (index, zone) =
+        (Index::of([node("db.rack.example", "10.0.0.9", services)]), zone(Settings::default()));
+    let outcome = |name: &str, rtype| {
+        let question = question(&format!("{name}.consul"), rtype, None);
+        let message =
+            Message::from_octets(answer(&question, &index, &zone, Transport::Udp, 0).unwrap()).unwrap();
+        let counts = message.header_counts();
+        (message.header().rcode(), counts.ancount(), counts.nscount())
+    };
+    let branches = "service node addr DC1 service.dc1 node.dc1 addr.dc1 _tcp.service _tcp.service.dc1 _tcp _tcp.dc1 \
+                    _blue.service _blue 2.web.service example.node RACK.example.node.dc1";
+    let missing =
+        "web none.service _green.service 1.web.service x.down.service ample.node rack.node _none._tcp x.addr";
+    for rtype in [Rtype::A, Rtype::NS, Rtype::SRV] {
+        for name in branches.split_whitespace() {
+            assert_eq!(outcome(name, rtype), (Rcode::NOERROR, 0, 1), "{name} {rtype}");
+        }
+        for name in missing.split_whitespace() {
+            assert_eq!(outcome(name, rtype), (Rcode::NXDOMAIN, 0, 1), "{name} {rtype}");
+        }
+    }
+    assert_eq!(outcome("_web._tcp", Rtype::A), (Rcode::NOERROR, 0, 1), "it has SRV records");
+}
+
+#[test]
+fn resolving_the_targets_of_a_large_service_takes_bounded_work() {
+    const COUNT: usize = 1000;
+    let front =
+        (0..COUNT).map(|id| service(&format!("f{id}"), "front", &format!("t{id}.back.service.consul"), 1));
+    let back = (0..COUNT)
+        .map(|id| Service { tags: vec![format!("t{id}")], ..service(&format!("b{id}"), "back", "", 1) });
+    let index = Index::of([node("a", "10.0.0.9", front.chain(back).collect())]);
+    let found = records(&index, &zone(Settings::default()), "front.service.consul", Rtype::SRV);
+    let resolved = found.iter().filter(|record| record.ends_with(" A 10.0.0.9")).count();
+    assert_eq!((found.len() - resolved, resolved), (COUNT, 20));
+}
+
+#[test]
 fn metadata_are_texts_that_can_be_read_back() {
     let meta = [(" a=b", "c`d"), ("rfc1035-spf", "v=spf1"), ("long", &"x".repeat(300))];
     let meta = meta.map(|(key, value)| (key.to_owned(), value.to_owned())).into();

@@ -30,7 +30,7 @@ pub struct Settings {
     pub only_passing: bool,
     /// The DNS servers for all other domains, in the order in which they are tried. Without any, other domains are refused.
     pub recursors: Vec<SocketAddr>,
-    /// How long the first answers wait at most until this member has compared its catalog with another one. Zero is for a member that is alone.
+    /// Maximum time that a query waits while the catalog is [loading](thane::services::Catalog::freshness). It then gets SERVFAIL.
     pub patience: Duration,
 }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use thane_dns::Server as DnsServer;
 use thane_http::{Api, KeysFrom, Tls};
 use thane_services::Registry;
 use thane_services::definition::Definitions;
@@ -15,6 +14,7 @@ use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::config::Layer;
+use super::dns_thread::DnsThread;
 use super::file_limit::FileLimit;
 use super::settings::Settings;
 use crate::api::{Agent, Backend, doctor};
@@ -24,8 +24,8 @@ use crate::listen::listen;
 use crate::page::Page;
 use crate::page::agent::AgentSource;
 
-/// How long HTTP and DNS wait at a start for what others know. Answers without it would look as if services had gone.
-const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+/// Maximum time that a DNS query waits while the catalog is loading. Most resolvers give up after 5 s.
+const DNS_LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Settings of services, HTTP and DNS.
 #[derive(Debug, Clone, PartialEq)]
@@ -91,7 +91,7 @@ impl ServingSettings {
         agent.node.cells().own().map_or(&self.datacenter, |cell| &cell.name).clone()
     }
 
-    fn dns(&self, agent: &Agent, patience: Duration) -> thane_dns::Settings {
+    fn dns(&self, agent: &Agent) -> thane_dns::Settings {
         thane_dns::Settings {
             node: agent.node.name().to_owned(),
             domain: self.domain.clone(),
@@ -99,7 +99,7 @@ impl ServingSettings {
             ttl: self.dns_ttl,
             only_passing: self.dns_only_passing,
             recursors: self.recursors.clone(),
-            patience,
+            patience: DNS_LOADING_WAIT_MAX,
         }
     }
 
@@ -113,7 +113,7 @@ impl ServingSettings {
 #[derive(Debug, Default)]
 pub(super) struct Serving {
     _servers: JoinSet<()>,
-    _dns: Option<DnsServer>,
+    _dns: Option<DnsThread>,
     /// Answers to the HTTP and DNS that other cells forward.
     _for_cells: Vec<thane::cells::Serving>,
 }
@@ -157,16 +157,14 @@ impl Serving {
                 warn!(target: "agent", "services that programs register are lost when this agent ends: give it a -data-dir");
             });
         }
-        let has_seeds = !(settings.start_join.is_empty() && settings.retry_join.is_empty());
-        let patience = if has_seeds || settings.discovery.is_some() { CATCH_UP_MAX } else { Duration::ZERO };
         let dns = match &serving.dns_addr {
-            Some(address) => Some(start_dns(address, serving, patience, agent).await?),
+            Some(address) => Some(start_dns(address, serving, agent).await?),
             None => None,
         };
         let http = thane_http::Settings {
             datacenter: serving.datacenter(agent),
             domain: serving.domain.clone(),
-            dns_addr: dns.as_ref().map(DnsServer::addr),
+            dns_addr: dns.as_ref().map(DnsThread::addr),
             hosts: serving.http_hosts.clone(),
             token: token.filter(|token| !token.is_empty()).map(str::to_owned),
             page: Some("/ui/"),
@@ -174,13 +172,13 @@ impl Serving {
             ..thane_http::Settings::default()
         };
         if let Some(metrics) = &agent.metrics {
-            metrics.report_services(&registry, dns.as_ref().map(DnsServer::request_counts));
+            metrics.report_services(&registry, dns.as_ref().map(DnsThread::request_counts));
         }
         let api = serves_http
             .then(|| Api::new(agent.node.clone(), registry, Arc::new(ConsulControl::new(backend)), http));
         let mut for_cells = Vec::new();
         if let Some(api) = api.as_ref().filter(|_| has_cell) {
-            let dns = thane_dns::answer_cells(&agent.node, serving.dns(agent, patience));
+            let dns = thane_dns::answer_cells(&agent.node, serving.dns(agent));
             for_cells =
                 vec![api.answer_cells(), dns.map_err(|reason| format!("Error starting DNS: {reason}"))?];
         }
@@ -203,32 +201,20 @@ impl Serving {
             if let Some(metrics) = &agent.metrics {
                 site = site.observed_by(metrics.http_observer());
             }
-            let catalog = agent.node.services().catalog().clone();
-            servers.spawn(async move {
-                // Until then, connections wait in the socket.
-                catalog.compared(patience).await;
-                thane_http::serve(listener, site, files.http_limits(), tls).await;
-            });
+            servers.spawn(thane_http::serve(listener, site, files.http_limits(), tls));
         }
         Ok(Self { _servers: servers, _dns: dns, _for_cells: for_cells })
     }
 }
 
-async fn start_dns(
-    address: &str,
-    serving: &ServingSettings,
-    patience: Duration,
-    agent: &Agent,
-) -> Result<DnsServer, String> {
+async fn start_dns(address: &str, serving: &ServingSettings, agent: &Agent) -> Result<DnsThread, String> {
     let failed = |reason: String| format!("Error starting DNS on {address}: {reason}");
     let (host, port) = host_and_port("dns-addr", address).map_err(failed)?;
     let host = if host.is_empty() { "0.0.0.0" } else { host };
     let found = thane::look_up(host, port).await.map_err(failed)?;
     let ipv4 = found.iter().find(|addr| addr.is_ipv4());
     let addr = ipv4.or(found.first()).ok_or_else(|| failed(format!("'{host}' has no address")))?;
-    DnsServer::start_on(*addr, serving.dns(agent, patience), &agent.node)
-        .await
-        .map_err(|error| failed(error.to_string()))
+    DnsThread::start(*addr, serving.dns(agent), agent.node.clone()).await.map_err(failed)
 }
 
 /// Reads `ADDR` or `ADDR:PORT`.

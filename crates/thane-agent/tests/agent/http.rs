@@ -1,5 +1,6 @@
 //! What the RPC can do, over HTTP: each route as a user asks it.
 
+mod catalog;
 mod errors;
 #[cfg(target_os = "linux")]
 mod file_limit;

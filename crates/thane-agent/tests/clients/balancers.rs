@@ -4,11 +4,11 @@ use std::process::{Command, Stdio};
 
 use crate::installed;
 use crate::served::{Agent, Folder, PAGE, Site, get, wait_for_answers};
+use crate::support::Reaped;
 use crate::support::manual::{blocks, own_host};
-use crate::support::{Reaped, program, wait_for};
 
 /// The block of the page that has this text.
-fn block(language: &str, text: &str) -> String {
+pub(crate) fn block(language: &str, text: &str) -> String {
     let blocks = blocks(PAGE, language).into_iter().find(|block| block.contains(text));
     blocks.unwrap_or_else(|| panic!("no block has {text:?}"))
 }
@@ -60,39 +60,6 @@ fn haproxy_goes_on_when_an_instance_dies() {
     let three = Site::start(25, "three");
     agent.register_web("web-1", &three);
     wait_for_answers(&balancer, &[(200, "two"), (200, "three")]);
-}
-
-#[test]
-fn a_file_for_nginx_follows_a_service() {
-    let agent = Agent::start(31, &["-node=a"]);
-    let (one, two) = (Site::start(32, "one"), Site::start(33, "two"));
-    agent.register_web("web-1", &one);
-    let folder = Folder::new("nginx");
-    let template = folder.write("web.j2", &block("jinja", "upstream web"));
-    let file = folder.path().join("web.conf");
-    let mut follow = program();
-    // nginx would be told here to read it again.
-    let reloads = folder.path().join("reloads");
-    let job = format!("{template}:{}:echo reload >> {}", file.display(), reloads.display());
-    follow.args(["template", &job]).envs(agent.env()).stdout(Stdio::null());
-    let _follow = Reaped(follow.spawn().unwrap());
-    let wait_for_servers = |sites: &[&Site]| {
-        let servers: Vec<_> = sites.iter().map(|it| format!("\n    server {};", it.address())).collect();
-        let wanted = format!("upstream web {{{}\n}}", servers.concat());
-        wait_for("the file", || {
-            let text = std::fs::read_to_string(&file).unwrap_or_default();
-            if text.trim_end() == wanted { Ok(()) } else { Err(format!("{text:?}, not {wanted:?}")) }
-        });
-    };
-    wait_for_servers(&[&one]);
-    agent.register_web("web-2", &two);
-    wait_for_servers(&[&one, &two]);
-    drop(one);
-    wait_for_servers(&[&two]);
-    wait_for("three reloads", || match std::fs::read_to_string(&reloads) {
-        Ok(text) if text == "reload\n".repeat(3) => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
 }
 
 #[test]

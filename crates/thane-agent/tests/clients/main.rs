@@ -12,6 +12,7 @@ mod balancers;
 mod browser;
 mod consul;
 mod firewall;
+mod nginx;
 mod nomad;
 mod page;
 mod patroni;

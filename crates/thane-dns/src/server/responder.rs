@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use domain::base::iana::Rcode;
 use thane::cells::Cells;
-use thane::services::Catalog;
+use thane::services::{Catalog, Index};
 use tokio::time::timeout;
 
 use super::{RequestCounts, datacenters};
-use crate::lookup::Lookup;
-use crate::names::Asked;
+use crate::lookup;
+use crate::names::{Asked, other_datacenter};
 use crate::query::{Query, Transport};
 use crate::recursors::Recursors;
 use crate::reply::Reply;
@@ -42,13 +42,15 @@ pub(super) enum Next {
     Nothing,
     /// The answer.
     Answer(Vec<u8>),
-    /// The recursors are to be asked.
+    /// The response has to wait for something.
     Ask(Box<Unfinished>),
 }
 
-/// An answer that needs recursors.
+/// A query whose response has to wait.
 #[derive(Debug)]
 pub(super) enum Unfinished {
+    /// The catalog is loading.
+    Loading { query: Query, question: Vec<u8> },
     /// The question is for another cell.
     Cell { query: Query, question: Vec<u8>, cells: Cells, cell: String },
     /// All of it: the question is about another domain.
@@ -69,7 +71,7 @@ impl Responder {
             Err(refusal) => return refusal.map_or(Next::Nothing, Next::Answer),
         };
         if let Some(cells) = self.cells.as_ref().filter(|cells| cells.own().is_some())
-            && let Asked::OtherDatacenter(cell) = Asked::read(&query.name, query.rtype, &self.zone)
+            && let Some(cell) = other_datacenter(&query.name, &self.zone)
             && cells.get(&cell).is_some()
         {
             return Next::Ask(Box::new(Unfinished::Cell {
@@ -79,8 +81,14 @@ impl Responder {
                 cell,
             }));
         }
-        let turn = self.turns.next(&query);
-        let reply = Lookup { index: &self.catalog.read(), zone: &self.zone, turn }.reply(&query);
+        let reply = match self.catalog.read_loaded() {
+            Ok(index) => lookup::reply(&query, &index, &self.zone, self.turns.next(&query)),
+            // The agent may be the machine's only resolver, and other domains do not depend on the catalog.
+            Err(_) if Asked::read(&query.name, query.rtype, &self.zone) == Asked::Elsewhere => {
+                lookup::reply(&query, &Index::default(), &self.zone, 0)
+            }
+            Err(_) => return Next::Ask(Box::new(Unfinished::Loading { query, question: question.to_vec() })),
+        };
         if !self.recursors.is_empty() {
             let is_foreign = || {
                 let asked = Asked::read(&query.name, query.rtype, &self.zone);
@@ -97,15 +105,25 @@ impl Responder {
         Next::Answer(reply.encode(&query, &self.zone))
     }
 
-    pub(super) async fn finish(&self, unfinished: Unfinished) -> Vec<u8> {
+    pub(super) async fn finish(&self, mut unfinished: Unfinished) -> Vec<u8> {
+        if let Unfinished::Loading { query, question } = &unfinished
+            && self.catalog.loaded_within(self.zone.settings.patience).await.is_ok()
+        {
+            match self.begin(question, query.transport()) {
+                Next::Answer(answer) => return answer,
+                Next::Ask(next) => unfinished = *next,
+                Next::Nothing => {}
+            }
+        }
         match unfinished {
+            Unfinished::Loading { query, .. } => self.failure(&query),
             Unfinished::Cell { query, question, cells, cell } => {
                 let answer = datacenters::ask(&cells, &cell, &question, query.transport()).await;
-                answer.unwrap_or_else(|| Reply::failure(Rcode::SERVFAIL).encode(&query, &self.zone))
+                answer.unwrap_or_else(|| self.failure(&query))
             }
             Unfinished::Whole { query, question } => {
                 let answer = self.recursors.ask(&question, query.transport(), query.answer_bytes_max).await;
-                answer.unwrap_or_else(|| Reply::failure(Rcode::SERVFAIL).encode(&query, &self.zone))
+                answer.unwrap_or_else(|| self.failure(&query))
             }
             Unfinished::Hosts { query, mut reply } => {
                 let resolving = async {
@@ -121,6 +139,11 @@ impl Responder {
                 reply.encode(&query, &self.zone)
             }
         }
+    }
+
+    /// Returns SERVFAIL, which makes a resolver try again or use another server.
+    pub(super) fn failure(&self, query: &Query) -> Vec<u8> {
+        Reply::failure(Rcode::SERVFAIL).encode(query, &self.zone)
     }
 }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod client;
+mod loading;
 mod recorded;
 mod recursors;
 mod sockets;

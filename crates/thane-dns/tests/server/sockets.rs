@@ -90,3 +90,23 @@ async fn a_server_does_not_ask_itself() {
     let refused = Server::start(free, settings, thane::services::Catalog::default()).await.unwrap_err();
     assert!(refused.to_string().contains("is this server itself"), "{refused}");
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_wildcard_socket_replies_from_the_address_that_was_queried() {
+    let has_ipv6 = UdpSocket::bind("[::1]:0").await.is_ok();
+    let cases = [
+        ("0.0.0.0:0", "127.0.0.1:0", "127.0.0.77"),
+        ("[::]:0", "127.0.0.1:0", "127.0.0.77"),
+        ("[::]:0", "[::1]:0", "::1"),
+    ];
+    for (bind, client, queried) in cases.into_iter().take(if has_ipv6 { 3 } else { 1 }) {
+        let catalog = thane::services::Catalog::default();
+        let server = Server::start(bind.parse().unwrap(), Settings::default(), catalog).await.unwrap();
+        let queried = std::net::SocketAddr::new(queried.parse().unwrap(), server.addr().port());
+        let socket = UdpSocket::bind(client).await.unwrap();
+        socket.send_to(&Question::new("consul", Rtype::SOA).bytes(), queried).await.unwrap();
+        let (_, source) = socket.recv_from(&mut [0; 512]).await.unwrap();
+        assert_eq!(source, queried, "bound to {bind}");
+    }
+}

@@ -1,4 +1,4 @@
-//! What templates can show: members, services and keys.
+//! The functions by which templates read members, services and keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -6,35 +6,55 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use minijinja::value::Kwargs;
-use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value, context};
+use minijinja::{Environment, Error, ErrorKind, Value, context};
 use serde::Serialize;
+use thane_services::definition::validate_address;
 
+use super::jinja;
 use crate::cli::Failure;
 use crate::cli::connection::connect;
-use crate::client::{Client, KeyEntry, ListServices, ReadKeys, RpcError, ServiceEntry};
+use crate::client::{Client, KeyEntry, ListServices, ReadKeys, RpcError, ServiceEntry, WaitForServices};
 use crate::events::event::ip_of;
 use crate::events::kv::shown;
 use crate::goflags::Parsed;
 
-/// Steps that a template may take, so that an endless loop ends.
-const FUEL: u64 = 50_000_000;
+/// An environment whose functions query the agent. They fail while the agent is loading, so a partial copy is never rendered.
+pub(super) struct Data {
+    environment: Environment<'static>,
+    shared: Shared,
+}
 
-/// An environment whose functions ask the agent.
-pub(super) struct Data(Environment<'static>);
+/// The result of a template.
+#[derive(Debug)]
+pub(super) struct Rendered {
+    pub(super) text: String,
+    /// One line for each instance that was omitted.
+    pub(super) warnings: BTreeSet<String>,
+}
 
-/// The connection that all functions share.
+/// The state that all functions share.
 #[derive(Clone)]
-struct Shared(Arc<Mutex<Client>>);
+struct Shared(Arc<Mutex<Session>>);
+
+struct Session {
+    client: Client,
+    warnings: BTreeSet<String>,
+}
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Client> {
+    fn lock(&self) -> MutexGuard<'_, Session> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The agent's answer, or why the template cannot be rendered.
+/// Turns a failed request into an error of the template.
 fn answered<T>(answer: Result<T, RpcError>) -> Result<T, Error> {
     answer.map_err(|reason| Error::new(ErrorKind::InvalidOperation, reason.to_string()))
+}
+
+/// Returns whether the agent has the requested data, but cannot serve it yet.
+pub(super) fn is_unavailable(error: &RpcError) -> bool {
+    matches!(error, RpcError::Agent(error) if error.kind() == thane::ErrorKind::Unavailable)
 }
 
 /// A member, as templates see it.
@@ -42,29 +62,48 @@ fn answered<T>(answer: Result<T, RpcError>) -> Result<T, Error> {
 struct MemberData {
     name: String,
     address: String,
+    /// The address as it is written before a port.
+    host: String,
     port: u16,
     status: String,
     tags: BTreeMap<String, String>,
 }
 
 /// An instance of a service, as templates see it.
-#[derive(Serialize)]
+#[derive(Debug, Serialize)]
 struct ServiceData {
     name: String,
     id: String,
     node: String,
     address: String,
+    /// The address as it is written before a port.
+    host: String,
     port: i64,
+    /// `host:port`.
+    endpoint: String,
     health: String,
     tags: Vec<String>,
     meta: BTreeMap<String, String>,
 }
 
-impl From<ServiceEntry> for ServiceData {
-    fn from(entry: ServiceEntry) -> Self {
+impl TryFrom<ServiceEntry> for ServiceData {
+    type Error = String;
+
+    /// Agents of earlier releases accept any text as an address, which could add directives to the rendered file.
+    fn try_from(entry: ServiceEntry) -> Result<Self, String> {
         let ServiceEntry { name, id, node, address, port, health, tags, meta } = entry;
-        Self { name, id, node, address, port, health, tags, meta }
+        validate_address(&address)
+            .map_err(|invalid| format!("omitted the instance {id:?} on {node:?}: {invalid}"))?;
+        let host = host(&address);
+        let endpoint = format!("{host}:{port}");
+        Ok(Self { name, id, node, address, host, port, endpoint, health, tags, meta })
     }
+}
+
+/// Puts an IPv6 address in brackets, and returns any other address as it is.
+fn host(address: &str) -> String {
+    let (ip, _zone) = address.split_once('%').unwrap_or((address, ""));
+    if ip.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{address}]") } else { address.to_owned() }
 }
 
 fn text_of(entry: &KeyEntry) -> String {
@@ -73,64 +112,85 @@ fn text_of(entry: &KeyEntry) -> String {
 
 impl Data {
     pub(super) fn connect(parsed: &Parsed) -> Result<Self, Failure> {
-        let client = Shared(Arc::new(Mutex::new(connect(parsed)?)));
-        let mut environment = Environment::new();
-        // A name that is misspelt is an error, and does not make an empty file.
-        environment.set_undefined_behavior(UndefinedBehavior::Strict);
-        environment.set_keep_trailing_newline(true);
-        environment.set_fuel(Some(FUEL));
-        let shared = client.clone();
-        environment.add_function("members", move || members(&mut shared.lock()));
-        let shared = client.clone();
+        let session = Session { client: connect(parsed)?, warnings: BTreeSet::new() };
+        let shared = Shared(Arc::new(Mutex::new(session)));
+        let mut environment = jinja::environment();
+        let session = shared.clone();
+        environment.add_function("members", move || members(&mut session.lock().client));
+        let session = shared.clone();
         environment.add_function("service", move |name: &str, options: Kwargs| {
-            service(&mut shared.lock(), name, &options)
+            service(&mut session.lock(), name, &options)
         });
-        let shared = client.clone();
-        environment.add_function("services", move || services(&mut shared.lock()));
-        let shared = client.clone();
-        environment.add_function("key", move |name: &str| key(&mut shared.lock(), name));
-        environment.add_function("keys", move |prefix: &str| keys(&mut client.lock(), prefix));
-        Ok(Self(environment))
+        let session = shared.clone();
+        environment.add_function("services", move || services(&mut session.lock().client));
+        let session = shared.clone();
+        environment.add_function("key", move |name: &str| key(&mut session.lock().client, name));
+        let session = shared.clone();
+        environment.add_function("keys", move |prefix: &str| keys(&mut session.lock().client, prefix));
+        Ok(Self { environment, shared })
     }
 
-    /// Renders a template with what the agent knows now.
-    pub(super) fn render(&mut self, template: &Path) -> Result<String, String> {
+    /// Renders a template with the agent's current data.
+    pub(super) fn render(&self, template: &Path) -> Result<Rendered, String> {
         let name = template.display().to_string();
-        let text = fs::read_to_string(template).map_err(|error| format!("cannot read {name}: {error}"))?;
-        let rendered = self.0.render_named_str(&name, &text, context! {});
-        rendered.map_err(|error| error.to_string())
+        let source = fs::read_to_string(template).map_err(|error| format!("cannot read {name}: {error}"))?;
+        let text =
+            self.environment.render_named_str(&name, jinja::without_byte_order_mark(&source), context! {});
+        let warnings = std::mem::take(&mut self.shared.lock().warnings);
+        Ok(Rendered { text: text.map_err(|error| error.to_string())?, warnings })
     }
 }
 
+/// Waits while the agent is still joining its cluster. The member list has no freshness of its own, but it is complete by the time that
+/// the catalog or the store has loaded.
+fn wait_for_cluster(client: &mut Client) -> Result<(), RpcError> {
+    // A Serf agent would close the connection on these commands.
+    if !client.is_thane() {
+        return Ok(());
+    }
+    let loaded = match client.call(&WaitForServices { after: 0, wait_ns: 0 }) {
+        Err(error) if !is_unavailable(&error) => {
+            client.call(&ReadKeys { is_whole: true, ..ReadKeys::default() }).map(drop)
+        }
+        catalog => catalog.map(drop),
+    };
+    loaded.or_else(|error| if is_unavailable(&error) { Err(error) } else { Ok(()) })
+}
+
 fn members(client: &mut Client) -> Result<Value, Error> {
+    answered(wait_for_cluster(client))?;
     let mut members = answered(client.members())?;
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    let members = members.into_iter().map(|member| MemberData {
-        address: ip_of(&member).map(|ip| ip.to_string()).unwrap_or_default(),
-        name: member.name,
-        port: member.port,
-        status: member.status,
-        tags: member.tags,
+    let members = members.into_iter().map(|member| {
+        let address = ip_of(&member).map(|ip| ip.to_string()).unwrap_or_default();
+        let (name, port, status, tags) = (member.name, member.port, member.status, member.tags);
+        MemberData { name, host: host(&address), address, port, status, tags }
     });
     Ok(Value::from_serialize(members.collect::<Vec<_>>()))
 }
 
-/// Instances of a service: the healthy ones, unless others are asked for.
-fn service(client: &mut Client, name: &str, options: &Kwargs) -> Result<Value, Error> {
+/// Returns the instances of a service: the passing ones, unless `health` selects others.
+fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value, Error> {
     let tag: Option<String> = options.get("tag")?;
     let health: Option<String> = options.get("health")?;
     options.assert_all_used()?;
     let health = health.unwrap_or_else(|| "passing".to_owned());
     if !["any", "passing", "warning", "critical"].contains(&health.as_str()) {
-        let problem = format!("health is any, passing, warning or critical, and not '{health}'");
+        let problem = format!("invalid health '{health}': use any, passing, warning or critical");
         return Err(Error::new(ErrorKind::InvalidOperation, problem));
     }
-    let entries = answered(client.call(&ListServices { name: name.to_owned() }))?;
-    let is_wanted = |it: &ServiceEntry| {
-        (health == "any" || it.health == health) && tag.as_ref().is_none_or(|tag| it.tags.contains(tag))
+    let entries = answered(session.client.call(&ListServices { name: name.to_owned() }))?;
+    let is_wanted = |entry: &ServiceEntry| {
+        (health == "any" || entry.health == health) && tag.as_ref().is_none_or(|tag| entry.tags.contains(tag))
     };
-    let entries: Vec<_> = entries.into_iter().filter(is_wanted).map(ServiceData::from).collect();
-    Ok(Value::from_serialize(entries))
+    let mut instances = Vec::new();
+    for entry in entries.into_iter().filter(is_wanted) {
+        match ServiceData::try_from(entry) {
+            Ok(instance) => instances.push(instance),
+            Err(warning) => _ = session.warnings.insert(warning),
+        }
+    }
+    Ok(Value::from_serialize(instances))
 }
 
 fn services(client: &mut Client) -> Result<Value, Error> {
@@ -139,14 +199,14 @@ fn services(client: &mut Client) -> Result<Value, Error> {
     Ok(Value::from_serialize(names))
 }
 
-/// The value of a key; undefined without one, so that `default` works.
+/// Returns the value of a key. A missing key is undefined, so that the `default` filter works.
 fn key(client: &mut Client, name: &str) -> Result<Value, Error> {
     let request = ReadKeys { prefix: name.to_owned(), is_whole: true, ..ReadKeys::default() };
     let entries = answered(client.call(&request))?;
     Ok(entries.first().map_or(Value::UNDEFINED, |entry| text_of(entry).into()))
 }
 
-/// Keys and values by a prefix.
+/// Returns the keys with this prefix, and their values.
 fn keys(client: &mut Client, prefix: &str) -> Result<Value, Error> {
     let mut all = BTreeMap::new();
     let mut after = String::new();
@@ -156,5 +216,32 @@ fn keys(client: &mut Client, prefix: &str) -> Result<Value, Error> {
         let Some(last) = entries.last() else { return Ok(Value::from_serialize(all)) };
         after.clone_from(&last.key);
         all.extend(entries.iter().map(|entry| (entry.key.clone(), text_of(entry))));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instance(address: &str) -> Result<ServiceData, String> {
+        ServiceEntry { address: address.to_owned(), port: 80, ..ServiceEntry::default() }.try_into()
+    }
+
+    #[test]
+    fn an_endpoint_has_brackets_only_around_an_ipv6_address() {
+        for (address, endpoint) in [
+            ("10.0.0.1", "10.0.0.1:80"),
+            ("db.example.com", "db.example.com:80"),
+            ("fd00::5", "[fd00::5]:80"),
+            ("[fd00::5]", "[fd00::5]:80"),
+        ] {
+            assert_eq!(instance(address).unwrap().endpoint, endpoint);
+        }
+    }
+
+    #[test]
+    fn an_address_that_is_more_than_an_address_is_omitted() {
+        let warning = instance("10.0.0.2;\n}\nupstream other {").unwrap_err();
+        assert!(warning.starts_with("omitted") && !warning.contains('\n'), "{warning}");
     }
 }

@@ -1,10 +1,11 @@
-//! A template, the file that it makes, and the commands around that.
+//! A template, its output file, and the commands that run when the file changes.
 
-use std::cell::Cell;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use super::shell;
 use crate::cli::Failure;
 
 /// A template and its file.
@@ -14,32 +15,34 @@ pub(super) struct Target {
     path: PathBuf,
     /// Runs after the file has changed.
     command: Option<String>,
-    /// Must succeed before.
+    /// Must succeed before the file is replaced.
     check: Option<String>,
-    /// Whether the command has failed since the file has changed.
-    is_due: Cell<bool>,
+    /// Maximum run time of the command, and of the check.
+    timeout: Option<Duration>,
+    /// Whether the command has yet to succeed for the current contents.
+    is_due: AtomicBool,
 }
 
-/// What has become of a file.
+/// The result of a successful write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Written {
-    /// It has these contents already.
+    /// The file already had these contents.
     Unchanged,
     New,
 }
 
 impl Target {
-    /// Reads `IN:OUT` or `IN:OUT:COMMAND`.
-    pub(super) fn parse(text: &str, check: Option<&str>) -> Result<Self, Failure> {
+    /// Parses `IN:OUT` or `IN:OUT:COMMAND`.
+    pub(super) fn parse(text: &str, check: Option<&str>, timeout: Option<Duration>) -> Result<Self, Failure> {
         let mut parts = text.splitn(3, ':').filter(|part| !part.is_empty());
         let (Some(template), Some(path)) = (parts.next(), parts.next()) else {
-            let message = format!("'{text}' names no template and file.");
+            let message = format!("'{text}' does not name a template and a file.");
             return Err(Failure::mendable(message, "Write IN:OUT or IN:OUT:COMMAND."));
         };
         let command = parts.next().map(str::to_owned);
         let refused = |why: &str| Err(Failure::told(format!("'{path}' {why}.")));
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return refused("is no plain file, so that it cannot be replaced");
+            return refused("is not a regular file, so it cannot be replaced");
         }
         if fs::canonicalize(template)
             .ok()
@@ -52,7 +55,8 @@ impl Target {
             path: path.into(),
             command,
             check: check.map(str::to_owned),
-            is_due: Cell::new(false),
+            timeout,
+            is_due: AtomicBool::new(false),
         })
     }
 
@@ -64,39 +68,46 @@ impl Target {
         &self.path
     }
 
-    /// Gives the file new contents, if they are new and the check accepts them. Then the command runs.
+    /// Replaces the file if `text` differs and the check accepts it, and then runs the command.
     pub(super) fn write(&self, text: &str) -> Result<Written, String> {
         if fs::read(&self.path).is_ok_and(|present| present == text.as_bytes()) {
-            return if self.is_due.get() { self.follow_up() } else { Ok(Written::Unchanged) };
+            return if self.is_due.load(Ordering::Relaxed) {
+                self.follow_up()
+            } else {
+                Ok(Written::Unchanged)
+            };
         }
         if let Some(check) = &self.check {
             let candidate = with_suffix(&self.path, ".new");
             let written = thane::files::replace(&candidate, text.as_bytes());
             written.map_err(|error| format!("cannot write {}: {error}", candidate.display()))?;
-            let accepted = run(&check.replace("{}", &quoted(&candidate)), "it stays as it is: the check");
-            // The next attempt writes it anew.
+            let accepted = self.run(&check.replace("{}", &quoted(&candidate)), "not replaced: the check");
             drop(fs::remove_file(&candidate));
             accepted?;
         }
-        // A new file has the mode that other programs give theirs, and an old one keeps its own.
+        // A new file gets its mode from the umask, and an existing file keeps its mode.
         let is_made = File::create_new(&self.path).is_ok();
         if let Err(error) = thane::files::replace(&self.path, text.as_bytes()) {
             if is_made {
                 drop(fs::remove_file(&self.path));
             }
-            return Err(format!("it stays as it is: {error}"));
+            return Err(format!("not replaced: {error}"));
         }
         self.follow_up()
     }
 
     /// Runs the command after a change. It stays due until it succeeds.
     fn follow_up(&self) -> Result<Written, String> {
-        self.is_due.set(self.command.is_some());
+        self.is_due.store(self.command.is_some(), Ordering::Relaxed);
         if let Some(command) = &self.command {
-            run(command, "it is written, but the command")?;
+            self.run(command, "written, but the command")?;
         }
-        self.is_due.set(false);
+        self.is_due.store(false, Ordering::Relaxed);
         Ok(Written::New)
+    }
+
+    fn run(&self, command: &str, context: &str) -> Result<(), String> {
+        shell::run(command, self.timeout).map_err(|error| format!("{context} '{command}' {error}"))
     }
 }
 
@@ -106,17 +117,9 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// A path as one word for the shell.
+/// Quotes a path for the shell.
 fn quoted(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
-}
-
-fn run(command: &str, what: &str) -> Result<(), String> {
-    match Command::new("/bin/sh").args(["-c", command]).status() {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("{what} '{command}' ended with {status}")),
-        Err(error) => Err(format!("{what} '{command}' did not start: {error}")),
-    }
 }
 
 #[cfg(test)]
@@ -129,7 +132,7 @@ mod tests {
         fs::create_dir_all(&folder).unwrap();
         let (path, told) = (folder.join("it's.conf"), folder.join("told"));
         let text = format!("in:{}:echo again >> '{}'", path.display(), told.display());
-        let target = Target::parse(&text, Some("grep -q good {}")).unwrap();
+        let target = Target::parse(&text, Some("grep -q good {}"), None).unwrap();
         assert_eq!(target.write("good"), Ok(Written::New));
         assert_eq!(target.write("good"), Ok(Written::Unchanged));
         assert!(target.write("bad").unwrap_err().contains("the check 'grep"));
@@ -139,6 +142,6 @@ mod tests {
         );
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 2, "nothing is left behind");
         fs::remove_dir_all(&folder).unwrap();
-        assert!(Target::parse("only", None).is_err());
+        assert!(Target::parse("only", None, None).is_err());
     }
 }

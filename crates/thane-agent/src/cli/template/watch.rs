@@ -6,6 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
+use super::data::is_unavailable;
 use crate::cli::Failure;
 use crate::cli::connection::connect;
 use crate::client::{Client, RpcError, WaitForServices, WatchKeys};
@@ -15,7 +16,9 @@ use crate::goflags::Parsed;
 const WAIT: Duration = Duration::from_secs(30);
 /// Delay before an agent that is gone, or does not know something, is asked again.
 const RETRY: Duration = Duration::from_secs(5);
-/// How often it is looked whether somebody has edited a template.
+/// The same if the data is still loading. The agent has already held the request for several seconds.
+const RETRY_WHILE_LOADING: Duration = Duration::from_millis(250);
+/// The interval at which templates are checked for edits.
 const LOOK: Duration = Duration::from_secs(1);
 /// The events that say something about members.
 const MEMBER_EVENTS: &str = "member-join,member-leave,member-failed,member-update,member-reap";
@@ -24,6 +27,7 @@ const MEMBER_EVENTS: &str = "member-join,member-leave,member-failed,member-updat
 #[derive(Debug)]
 pub(super) struct Watch {
     changes: Receiver<()>,
+    tell: SyncSender<()>,
 }
 
 impl Watch {
@@ -37,8 +41,11 @@ impl Watch {
                     if let Ok(client) = connect(&parsed) {
                         // Whatever happened while there was no connection.
                         told(&tell);
-                        // The agent has gone, or has nothing of the kind.
-                        drop(follow(client, &tell));
+                        // Any other error means that the agent is gone, or has this feature turned off.
+                        if follow(client, &tell).is_err_and(|error| is_unavailable(&error)) {
+                            thread::sleep(RETRY_WHILE_LOADING);
+                            continue;
+                        }
                     }
                     thread::sleep(RETRY);
                 }
@@ -46,6 +53,7 @@ impl Watch {
             let started = thread::Builder::new().spawn(watching);
             started.map_err(|error| Failure::told(format!("cannot start a thread: {error}")))?;
         }
+        let edited = tell.clone();
         let watching = move || {
             let written = |path: &PathBuf| fs::metadata(path).and_then(|it| it.modified()).ok();
             let look = || templates.iter().map(written).collect::<Vec<_>>();
@@ -55,13 +63,19 @@ impl Watch {
                 let now = look();
                 if now != before {
                     before = now;
-                    told(&tell);
+                    told(&edited);
                 }
             }
         };
         let started = thread::Builder::new().spawn(watching);
         started.map_err(|error| Failure::told(format!("cannot start a thread: {error}")))?;
-        Ok(Self { changes })
+        Ok(Self { changes, tell })
+    }
+
+    /// Returns a function that ends a [`Watch::wait`] as a change would.
+    pub(super) fn waker(&self) -> impl FnOnce() + Send + use<> {
+        let tell = self.tell.clone();
+        move || told(&tell)
     }
 
     /// Waits for a change, and returns whether there was one in time.

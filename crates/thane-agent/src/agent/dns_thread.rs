@@ -1,0 +1,52 @@
+//! The DNS server on its own thread.
+//!
+//! Every new connection of an application may begin with a lookup, so queries must not wait while the main thread builds a large response.
+
+use std::net::SocketAddr;
+use std::thread;
+
+use thane::Node;
+use thane_dns::{RequestCounts, Server, Settings};
+use tokio::runtime;
+use tokio::sync::oneshot;
+
+/// A running DNS server. Dropping it ends the server and its thread.
+#[derive(Debug)]
+pub(super) struct DnsThread {
+    addr: SocketAddr,
+    counts: RequestCounts,
+    _stop: oneshot::Sender<()>,
+}
+
+impl DnsThread {
+    /// Starts the server, and returns once it is listening.
+    pub(super) async fn start(addr: SocketAddr, settings: Settings, node: Node) -> Result<Self, String> {
+        let (report, started) = oneshot::channel();
+        // If the caller has given up, the handle is dropped with the report, which stops the server.
+        let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime.block_on(async {
+                match Server::start_on(addr, settings, &node).await {
+                    Ok(server) => {
+                        let (stop, stopped) = oneshot::channel();
+                        let (addr, counts) = (server.addr(), server.request_counts());
+                        drop(report.send(Ok(Self { addr, counts, _stop: stop })));
+                        _ = stopped.await;
+                    }
+                    Err(error) => drop(report.send(Err(error.to_string()))),
+                }
+            }),
+            Err(error) => drop(report.send(Err(format!("cannot start a runtime: {error}")))),
+        };
+        let thread = thread::Builder::new().name("thane-dns".to_owned()).spawn(run);
+        thread.map_err(|error| format!("cannot start a thread: {error}"))?;
+        started.await.map_err(|_panicked| "its thread has ended unexpectedly".to_owned())?
+    }
+
+    pub(super) fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    pub(super) fn request_counts(&self) -> RequestCounts {
+        self.counts.clone()
+    }
+}

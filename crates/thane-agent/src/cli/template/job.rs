@@ -1,0 +1,111 @@
+//! Keeps one file up to date, without letting its commands hold up the other files.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::data::{Data, Rendered};
+use super::target::{Target, Written};
+use crate::cli::Output;
+
+/// How long the next file waits for the commands of this one. As long as commands are quick, files are updated in the order of the
+/// arguments, so one reload after the last file covers them all.
+const HEAD_START: Duration = Duration::from_secs(1);
+
+/// The state of a file after an attempt to update it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    UpToDate,
+    /// Its check or its command is still running.
+    Running,
+    Failed,
+}
+
+#[derive(Debug)]
+pub(super) struct Job {
+    target: Arc<Target>,
+    /// The result of the write that is in progress.
+    running: Option<Receiver<Result<Written, String>>>,
+    /// The warnings of the last rendering, which are not repeated.
+    warnings: BTreeSet<String>,
+}
+
+impl Job {
+    pub(super) fn new(target: Target) -> Self {
+        Self { target: Arc::new(target), running: None, warnings: BTreeSet::new() }
+    }
+
+    pub(super) fn template(&self) -> &Path {
+        self.target.template()
+    }
+
+    /// Renders and writes the file, unless the previous write is still running. A write that outlasts this call invokes `wake` at its end.
+    pub(super) fn update(
+        &mut self,
+        data: &Data,
+        output: &mut Output,
+        wake: impl FnOnce() + Send + 'static,
+    ) -> Progress {
+        if self.wait(Duration::ZERO, output) == Some(Progress::Running) {
+            return Progress::Running;
+        }
+        let Rendered { text, warnings } = match data.render(self.target.template()) {
+            Ok(rendered) => rendered,
+            Err(reason) => return self.report(Err(reason), output),
+        };
+        for warning in warnings.difference(&self.warnings) {
+            self.print(warning, output);
+        }
+        self.warnings = warnings;
+
+        let (target, deadline) = (Arc::clone(&self.target), Instant::now() + HEAD_START);
+        let (report, result) = mpsc::channel();
+        let write = move || {
+            // The receiver is only gone when the program is exiting.
+            drop(report.send(target.write(&text)));
+            if Instant::now() >= deadline {
+                wake();
+            }
+        };
+        if let Err(error) = thread::Builder::new().spawn(write) {
+            return self.report(Err(format!("cannot start a thread: {error}")), output);
+        }
+        self.running = Some(result);
+        self.wait(HEAD_START, output).unwrap_or(Progress::Running)
+    }
+
+    /// Waits for the write that is in progress, if there is one.
+    pub(super) fn finish(&mut self, output: &mut Output) -> Option<Progress> {
+        self.wait(Duration::MAX, output)
+    }
+
+    fn wait(&mut self, limit: Duration, output: &mut Output) -> Option<Progress> {
+        let result = match self.running.as_ref()?.recv_timeout(limit) {
+            Ok(result) => result,
+            Err(RecvTimeoutError::Timeout) => return Some(Progress::Running),
+            Err(RecvTimeoutError::Disconnected) => Err("the update ended unexpectedly".to_owned()),
+        };
+        self.running = None;
+        Some(self.report(result, output))
+    }
+
+    fn report(&self, result: Result<Written, String>, output: &mut Output) -> Progress {
+        match result {
+            Ok(Written::Unchanged) => {}
+            Ok(Written::New) => _ = output.line(&format!("wrote {}", self.target.path().display())),
+            Err(reason) => {
+                self.print(&reason, output);
+                return Progress::Failed;
+            }
+        }
+        Progress::UpToDate
+    }
+
+    fn print(&self, problem: &str, output: &mut Output) {
+        // The files must be kept up to date even if standard output is closed.
+        _ = output.line(&format!("{}: {problem}", self.target.path().display()));
+    }
+}
