@@ -22,9 +22,10 @@
 //! change it. When a member fails, its services are critical at once. When it leaves, they go with it.
 
 pub mod catalog;
+mod placement;
 mod record;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -36,6 +37,7 @@ use thane_core::{Answer, CommandError, Input};
 use tokio::sync::watch;
 
 pub use self::catalog::{Catalog, Index, Instance, InstanceEvent, MEMBER_CHECK, Subject};
+pub use self::placement::Locality;
 pub use self::record::{Check, Health, NodeRecord, Record, RecordId, Service, ServiceAddress, Weights};
 use crate::Error;
 use crate::driver::Told;
@@ -159,11 +161,13 @@ impl Services {
             .into_iter()
             .filter_map(read)
             .partition(|it| !it.id.check.is_empty());
+        let mut records: BTreeMap<_, _> =
+            own.iter_mut().map(|write| (&write.id, &mut write.record)).collect();
         for Write { id, record, .. } in outputs {
             let Some(Record::Output(output)) = record else { continue };
             let about = RecordId { check: String::new(), ..id.clone() };
-            let it = own.iter_mut().find(|it| it.id == about).and_then(|it| it.record.as_mut());
-            if let Some(check) = it.and_then(|it| it.checks_mut().iter_mut().find(|it| it.id == id.check)) {
+            let Some(Some(record)) = records.get_mut(&about) else { continue };
+            if let Some(check) = record.checks_mut().iter_mut().find(|check| check.id == id.check) {
                 check.output = output;
             }
         }

@@ -66,7 +66,8 @@ pub struct Service {
     pub address: String,
     /// Its port; 0: none.
     pub port: i64,
-    /// Further addresses by name, such as `wan`.
+    /// Additional addresses by name, such as `wan`. The map also holds the socket path and the locality, which
+    /// [`Service::named_addresses`] leaves out.
     pub tagged_addresses: BTreeMap<String, ServiceAddress>,
     /// Its share of the load, for DNS.
     pub weights: Weights,
@@ -177,6 +178,8 @@ enum Part {
     Node(NodeRecord),
     Check(Check),
     Output(String),
+    /// The socket path and the locality of the service.
+    Placement(BTreeMap<String, ServiceAddress>),
 }
 
 wire! {
@@ -188,7 +191,7 @@ wire! {
         id, name, kind, tags: Unbounded, meta, address, port, tagged_addresses, weights, enable_tag_override, checks: Elsewhere
     }
     struct NodeRecord { address, meta, checks: Elsewhere }
-    enum Part { 1 Service(service), 2 Node(node), 3 Check(check), 4 Output(text) }
+    enum Part { 1 Service(service), 2 Node(node), 3 Check(check), 4 Output(text), 5 Placement(entries) }
 }
 
 /// A list that has no place in the part, since each element is a part.
@@ -207,14 +210,27 @@ impl<T> Form<Vec<T>> for Elsewhere {
 }
 
 impl Record {
+    /// The size of the record, which [`limits::RECORD_BYTES_MAX`](super::limits::RECORD_BYTES_MAX) limits.
+    pub fn encoded_len(&self) -> usize {
+        self.encode().len()
+    }
+
     pub(super) fn encode(&self) -> Bytes {
         let mut bytes = Vec::new();
+        let mut placement = BTreeMap::new();
         let (first, checks) = match self {
-            Self::Service(service) => (Part::Service(service.clone()), &service.checks[..]),
+            Self::Service(service) => {
+                let mut first = service.clone();
+                placement = first.take_placement();
+                (Part::Service(first), &service.checks[..])
+            }
             Self::Node(node) => (Part::Node(node.clone()), &node.checks[..]),
             Self::Output(text) => (Part::Output(text.clone()), &[][..]),
         };
         wire::write_part(&first, &mut bytes);
+        if !placement.is_empty() {
+            wire::write_part(&Part::Placement(placement), &mut bytes);
+        }
         for check in checks {
             wire::write_part(&Part::Check(check.clone()), &mut bytes);
         }
@@ -229,6 +245,9 @@ impl Record {
                 (Part::Node(node), None) => record = Some(Self::Node(node)),
                 (Part::Output(text), None) => record = Some(Self::Output(text)),
                 (Part::Check(check), Some(Self::Service(service))) => service.checks.push(check),
+                (Part::Placement(entries), Some(Self::Service(service))) => {
+                    service.tagged_addresses.extend(entries)
+                }
                 (Part::Check(check), Some(Self::Node(node))) => node.checks.push(check),
                 _ => return Err(DecodeError::Malformed("a record has parts that do not belong together")),
             }
@@ -259,6 +278,19 @@ mod tests {
             assert_eq!(Record::decode(&bytes), Ok(record));
         }
         assert!(Record::decode(&Bytes::new()).is_err());
+    }
+
+    #[test]
+    fn the_placement_is_a_part_that_earlier_releases_skip() {
+        let plain = Service { id: "db".to_owned(), name: "db".to_owned(), ..Service::default() };
+        let mut placed = plain.clone();
+        placed.set_socket_path("/s");
+        placed.set_locality(crate::services::Locality { region: "eu", zone: "" });
+        assert_eq!(placed.named_addresses().count(), 0);
+        let part = b"\x92\x05\x82\xa7\0region\x92\xa2eu\0\xac\0socket_path\x92\xa2/s\0";
+        let bytes = Bytes::from([&Record::Service(plain).encode()[..], part].concat());
+        assert_eq!(Record::Service(placed.clone()).encode(), bytes);
+        assert_eq!(Record::decode(&bytes), Ok(Record::Service(placed)));
     }
 
     #[test]
