@@ -9,5 +9,5 @@ mod probe;
 mod schedule;
 mod state;
 
-pub(crate) use self::output::shortened;
+pub(crate) use self::output::{prefix, shortened};
 pub(crate) use self::schedule::Schedule;

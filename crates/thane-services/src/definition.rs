@@ -9,6 +9,7 @@ mod decoder;
 pub mod files;
 pub mod request;
 mod service;
+mod spec;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,9 +19,10 @@ use thane::services::{Health, Service};
 pub use thane_config::duration;
 
 pub use self::address::{InvalidAddress, validate_address};
-pub use self::files::{Definitions, Located, Problem, validate};
+pub use self::files::{Definitions, Located, Problem, Specs, validate};
+pub use self::spec::{CheckOptions, CheckSpec, Protocol, ServiceSpec};
 
-/// A service that somebody registers.
+/// A service to register. [`ServiceSpec`] also has the options of its checks.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ServiceDefinition {
     /// The service. Its list of checks is empty: they follow from `checks`.
@@ -29,7 +31,7 @@ pub struct ServiceDefinition {
     pub checks: Vec<CheckDefinition>,
 }
 
-/// A check that somebody registers.
+/// The basic settings of a check. [`CheckSpec`] has all of them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckDefinition {
     /// Identifies it on its node; `None`: it follows from the service, or from its name.
@@ -78,7 +80,7 @@ pub enum Probe {
         /// Whether any certificate will do.
         tls_skip_verify: bool,
     },
-    /// Open a TCP connection.
+    /// Open a TCP connection, or use the [`Protocol`] that the options of the check select.
     Tcp {
         /// Where: a host and a port.
         address: String,

@@ -1,11 +1,13 @@
 //! The services and checks of this member.
 
 mod aliases;
+mod counters;
 mod draft;
 mod entry;
 mod external;
 mod failures;
 mod maintenance;
+mod outputs;
 mod reload;
 mod stored;
 
@@ -14,20 +16,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use thane::kv::WriteError;
-use thane::services::{Check, Health, RecordId, Service};
+use thane::services::{Check, Health, RecordId, Service, Write};
 use thiserror::Error;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use self::draft::{Changes, Draft};
+use self::aliases::Aliases;
+pub use self::counters::Counters;
+use self::counters::Tally;
+use self::draft::{Changes, Draft, validate_addresses};
 pub(crate) use self::entry::Defined;
 use self::entry::Entry;
 pub use self::external::{External, ExternalCheck, ExternalPart};
 pub use self::failures::FailureMark;
 use self::failures::Failures;
+use self::outputs::Outputs;
 use crate::checks::{Schedule, driver, shortened};
-use crate::definition::{CheckDefinition, Probe, ServiceDefinition};
+use crate::definition::{CheckDefinition, CheckSpec, Probe, ServiceDefinition, ServiceSpec};
 
 /// The time for a change to reach the node's memory, which it does within microseconds unless the process has no processor.
 const MEMORY_MAX: Duration = Duration::from_millis(500);
@@ -150,12 +156,13 @@ pub(crate) struct State {
     entries: BTreeMap<RecordId, Arc<Entry>>,
     /// The service of each check of this node; an empty ID is the node itself.
     checks: BTreeMap<String, String>,
-    /// Checks that follow another service.
-    aliases: BTreeSet<String>,
+    aliases: Aliases,
     /// Entries whose last write has not reached the disk, or which have a newer output than the disk.
     pub(crate) behind: BTreeSet<RecordId>,
     pub(crate) schedule: Schedule,
     failures: Failures,
+    pub(crate) probes_not_run: Tally,
+    outputs_cut: Tally,
 }
 
 /// The record of the node itself.
@@ -165,7 +172,7 @@ fn own_node() -> RecordId {
 
 impl Registry {
     /// The registry of a node, with what an earlier process has registered. Its checks begin: each has its last state, and runs within a
-    /// second. Call [`Registry::reload`] afterwards, also without any definition files, since services of former files are still there.
+    /// second. Call [`Registry::load`] afterwards, also without any definition files, since services of former files are still there.
     ///
     /// # Errors
     /// If what is on the disk cannot be read by this version.
@@ -181,6 +188,10 @@ impl Registry {
         for write in node.services().own() {
             let id = write.id.clone();
             if let Some(entry) = Entry::restore(write)? {
+                // An earlier release may have accepted it. Refusing to start would take down every other service too.
+                if let Some(Err(invalid)) = entry.service().map(|service| validate_addresses(service)) {
+                    tracing::warn!(target: "thane::services", "restored a registration that is no longer valid: {invalid}");
+                }
                 restored.insert(id, Some(entry));
             }
         }
@@ -215,6 +226,12 @@ impl Registry {
         checks
     }
 
+    /// The registry's counters.
+    pub fn counters(&self) -> Counters {
+        let state = self.0.shared.state();
+        Counters { probes_not_run: state.probes_not_run.total(), outputs_cut: state.outputs_cut.total() }
+    }
+
     /// Follows the failures of this member's checks. The value changes whenever a check turns critical, or is removed while it is not critical.
     pub fn failures(&self) -> watch::Receiver<FailureMark> {
         self.0.shared.state().failures.subscribe()
@@ -238,7 +255,7 @@ impl Registry {
     /// When the definition makes no sense, when a program wants a command to be run, or when the service could not be written.
     pub async fn register_service(
         &self,
-        definition: ServiceDefinition,
+        definition: impl Into<ServiceSpec>,
         existing: ExistingChecks,
         source: Source,
     ) -> Result<(), RegistryError> {
@@ -249,10 +266,10 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Registry::register_service`] and [`Registry::register_check`].
-    pub async fn register_all(
+    pub async fn register_specs(
         &self,
-        services: Vec<ServiceDefinition>,
-        checks: Vec<CheckDefinition>,
+        services: Vec<ServiceSpec>,
+        checks: Vec<CheckSpec>,
         source: Source,
     ) -> Result<(), RegistryError> {
         self.change(|draft| {
@@ -262,6 +279,20 @@ impl Registry {
             checks.into_iter().try_for_each(|check| draft.register_check(check, source))
         })
         .await
+    }
+
+    /// Like [`Registry::register_specs`], but for plain definitions.
+    ///
+    /// # Errors
+    /// The same as for [`Registry::register_specs`].
+    pub async fn register_all(
+        &self,
+        services: Vec<ServiceDefinition>,
+        checks: Vec<CheckDefinition>,
+        source: Source,
+    ) -> Result<(), RegistryError> {
+        let services = services.into_iter().map(Into::into).collect();
+        self.register_specs(services, checks.into_iter().map(Into::into).collect(), source).await
     }
 
     /// Removes a service and its checks.
@@ -278,10 +309,10 @@ impl Registry {
     /// When the service is not there, when a program wants a command to be run, or when the check could not be written.
     pub async fn register_check(
         &self,
-        definition: CheckDefinition,
+        definition: impl Into<CheckSpec>,
         source: Source,
     ) -> Result<(), RegistryError> {
-        self.change(|draft| draft.register_check(definition, source)).await
+        self.change(|draft| draft.register_check(definition.into(), source)).await
     }
 
     /// Removes a check. It need not exist.
@@ -402,8 +433,7 @@ impl Shared {
     ) -> Result<(), RegistryError> {
         let Changes { entries, writes, unsaved: _ } = changes;
         let written: BTreeSet<_> = writes.iter().map(|write| write.id.clone()).collect();
-        let services = self.node.services();
-        let mut writing = std::pin::pin!(services.write(writes));
+        let mut writing = std::pin::pin!(self.announce(writes));
         // The node has the records at once. Only the disk can take long, and the next change need not wait for that.
         let result = timeout(MEMORY_MAX, &mut writing).await;
         if let Ok(Err(error)) = &result
@@ -421,12 +451,37 @@ impl Shared {
         };
         let mut state = self.state();
         match &result {
-            Ok(()) => state.behind.retain(|id| !written.contains(id)),
+            Ok(()) => {
+                for id in &written {
+                    state.behind.remove(id);
+                }
+            }
             Err(_) => state.behind.extend(written),
         }
         drop(state);
         self.rescheduled.notify_one();
         Ok(result?)
+    }
+
+    /// Writes records to the node. If they exceed one of its limits, the outputs of their checks are shortened until they fit.
+    async fn announce(&self, writes: Vec<Write>) -> Result<(), WriteError> {
+        let services = self.node.services();
+        let mut outputs = Outputs::Full;
+        loop {
+            let result =
+                services.write(writes.iter().map(|write| outputs.apply(write.clone())).collect()).await;
+            if let Err(WriteError::Refused(_)) = result {
+                let Some(shorter) = outputs.shorter() else { return result };
+                outputs = shorter;
+                continue;
+            }
+            if outputs != Outputs::Full
+                && let Some(suppressed) = self.state().outputs_cut.record(self.now())
+            {
+                tracing::warn!(target: "thane::services", suppressed, "check outputs exceed a limit of the catalog: other members receive shortened outputs");
+            }
+            return result;
+        }
     }
 
     /// Writes entries again that the disk does not have as they are.
@@ -457,7 +512,9 @@ impl State {
         // A check may move from one service to another, so all former ones go first.
         let mut former = BTreeSet::new();
         for id in changed.keys().filter(|id| id.node.is_empty()) {
-            for check in self.entries.get(id).into_iter().flat_map(|entry| entry.checks()) {
+            let Some(entry) = self.entries.get(id) else { continue };
+            self.aliases.remove(entry);
+            for check in entry.checks() {
                 self.checks.remove(&check.id);
                 former.insert(check.id.clone());
             }
@@ -474,17 +531,12 @@ impl State {
                 let Some(defined) = entry.defined.get(&check.id) else { continue };
                 former.remove(&check.id);
                 self.schedule.set(defined, check.health, now);
-                if matches!(defined.definition.probe, Probe::Alias { .. }) {
-                    self.aliases.insert(check.id.clone());
-                } else {
-                    self.aliases.remove(&check.id);
-                }
             }
+            self.aliases.add(&entry);
             self.entries.insert(id, Arc::new(entry));
         }
         for check in former {
             self.schedule.remove(&check);
-            self.aliases.remove(&check);
             if !self.checks.contains_key(&check) {
                 self.failures.record(&check, Health::Critical);
             }

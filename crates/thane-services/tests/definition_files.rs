@@ -130,8 +130,10 @@ fn wrong_files_are_refused_with_their_place_as_by_consul() {
         let errors: Vec<_> = validate(&folder.0).into_iter().filter(|problem| problem.is_error).collect();
         // Consul crashes on several services in one file.
         let has_crashed = case["says"].as_str().is_some_and(|says| says.starts_with("panic"));
-        let is_accepted =
-            (case["ok"] == true || has_crashed) && !(file == "a.json" && STRICTER.contains(&text));
+        // Later versions of Consul know this key.
+        let is_newer = text.contains("h2ping");
+        let is_accepted = (case["ok"] == true || has_crashed || is_newer)
+            && !(file == "a.json" && STRICTER.contains(&text));
         assert_eq!(errors.is_empty(), is_accepted, "{file}: {text}: {errors:?}");
         assert!(errors.iter().all(|error| error.place.contains(file)), "{errors:?}");
     }

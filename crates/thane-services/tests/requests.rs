@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use thane::services::Health;
 use thane_services::definition::request::{self, RequestError};
-use thane_services::definition::{CheckDefinition, Probe};
+use thane_services::definition::{CheckDefinition, Probe, Protocol, files};
 
 /// The status of the answer to a body, and the sentence that clients show.
 fn answer(path: &str, body: &[u8]) -> (u16, String) {
@@ -52,7 +52,7 @@ fn a_refusal_names_the_field_and_the_remedy() {
         ),
         (
             r#"{"Name": "x", "Check": {"Interval": "1s"}}"#,
-            "Check: what to check is missing: write args, http, tcp, grpc, ttl or alias_service",
+            "Check: what to check is missing: write args, http, tcp, udp, grpc, h2ping, ttl or alias_service",
         ),
         (r#"{"Name": "x", "Namespace": "team"}"#, "Namespace: there is only \"default\": leave it out"),
         (r#"{"Name": "a\u0000b"}"#, "Name: a name has no control characters"),
@@ -128,4 +128,56 @@ fn a_machine_without_an_agent_has_services_and_checks() {
     let checks: Vec<_> =
         external.checks.iter().map(|it| (&*it.service_id, &*it.check.id, it.check.health)).collect();
     assert_eq!(checks, [("mail", "c", Health::Passing), ("", "d", Health::Critical)]);
+}
+
+#[test]
+fn the_keys_of_consul_1_20_mean_the_same_in_requests_and_files() {
+    let body = br#"{"Name": "w", "SocketPath": "/run/w.sock", "Locality": {"Region": "eu", "Zone": "eu-a"}, "Checks": [
+        {"HTTP": "https://a/", "Interval": "1s", "TLSServerName": "b", "DisableRedirects": true, "OSService": "", "ProxyHTTP": ""},
+        {"UDP": "a:1", "Interval": "1s", "FailuresBeforeWarning": 2, "FailuresBeforeCritical": 3},
+        {"TCP": "a:1", "Interval": "1s", "TCPUseTLS": true, "TLSSkipVerify": true},
+        {"H2PING": "a:1", "Interval": "1s", "H2PingUseTLS": false, "FailuresBeforeWarning": 2}]}"#;
+    let file = br#"{"service": {"name": "w", "socket_path": "/run/w.sock", "locality": {"region": "eu", "zone": "eu-a"}, "checks": [
+        {"http": "https://a/", "interval": "1s", "tls_server_name": "b", "disable_redirects": true},
+        {"udp": "a:1", "interval": "1s", "failures_before_warning": 2, "failures_before_critical": 3},
+        {"tcp": "a:1", "interval": "1s", "tcp_use_tls": true, "tls_skip_verify": true},
+        {"h2ping": "a:1", "interval": "1s", "h2ping_use_tls": false, "failures_before_warning": 2}]}}"#;
+    let spec = request::service_spec(body).unwrap();
+    assert_eq!(files::read_spec_contents("a.json", file).unwrap().unwrap().services[0].definition, spec);
+    assert_eq!((spec.service.socket_path(), spec.service.locality().unwrap().zone), ("/run/w.sock", "eu-a"));
+    let [http, udp, tls, h2ping] = &spec.checks[..] else { panic!("{spec:?}") };
+    assert_eq!((http.options.tls_server_name.as_deref(), http.options.disable_redirects), (Some("b"), true));
+    assert_eq!((udp.kind(), udp.options.failures_before_warning), ("udp", Some(2)));
+    assert_eq!((tls.kind(), tls.options.protocol), ("tcp", Protocol::Tls { skip_verify: true }));
+    assert_eq!((h2ping.kind(), h2ping.definition.failures_before_critical), ("h2ping", 2));
+    // Plain definitions cannot represent the options, and must not drop them.
+    assert!(request::service(body).is_err() && files::read_contents("a.json", file).is_err());
+}
+
+#[test]
+fn null_is_the_zero_value_as_in_go() {
+    let nulls = br#"{"Name": "w", "Meta": {"zone": null}, "Tags": [null], "TaggedAddresses": {"wan": null}, "Weights": null,
+        "Check": {"HTTP": "", "Interval": "", "TLSSkipVerify": false, "Header": null}}"#;
+    let zeros = br#"{"Name": "w", "Meta": {"zone": ""}, "Tags": [""], "TaggedAddresses": {"wan": {}}}"#;
+    assert_eq!(request::service(nulls).unwrap(), request::service(zeros).unwrap());
+}
+
+#[test]
+fn contradictory_and_unsafe_values_are_rejected() {
+    for (keys, expected) in [
+        (r#""Address": "10.0.0.1;x""#, "Address: the address"),
+        (r#""TaggedAddresses": {"wan": {"Address": "a b"}}"#, "TaggedAddresses.wan.Address: the address"),
+        (r#""TaggedAddresses": {"\u0000zone": {}}"#, "control characters"),
+        (r#""SocketPath": "/a\nb""#, "control characters"),
+        (r#""Weights": {"Passing": 0, "Warning": 0}"#, "weights"),
+        (r#""Check": {"UDP": "a", "Interval": "1s"}"#, "has no port"),
+        (r#""Check": {"UDP": "a:1", "H2PING": "a:1", "Interval": "1s"}"#, "keep one of udp, h2ping"),
+        (
+            r#""Check": {"TTL": "1s", "FailuresBeforeWarning": 3, "FailuresBeforeCritical": 2}"#,
+            "is greater than",
+        ),
+    ] {
+        let error = request::service_spec(format!(r#"{{"Name": "w", {keys}}}"#).as_bytes()).unwrap_err();
+        assert!(error.status() == 400 && error.to_string().contains(expected), "{keys}: {error}");
+    }
 }

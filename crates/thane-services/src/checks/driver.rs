@@ -37,7 +37,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let Turn { expired, deregistered, next } = shared.state().schedule.turn(now, |start| {
             let probes = probes.clone();
             running.spawn(async move {
-                let outcome = probes.run(&start.definition).await;
+                let outcome = probes.run(&start.spec).await;
                 Ended { check: start.check, generation: start.generation, outcome }
             })
         });
@@ -74,7 +74,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
 fn log(result: Result<(), RegistryError>) {
     if let Err(error) = result {
-        tracing::warn!(target: "thane::services", "the state of a check is not written, which is tried again: {error}");
+        tracing::warn!(target: "thane::services", "failed to save the state of a check, will retry: {error}");
     }
 }
 
@@ -85,8 +85,12 @@ impl Shared {
         {
             let mut state = self.state();
             for Ended { check, generation, outcome } in all {
-                let Outcome::Result(health, output) = outcome else { continue };
-                if state.schedule.probed(&check, generation, health, now) {
+                if let Outcome::NotRun(reason) = &outcome
+                    && let Some(suppressed) = state.probes_not_run.record(now)
+                {
+                    tracing::warn!(target: "thane::services", suppressed, "could not run the check {check:?}, which fails if this continues: {reason}");
+                }
+                if let Some((health, output)) = state.schedule.probed(&check, generation, outcome, now) {
                     counting.push((check, health, output));
                 }
             }
@@ -111,7 +115,7 @@ impl Shared {
                     said if said.starts_with(EXPIRED) => said.to_owned(),
                     said => format!("{EXPIRED} (last output before timeout follows): {said}"),
                 };
-                draft.set_result(check, Health::Critical, output);
+                draft.set_result(check, Health::Critical, super::shortened(output));
             }
             Ok(())
         })

@@ -5,13 +5,15 @@ use std::collections::VecDeque;
 /// Bytes of an output that are kept, as in Consul.
 pub(super) const OUTPUT_BYTES_MAX: usize = 4 << 10;
 
-/// The beginning of a text that is too long.
-pub(crate) fn shortened(mut text: String) -> String {
-    if text.len() > OUTPUT_BYTES_MAX {
-        let end = (0..=OUTPUT_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at));
-        text.truncate(end.unwrap_or_default());
-    }
-    text
+/// Cuts an output to the maximum size.
+pub(crate) fn shortened(mut output: String) -> String {
+    output.truncate(prefix(&output, OUTPUT_BYTES_MAX).len());
+    output
+}
+
+/// The longest prefix of `output` that has at most `bytes_max` bytes.
+pub(crate) fn prefix(output: &str, bytes_max: usize) -> &str {
+    (0..=bytes_max.min(output.len())).rev().find_map(|end| output.get(..end)).unwrap_or_default()
 }
 
 /// The last bytes of an output of any length.

@@ -9,14 +9,18 @@ use thane::Time;
 use thane::services::Health;
 use tokio::task::AbortHandle;
 
-use super::state::{CheckState, Due};
-use crate::definition::{CheckDefinition, Probe};
+use super::output::shortened;
+use super::probe::Outcome;
+use super::state::{CheckState, Due, NotRun};
+use crate::definition::{CheckSpec, Probe};
 use crate::registry::Defined;
 
 /// An interval is at least this long, as in Consul.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// A new check first runs within this time, so that a service is found soon after its registration, and after a restart of the agent.
 const SOON: Duration = Duration::from_secs(1);
+/// The delay before a probe that could not run is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// While there are checks with a TTL, the schedule is looked at this often, so that it notices when the process was stopped.
 const PULSE: Duration = Duration::from_secs(1);
 /// A process that is this late was stopped, or had no processor.
@@ -38,7 +42,7 @@ pub(crate) struct Schedule {
 
 #[derive(Debug)]
 struct Scheduled {
-    definition: Arc<CheckDefinition>,
+    spec: Arc<CheckSpec>,
     state: CheckState,
     /// Tells results of an earlier definition apart.
     generation: u64,
@@ -56,7 +60,7 @@ struct Scheduled {
 pub(super) struct Start {
     pub(super) check: String,
     pub(super) generation: u64,
-    pub(super) definition: Arc<CheckDefinition>,
+    pub(super) spec: Arc<CheckSpec>,
 }
 
 /// What is due, besides the probes that begin.
@@ -73,9 +77,9 @@ pub(super) struct Turn {
 impl Schedule {
     /// A check is there in this state. If its definition is another one, it begins anew.
     pub(crate) fn set(&mut self, defined: &Defined, health: Health, now: Time) {
-        let definition = &defined.definition;
+        let definition = &defined.spec.definition;
         let Some(id) = &definition.id else { return };
-        if let Some(check) = self.checks.get_mut(id).filter(|check| check.definition == *definition) {
+        if let Some(check) = self.checks.get_mut(id).filter(|check| check.spec == defined.spec) {
             if defined.has_result {
                 check.state.follow(health, now);
                 self.plan(id);
@@ -88,7 +92,7 @@ impl Schedule {
         self.generation += 1;
         self.with_ttl += usize::from(matches!(definition.probe, Probe::Ttl(_)));
         let check = Scheduled {
-            definition: Arc::clone(definition),
+            spec: Arc::clone(&defined.spec),
             state: CheckState::new(definition, health, defined.has_result, now),
             generation: self.generation,
             probe_at: is_probed.then(|| now + random_part(SOON)),
@@ -109,14 +113,14 @@ impl Schedule {
         if let Some(probing) = check.probing {
             probing.abort();
         }
-        self.with_ttl -= usize::from(matches!(check.definition.probe, Probe::Ttl(_)));
+        self.with_ttl -= usize::from(matches!(check.spec.definition.probe, Probe::Ttl(_)));
     }
 
     /// A program has reported.
     pub(crate) fn reported(&mut self, id: &str, health: Health, now: Time) {
         let check = self.checks.get_mut(id);
-        if let Some(check) = check.filter(|it| matches!(it.definition.probe, Probe::Ttl(_))) {
-            check.state.reported(&check.definition, health, now);
+        if let Some(check) = check.filter(|check| matches!(check.spec.definition.probe, Probe::Ttl(_))) {
+            check.state.reported(&check.spec.definition, health, now);
             self.plan(id);
         }
     }
@@ -126,13 +130,29 @@ impl Schedule {
         self.checks.get(id).is_some_and(|check| check.state.is_expired())
     }
 
-    /// A probe has ended with this result. Returns whether it is the state from now on.
-    pub(super) fn probed(&mut self, id: &str, generation: u64, result: Health, now: Time) -> bool {
-        let check = self.checks.get_mut(id).filter(|check| check.generation == generation);
-        let Some(check) = check else { return false };
-        let counts = check.state.probed(&check.definition, result, now);
+    /// Records the outcome of a probe. Returns the state and the output to publish, if they are to change.
+    pub(super) fn probed(
+        &mut self,
+        id: &str,
+        generation: u64,
+        outcome: Outcome,
+        now: Time,
+    ) -> Option<(Health, String)> {
+        let check = self.checks.get_mut(id).filter(|check| check.generation == generation)?;
+        let (health, output) = match outcome {
+            Outcome::Result(health, output) => (check.state.probed(&check.spec, health, now), output),
+            Outcome::NotRun(reason) => match check.state.not_run(&check.spec, now) {
+                NotRun::Retry => {
+                    check.probe_at = check.probe_at.min(Some(now + RETRY_DELAY));
+                    (None, reason)
+                }
+                NotRun::Failed(health) => {
+                    (health, shortened(format!("The agent could not run this check: {reason}")))
+                }
+            },
+        };
         self.plan(id);
-        counts
+        Some((health?, output))
     }
 
     /// Does all that is due: begins probes with `begin`, and returns the rest.
@@ -146,19 +166,19 @@ impl Schedule {
             let Some((_, id)) = self.due.pop_first() else { break };
             let Some(check) = self.checks.get_mut(&id) else { continue };
             check.due_at = None;
-            match check.state.poll(&check.definition, now) {
+            match check.state.poll(&check.spec.definition, now) {
                 Some(Due::Expired) => turn.expired.push(id.clone()),
-                Some(Due::Deregister) => turn.deregistered.extend(check.definition.service_id.clone()),
+                Some(Due::Deregister) => turn.deregistered.extend(check.spec.definition.service_id.clone()),
                 None => {}
             }
             if let Some(at) = check.probe_at.filter(|at| *at <= now) {
-                let interval = check.definition.interval.max(INTERVAL_MIN);
+                let interval = check.spec.definition.interval.max(INTERVAL_MIN);
                 // Checks keep their distance from each other, unless this one is late.
                 let next = check.second_at.take().unwrap_or(at + interval);
                 check.probe_at = Some(if next > now { next } else { now + interval });
                 if check.probing.as_ref().is_none_or(AbortHandle::is_finished) {
-                    let definition = Arc::clone(&check.definition);
-                    let start = Start { check: id.clone(), generation: check.generation, definition };
+                    let spec = Arc::clone(&check.spec);
+                    let start = Start { check: id.clone(), generation: check.generation, spec };
                     check.probing = Some(begin(start));
                 }
             }
@@ -171,11 +191,11 @@ impl Schedule {
     }
 
     fn resumed(&mut self, stopped: Duration, now: Time) {
-        tracing::debug!(target: "thane::services", "checks go on after {stopped:?} without a processor");
+        tracing::debug!(target: "thane::services", "health checks resume after a pause of {stopped:?}");
         let ids: Vec<_> = self.checks.keys().cloned().collect();
         for id in ids {
             if let Some(check) = self.checks.get_mut(&id) {
-                check.state.resumed(&check.definition, stopped, now);
+                check.state.resumed(&check.spec.definition, stopped, now);
                 // Those that are late would all begin at once.
                 check.probe_at = check.probe_at.map(|at| if at < now { now + random_part(SOON) } else { at });
             }
@@ -186,7 +206,7 @@ impl Schedule {
     /// Brings the place of a check in `due` up to date.
     fn plan(&mut self, id: &str) {
         let Some(check) = self.checks.get_mut(id) else { return };
-        let due_at = check.probe_at.into_iter().chain(check.state.deadline(&check.definition)).min();
+        let due_at = check.probe_at.into_iter().chain(check.state.deadline(&check.spec.definition)).min();
         if due_at == check.due_at {
             return;
         }

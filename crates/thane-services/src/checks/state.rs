@@ -1,70 +1,144 @@
-//! The state of one check: which results count, and what follows when none comes.
+//! The state machine of one check: which results change its state, and what happens when no result arrives.
 
 use std::time::Duration;
 
 use thane::Time;
 use thane::services::Health;
 
-use crate::definition::{CheckDefinition, Probe};
+use crate::definition::{CheckDefinition, CheckSpec, Probe};
 
-/// A service is critical for at least this long before it is deregistered, as in Consul.
+/// Minimum time for which a service is critical before it is deregistered, as in Consul.
 const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 
-/// What the time brings to a check.
+/// Maximum number of consecutive probes that may fail to run without counting as failures. A brief shortage in the agent should not take
+/// every service out of rotation, but a state that nobody can confirm must not last.
+const NOT_RUN_MAX: u32 = 2;
+
+/// An event that is caused by the passing of time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Due {
-    /// Its program has said nothing for the whole TTL.
+    /// The application has not reported within the TTL.
     Expired,
-    /// It was critical for so long that its service is to be deregistered.
+    /// The check has been critical for so long that its service must be deregistered.
     Deregister,
+}
+
+/// What follows when a probe could not run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum NotRun {
+    /// The state stays, and the probe should be retried without waiting for the interval.
+    Retry,
+    /// It counts as a failure, with the result of [`CheckState::probed`].
+    Failed(Option<Health>),
 }
 
 /// The state of a check, without its output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CheckState {
     health: Health,
-    /// Whether `health` is a result, and not what the check began with. The first result counts at once.
+    /// Whether `health` is a result rather than the initial state. The first result ignores the thresholds.
     has_result: bool,
-    /// Results in a row that contradict `health`.
-    contrary: u32,
-    /// Since when results are critical.
+    /// The latest run of results that are all failures or all successes.
+    streak: Streak,
+    /// Whether a warning comes from failed probes, so that leaving it takes `success_before_passing` successes.
+    is_degraded: bool,
+    /// The number of consecutive probes that could not run.
+    not_run: u32,
+    /// The start of the period in which the service has been seen to be critical.
     critical_since: Option<Time>,
-    /// When the TTL ends.
-    expires: Option<Time>,
-    /// Whether it has ended, and no report has come since.
-    is_expired: bool,
+    ttl: Ttl,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Streak {
+    Successes(u32),
+    Failures(u32),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ttl {
+    None,
+    Until(Time),
+    Expired,
+}
+
+impl Ttl {
+    fn starting(check: &CheckDefinition, now: Time) -> Self {
+        match check.probe {
+            Probe::Ttl(ttl) => Self::Until(now + ttl),
+            _ => Self::None,
+        }
+    }
+
+    fn expires(self) -> Option<Time> {
+        match self {
+            Self::Until(at) => Some(at),
+            Self::None | Self::Expired => None,
+        }
+    }
 }
 
 impl CheckState {
     pub(super) fn new(check: &CheckDefinition, health: Health, has_result: bool, now: Time) -> Self {
-        let critical_since = (has_result && health == Health::Critical).then_some(now);
-        let expires = ttl(check).map(|ttl| now + ttl);
-        Self { health, has_result, contrary: 0, critical_since, expires, is_expired: false }
-    }
-
-    /// A probe has ended. Returns whether its result is the state from now on, and not only a contradiction that has to be confirmed.
-    pub(super) fn probed(&mut self, check: &CheckDefinition, result: Health, now: Time) -> bool {
-        let is_critical = result == Health::Critical;
-        if self.has_result && is_critical != (self.health == Health::Critical) {
-            self.contrary = self.contrary.saturating_add(1);
-            let wanted =
-                if is_critical { check.failures_before_critical } else { check.success_before_passing };
-            if self.contrary < wanted {
-                return false;
-            }
+        Self {
+            health,
+            has_result,
+            streak: Streak::Successes(0),
+            is_degraded: false,
+            not_run: 0,
+            critical_since: (has_result && health == Health::Critical).then_some(now),
+            ttl: Ttl::starting(check, now),
         }
-        self.set(result, now);
-        true
     }
 
-    /// A program has reported. Whatever it said is the state.
+    /// Records the result of a probe. Returns the state to publish with the probe's output, or `None` if a threshold is not yet reached.
+    pub(super) fn probed(&mut self, check: &CheckSpec, result: Health, now: Time) -> Option<Health> {
+        self.not_run = 0;
+        self.count(check, result, now)
+    }
+
+    /// Records that the agent could not run a probe.
+    pub(super) fn not_run(&mut self, check: &CheckSpec, now: Time) -> NotRun {
+        self.not_run = self.not_run.saturating_add(1);
+        if self.not_run <= NOT_RUN_MAX {
+            return NotRun::Retry;
+        }
+        NotRun::Failed(self.count(check, Health::Critical, now))
+    }
+
+    fn count(&mut self, check: &CheckSpec, result: Health, now: Time) -> Option<Health> {
+        self.streak = match (self.streak, result) {
+            (Streak::Failures(count), Health::Critical) => Streak::Failures(count.saturating_add(1)),
+            (Streak::Successes(_), Health::Critical) => Streak::Failures(1),
+            (Streak::Successes(count), _) => Streak::Successes(count.saturating_add(1)),
+            (Streak::Failures(_), _) => Streak::Successes(1),
+        };
+        let CheckSpec { definition, options } = check;
+        let is_critical = self.health == Health::Critical;
+        let health = match self.streak {
+            _ if !self.has_result => result,
+            Streak::Failures(count) if is_critical || count >= definition.failures_before_critical => result,
+            Streak::Failures(count) => options
+                .failures_before_warning
+                .filter(|threshold| count >= *threshold)
+                .map(|_| Health::Warning)?,
+            Streak::Successes(count) => {
+                let is_recovering = is_critical || self.is_degraded;
+                (!is_recovering || count >= definition.success_before_passing).then_some(result)?
+            }
+        };
+        self.is_degraded = health != result;
+        self.set(health, now);
+        Some(health)
+    }
+
+    /// Records an application's report, which takes effect immediately.
     pub(super) fn reported(&mut self, check: &CheckDefinition, health: Health, now: Time) {
         self.set(health, now);
-        self.expires = ttl(check).map(|ttl| now + ttl);
-        self.is_expired = false;
+        self.ttl = Ttl::starting(check, now);
     }
 
-    /// The state is known from elsewhere, such as another service.
+    /// Adopts a state that was determined elsewhere, such as that of an aliased service.
     pub(super) fn follow(&mut self, health: Health, now: Time) {
         if !self.has_result || self.health != health {
             self.set(health, now);
@@ -72,34 +146,36 @@ impl CheckState {
     }
 
     fn set(&mut self, health: Health, now: Time) {
-        (self.health, self.has_result, self.contrary) = (health, true, 0);
+        (self.health, self.has_result) = (health, true);
         let since = self.critical_since.unwrap_or(now);
-        self.critical_since = (health == Health::Critical).then_some(since);
+        // A service that cannot be probed may be healthy, and its deregistration would outlast the agent's problem.
+        let is_seen_critical = health == Health::Critical && self.not_run <= NOT_RUN_MAX;
+        self.critical_since = is_seen_critical.then_some(since);
     }
 
-    /// The process was stopped until now, for about this long. Programs could not report meanwhile, so they get a whole TTL.
-    pub(super) fn resumed(&mut self, check: &CheckDefinition, stopped: Duration, now: Time) {
-        if let (Some(expires), Some(ttl)) = (&mut self.expires, ttl(check)) {
-            *expires = (*expires).max(now + ttl);
+    /// Records that the process was paused until now. Applications could not report during the pause, so they get a full TTL.
+    pub(super) fn resumed(&mut self, check: &CheckDefinition, paused: Duration, now: Time) {
+        if self.ttl.expires().is_some() {
+            self.ttl = Ttl::starting(check, now);
         }
         if let Some(since) = &mut self.critical_since {
-            *since = (*since + stopped).min(now);
+            *since = (*since + paused).min(now);
         }
     }
 
     pub(super) fn is_expired(&self) -> bool {
-        self.is_expired
+        self.ttl == Ttl::Expired
     }
 
-    /// When [`CheckState::poll`] has something to say.
+    /// The next time at which [`CheckState::poll`] returns an event.
     pub(super) fn deadline(&self, check: &CheckDefinition) -> Option<Time> {
-        self.expires.into_iter().chain(self.deregister_at(check)).min()
+        self.ttl.expires().into_iter().chain(self.deregister_at(check)).min()
     }
 
-    /// What has become due. Each answer is given once, but a service that is still there is deregistered again after the same time.
+    /// Returns an event that has become due. If the service still exists, its deregistration is requested again after the same delay.
     pub(super) fn poll(&mut self, check: &CheckDefinition, now: Time) -> Option<Due> {
-        if self.expires.is_some_and(|at| at <= now) {
-            (self.expires, self.is_expired) = (None, true);
+        if self.ttl.expires().is_some_and(|at| at <= now) {
+            self.ttl = Ttl::Expired;
             self.set(Health::Critical, now);
             return Some(Due::Expired);
         }
@@ -113,13 +189,6 @@ impl CheckState {
     fn deregister_at(&self, check: &CheckDefinition) -> Option<Time> {
         let after = check.deregister_after.filter(|after| !after.is_zero() && check.service_id.is_some())?;
         Some(self.critical_since? + after.max(DEREGISTER_AFTER_MIN))
-    }
-}
-
-fn ttl(check: &CheckDefinition) -> Option<Duration> {
-    match check.probe {
-        Probe::Ttl(ttl) => Some(ttl),
-        _ => None,
     }
 }
 

@@ -1,35 +1,36 @@
-//! The keys of a check, and what makes one of them.
+//! The keys of a check definition, and their validation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thane::services::Health;
 
-use super::decoder::{Decoder, Field, Source, either, field, ignored, shown};
+use super::decoder::{Decoder, Field, Source, either, field, ignored, shown, underscored};
 use super::service::only_default;
-use super::{CheckDefinition, Probe};
+use super::{CheckDefinition, CheckOptions, CheckSpec, Probe, Protocol};
 use crate::document::Tree;
 
-/// Least time between two probes.
+/// Minimum time between two probes.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The time that a probe may take unless its definition says otherwise.
+/// The default timeout of a probe.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for a program.
+/// The default timeout of a script.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Least time for which a service is critical before it is removed.
+/// Minimum time for which a service is critical before it is removed.
 const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 
-/// What a check belongs to.
+/// The owner of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// The service in whose definition it stands.
+    /// The service whose definition contains the check.
     Service,
     /// The node, or the service that it names.
     Named,
 }
 
-/// What was read of a check. Empty texts and lists are those that were not given.
+/// The values of a check as they were read. An empty string or list means that the key is missing.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each one is a key of the definition")]
 struct Draft {
     id: String,
     name: String,
@@ -41,8 +42,14 @@ struct Draft {
     method: String,
     header: BTreeMap<String, Vec<String>>,
     body: String,
+    disable_redirects: bool,
+    tls_server_name: String,
     tls_skip_verify: bool,
     tcp: String,
+    tcp_use_tls: bool,
+    udp: String,
+    h2ping: String,
+    h2ping_use_tls: Option<bool>,
     grpc: String,
     grpc_use_tls: bool,
     ttl: Option<Duration>,
@@ -50,60 +57,85 @@ struct Draft {
     interval: Option<Duration>,
     timeout: Option<Duration>,
     success_before_passing: u32,
+    failures_before_warning: u32,
     failures_before_critical: u32,
     deregister_after: Option<Duration>,
 }
 
 /// The keys of a check.
 const FIELDS: &[Field<Draft>] = &[
-    field("id", "ID", |it, tree, from| from.id(tree, &mut it.id)),
-    either(field("check_id", "CheckID", |it, tree, from| from.id(tree, &mut it.id))),
-    field("name", "Name", |it, tree, from| from.id(tree, &mut it.name)),
-    field("notes", "Notes", |it, tree, from| from.text(tree, &mut it.notes)),
-    either(field("service_id", "ServiceID", |it, tree, from| from.id(tree, &mut it.service_id))),
-    field("status", "Status", |it, tree, from| health(tree, from, &mut it.initial)),
-    field("args", "Args", |it, tree, from| from.texts(tree, &mut it.args)),
-    either(field("script_args", "ScriptArgs", |it, tree, from| from.texts(tree, &mut it.args))),
-    field("http", "HTTP", |it, tree, from| from.text(tree, &mut it.http)),
-    field("method", "Method", |it, tree, from| from.text(tree, &mut it.method)),
-    field("header", "Header", |it, tree, from| from.map(tree, &mut it.header, Decoder::texts)),
-    field("body", "Body", |it, tree, from| from.text(tree, &mut it.body)),
-    either(field("tls_skip_verify", "TLSSkipVerify", |it, tree, from| {
-        from.bool(tree, &mut it.tls_skip_verify);
+    field("id", "ID", |check, tree, from| from.id(tree, &mut check.id)),
+    either(field("check_id", "CheckID", |check, tree, from| from.id(tree, &mut check.id))),
+    field("name", "Name", |check, tree, from| from.id(tree, &mut check.name)),
+    field("notes", "Notes", |check, tree, from| from.text(tree, &mut check.notes)),
+    either(field("service_id", "ServiceID", |check, tree, from| from.id(tree, &mut check.service_id))),
+    field("status", "Status", |check, tree, from| health(tree, from, &mut check.initial)),
+    field("args", "Args", |check, tree, from| from.texts(tree, &mut check.args)),
+    either(field("script_args", "ScriptArgs", |check, tree, from| from.texts(tree, &mut check.args))),
+    field("http", "HTTP", |check, tree, from| from.text(tree, &mut check.http)),
+    field("method", "Method", |check, tree, from| from.text(tree, &mut check.method)),
+    field("header", "Header", |check, tree, from| from.map(tree, &mut check.header, Decoder::texts)),
+    field("body", "Body", |check, tree, from| from.text(tree, &mut check.body)),
+    underscored(field("disable_redirects", "DisableRedirects", |check, tree, from| {
+        from.bool(tree, &mut check.disable_redirects);
     })),
-    field("tcp", "TCP", |it, tree, from| from.text(tree, &mut it.tcp)),
-    field("grpc", "GRPC", |it, tree, from| from.text(tree, &mut it.grpc)),
-    field("grpc_use_tls", "GRPCUseTLS", |it, tree, from| from.bool(tree, &mut it.grpc_use_tls)),
-    field("ttl", "TTL", |it, tree, from| from.duration(tree, &mut it.ttl)),
-    field("alias_service", "AliasService", |it, tree, from| from.id(tree, &mut it.alias_service)),
-    field("interval", "Interval", |it, tree, from| from.duration(tree, &mut it.interval)),
-    field("timeout", "Timeout", |it, tree, from| from.duration(tree, &mut it.timeout)),
-    field("success_before_passing", "SuccessBeforePassing", |it, tree, from| {
-        from.count(tree, &mut it.success_before_passing);
-    }),
-    field("failures_before_critical", "FailuresBeforeCritical", |it, tree, from| {
-        from.count(tree, &mut it.failures_before_critical);
-    }),
-    either(field("deregister_critical_service_after", "DeregisterCriticalServiceAfter", |it, tree, from| {
-        from.duration(tree, &mut it.deregister_after);
+    either(field("tls_server_name", "TLSServerName", |check, tree, from| {
+        from.id(tree, &mut check.tls_server_name)
     })),
+    either(field("tls_skip_verify", "TLSSkipVerify", |check, tree, from| {
+        from.bool(tree, &mut check.tls_skip_verify);
+    })),
+    field("tcp", "TCP", |check, tree, from| from.text(tree, &mut check.tcp)),
+    underscored(field("tcp_use_tls", "TCPUseTLS", |check, tree, from| {
+        from.bool(tree, &mut check.tcp_use_tls)
+    })),
+    field("udp", "UDP", |check, tree, from| from.text(tree, &mut check.udp)),
+    field("h2ping", "H2PING", |check, tree, from| from.text(tree, &mut check.h2ping)),
+    underscored(field("h2ping_use_tls", "H2PingUseTLS", |check, tree, from| {
+        from.bool(tree, check.h2ping_use_tls.insert(true));
+    })),
+    field("grpc", "GRPC", |check, tree, from| from.text(tree, &mut check.grpc)),
+    underscored(field("grpc_use_tls", "GRPCUseTLS", |check, tree, from| {
+        from.bool(tree, &mut check.grpc_use_tls)
+    })),
+    field("ttl", "TTL", |check, tree, from| from.duration(tree, &mut check.ttl)),
+    field("alias_service", "AliasService", |check, tree, from| from.id(tree, &mut check.alias_service)),
+    field("interval", "Interval", |check, tree, from| from.duration(tree, &mut check.interval)),
+    field("timeout", "Timeout", |check, tree, from| from.duration(tree, &mut check.timeout)),
+    field("success_before_passing", "SuccessBeforePassing", |check, tree, from| {
+        from.count(tree, &mut check.success_before_passing);
+    }),
+    field("failures_before_warning", "FailuresBeforeWarning", |check, tree, from| {
+        from.count(tree, &mut check.failures_before_warning);
+    }),
+    field("failures_before_critical", "FailuresBeforeCritical", |check, tree, from| {
+        from.count(tree, &mut check.failures_before_critical);
+    }),
+    either(field(
+        "deregister_critical_service_after",
+        "DeregisterCriticalServiceAfter",
+        |check, tree, from| {
+            from.duration(tree, &mut check.deregister_after);
+        },
+    )),
     field("script", "Script", |_, tree, from| {
-        from.fault(tree.at, "this is the old form of args: write args = [\"PROGRAM\", \"ARGUMENT\"]");
+        unsupported(tree, from, "this is the old form of args: write args = [\"PROGRAM\", \"ARGUMENT\"]");
     }),
     either(field("docker_container_id", "DockerContainerID", |_, tree, from| {
-        let mut id = String::new();
-        from.text(tree, &mut id);
-        if !id.is_empty() {
-            from.fault(tree.at, "checks do not enter containers: write args = [\"docker\", \"exec\", ...]");
-        }
+        unsupported(tree, from, "checks do not enter containers: write args = [\"docker\", \"exec\", ...]");
     })),
     field("alias_node", "AliasNode", |_, tree, from| {
-        let mut node = String::new();
-        from.text(tree, &mut node);
-        if !node.is_empty() {
-            from.fault(tree.at, "an alias names a service of the same agent: write alias_service alone");
-        }
+        unsupported(tree, from, "an alias names a service of the same agent: write alias_service alone");
     }),
+    field("os_service", "OSService", |_, tree, from| {
+        unsupported(
+            tree,
+            from,
+            "this type of check requires Windows: write args = [\"systemctl\", \"is-active\", ...]",
+        );
+    }),
+    ignored("proxy_http", "ProxyHTTP"),
+    ignored("proxy_grpc", "ProxyGRPC"),
     ignored("token", "Token"),
     ignored("shell", "Shell"),
     ignored("output_max_size", "OutputMaxSize"),
@@ -111,7 +143,16 @@ const FIELDS: &[Field<Draft>] = &[
     field("partition", "Partition", |_, tree, from| only_default(tree, from)),
 ];
 
-/// A state; an empty text is none.
+/// Rejects a key unless its value is empty, which is how some clients send every key that they do not use.
+fn unsupported(tree: &Tree, from: &mut Decoder, advice: &str) {
+    let mut value = String::new();
+    from.text(tree, &mut value);
+    if !value.is_empty() {
+        from.fault(tree.at, advice);
+    }
+}
+
+/// Reads a state. An empty string leaves the default.
 pub(super) fn health(tree: &Tree, from: &mut Decoder, into: &mut Health) {
     let mut name = String::new();
     from.text(tree, &mut name);
@@ -123,7 +164,7 @@ pub(super) fn health(tree: &Tree, from: &mut Decoder, into: &mut Health) {
 }
 
 /// Reads a check.
-pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<CheckDefinition> {
+pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<CheckSpec> {
     let before = from.faults.len();
     let mut draft = Draft::default();
     from.fields(&[FIELDS], tree, &mut draft);
@@ -136,6 +177,7 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
         }
         draft.name.clone_from(&draft.id);
     }
+    let options = draft.options().map_err(|problem| from.fault(tree.at, problem)).ok();
     let probe = draft.probe().map_err(|problem| from.fault(tree.at, problem)).ok();
     let is_script = matches!(probe, Some(Probe::Script { .. }));
     if is_script && from.source == Source::Request {
@@ -145,7 +187,7 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
         );
     }
     let present = |text: String| Some(text).filter(|text| !text.is_empty());
-    let check = CheckDefinition {
+    let definition = CheckDefinition {
         id: present(draft.id),
         name: draft.name,
         notes: draft.notes,
@@ -155,19 +197,46 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
         interval: draft.interval.unwrap_or_default().max(INTERVAL_MIN),
         timeout: draft.timeout.unwrap_or(if is_script { SCRIPT_TIMEOUT } else { TIMEOUT }),
         success_before_passing: draft.success_before_passing.max(1),
-        failures_before_critical: draft.failures_before_critical.max(1),
+        failures_before_critical: draft.failures_before_critical.max(draft.failures_before_warning).max(1),
         deregister_after: draft.deregister_after.map(|after| after.max(DEREGISTER_AFTER_MIN)),
     };
-    (from.faults.len() == before).then_some(check)
+    (from.faults.len() == before).then_some(CheckSpec { definition, options: options? })
 }
 
 impl Draft {
-    /// What the check does, of which there is one thing.
+    fn options(&self) -> Result<CheckOptions, String> {
+        let (warning, critical) = (self.failures_before_warning, self.failures_before_critical);
+        if critical != 0 && warning > critical {
+            return Err(format!(
+                "failures_before_warning ({warning}) is greater than failures_before_critical ({critical}): lower it"
+            ));
+        }
+        let skip_verify = self.tls_skip_verify;
+        let protocol = if !self.udp.is_empty() {
+            Protocol::Udp
+        } else if !self.h2ping.is_empty() {
+            Protocol::H2Ping { use_tls: self.h2ping_use_tls.unwrap_or(true), skip_verify }
+        } else if !self.tcp.is_empty() && self.tcp_use_tls {
+            Protocol::Tls { skip_verify }
+        } else {
+            Protocol::Tcp
+        };
+        Ok(CheckOptions {
+            protocol,
+            tls_server_name: Some(self.tls_server_name.clone()).filter(|name| !name.is_empty()),
+            disable_redirects: self.disable_redirects,
+            failures_before_warning: Some(warning).filter(|warning| (1..critical).contains(warning)),
+        })
+    }
+
+    /// Builds the probe. A check must have exactly one.
     fn probe(&mut self) -> Result<Probe, String> {
         let kinds = [
             ("args", !self.args.is_empty()),
             ("http", !self.http.is_empty()),
             ("tcp", !self.tcp.is_empty()),
+            ("udp", !self.udp.is_empty()),
+            ("h2ping", !self.h2ping.is_empty()),
             ("grpc", !self.grpc.is_empty()),
             ("ttl", self.ttl.is_some()),
             ("alias_service", !self.alias_service.is_empty()),
@@ -177,7 +246,7 @@ impl Draft {
             [kind] => kind,
             [] => {
                 return Err(
-                    "what to check is missing: write args, http, tcp, grpc, ttl or alias_service".to_owned()
+                    "what to check is missing: write args, http, tcp, udp, grpc, h2ping, ttl or alias_service".to_owned()
                 );
             }
             _ => return Err(format!("a check does one thing: keep one of {}", given.join(", "))),
@@ -186,20 +255,23 @@ impl Draft {
             ("ttl", Some(_)) => {
                 return Err("a check with a ttl waits for reports: leave out interval, or ttl".to_owned());
             }
-            ("args" | "http" | "tcp" | "grpc", None) => {
+            ("args" | "http" | "tcp" | "udp" | "h2ping" | "grpc", None) => {
                 return Err("the interval is missing: write one, such as \"10s\"".to_owned());
             }
             _ => {}
         }
-        let is_url =
-            |scheme: &str| self.http.get(..scheme.len()).is_some_and(|it| it.eq_ignore_ascii_case(scheme));
+        let is_url = |scheme: &str| {
+            self.http.get(..scheme.len()).is_some_and(|start| start.eq_ignore_ascii_case(scheme))
+        };
         if kind == "http" && !["http://", "https://"].into_iter().any(is_url) {
-            return Err(format!("{} is no URL: write http://HOST:PORT/PATH", shown(&self.http)));
+            return Err(format!("{} is not a URL: write http://HOST:PORT/PATH", shown(&self.http)));
         }
-        if kind == "tcp"
-            && self.tcp.rsplit_once(':').is_none_or(|(_, port)| port.is_empty() || port.ends_with(']'))
-        {
-            return Err(format!("{} has no port: write HOST:PORT", shown(&self.tcp)));
+        let address = [&self.tcp, &self.udp, &self.h2ping].into_iter().find(|address| !address.is_empty());
+        if let Some(address) = address {
+            if address.rsplit_once(':').is_none_or(|(_, port)| port.is_empty() || port.ends_with(']')) {
+                return Err(format!("{} has no port: write HOST:PORT", shown(address)));
+            }
+            return Ok(Probe::Tcp { address: address.clone() });
         }
         let take = std::mem::take::<String>;
         let tls_skip_verify = self.tls_skip_verify;
@@ -212,7 +284,6 @@ impl Draft {
                 body: take(&mut self.body),
                 tls_skip_verify,
             },
-            "tcp" => Probe::Tcp { address: take(&mut self.tcp) },
             "grpc" => {
                 Probe::Grpc { target: take(&mut self.grpc), use_tls: self.grpc_use_tls, tls_skip_verify }
             }

@@ -258,6 +258,7 @@ impl Decoder {
         }
     }
 
+    /// A list of strings. As in Go, `null` is an empty string.
     pub(super) fn texts(&mut self, tree: &Tree, into: &mut Vec<String>) {
         let Value::List(elements) = &tree.value else {
             self.wrong(tree, "a list of texts, [\"...\"],");
@@ -265,11 +266,13 @@ impl Decoder {
         };
         *into = vec![String::new(); elements.len()];
         for (number, (element, text)) in elements.iter().zip(into).enumerate() {
-            self.within(&format!("[{number}]"), |it| it.text(element, text));
+            if element.value != Value::Null {
+                self.within(&format!("[{number}]"), |decoder| decoder.text(element, text));
+            }
         }
     }
 
-    /// The values of a map by their names.
+    /// The values of a map by their names. As in Go, `null` is the default value.
     pub(super) fn map<V: Default>(
         &mut self,
         tree: &Tree,
@@ -282,7 +285,9 @@ impl Decoder {
         };
         for entry in entries {
             let mut value = V::default();
-            self.within(&entry.name, |it| read(it, &entry.tree, &mut value));
+            if entry.tree.value != Value::Null {
+                self.within(&entry.name, |decoder| read(decoder, &entry.tree, &mut value));
+            }
             into.insert(entry.name.clone(), value);
         }
     }

@@ -1,15 +1,19 @@
 //! Definition files, as Consul's agent reads them: JSON, HCL and TOML with any number of services and checks.
 
+mod plain;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
 use thane_wire::text;
 
+pub use self::plain::{Definitions, read, read_contents};
 use super::check::{self, Owner};
 use super::consul;
 use super::decoder::{Decoder, Field, Source, field, shown};
-use super::{CheckDefinition, ServiceDefinition, service};
+use super::{CheckSpec, ServiceSpec, service};
+use crate::Registry;
 use crate::document::{self, Format, Tree, Value, folder, place};
 
 /// A definition and where it stands.
@@ -21,14 +25,20 @@ pub struct Located<T> {
     pub place: String,
 }
 
-/// What definition files have, in their order.
+impl<T> Located<T> {
+    fn map<U>(self, convert: impl FnOnce(T) -> U) -> Located<U> {
+        Located { definition: convert(self.definition), place: self.place }
+    }
+}
+
+/// The contents of definition files, in the order of the files.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Definitions {
-    /// Services with their checks. No two have the same ID.
-    pub services: Vec<Located<ServiceDefinition>>,
-    /// Checks of the node, and of services that they name.
-    pub checks: Vec<Located<CheckDefinition>>,
-    /// What is valid, but perhaps not intended.
+pub struct Specs {
+    /// Services with their checks. After [`Specs::merged`], their IDs are unique.
+    pub services: Vec<Located<ServiceSpec>>,
+    /// Checks that are defined outside a service. Each belongs to the node, or to the service that it names.
+    pub checks: Vec<Located<CheckSpec>>,
+    /// Warnings about definitions that are valid, but may not be intended.
     pub notes: Vec<Problem>,
 }
 
@@ -52,8 +62,8 @@ impl fmt::Display for Problem {
 /// The services and checks of a file, with the bytes at which they begin.
 #[derive(Debug, Default)]
 struct Found {
-    services: Vec<(usize, ServiceDefinition)>,
-    checks: Vec<(usize, CheckDefinition)>,
+    services: Vec<(usize, ServiceSpec)>,
+    checks: Vec<(usize, CheckSpec)>,
 }
 
 impl Found {
@@ -89,11 +99,11 @@ pub fn has_definitions(tree: &Tree, format: Format) -> bool {
 ///
 /// # Errors
 /// All that is wrong, in the order of the file.
-pub fn read(shown_file: &str, text: &str, tree: &Tree, format: Format) -> Result<Definitions, Vec<Problem>> {
+pub fn read_specs(shown_file: &str, text: &str, tree: &Tree, format: Format) -> Result<Specs, Vec<Problem>> {
     let mut from = Decoder::new(Source::File(format));
     let mut found = Found::default();
     let mut skipped = Vec::new();
-    let Value::Map(entries) = &tree.value else { return Ok(Definitions::default()) };
+    let Value::Map(entries) = &tree.value else { return Ok(Specs::default()) };
     for entry in entries {
         if from.entry(&[TOP], entry, &mut found) {
             continue;
@@ -123,7 +133,7 @@ pub fn read(shown_file: &str, text: &str, tree: &Tree, format: Format) -> Result
     let services = services.map(|(at, definition)| Located { definition, place: places.place(at) }).collect();
     let checks = found.checks.into_iter();
     let checks = checks.map(|(at, definition)| Located { definition, place: places.place(at) }).collect();
-    Ok(Definitions { services, checks, notes })
+    Ok(Specs { services, checks, notes })
 }
 
 /// Finds places in a file, in one pass if they are asked for in order: a file may have thousands of services.
@@ -151,7 +161,7 @@ impl Places<'_> {
     }
 }
 
-impl Definitions {
+impl Specs {
     /// All definitions of several files. Of two services with the same ID the last one counts, as in Consul.
     pub fn merged(files: impl IntoIterator<Item = Self>) -> Self {
         let mut all = Self::default();
@@ -184,11 +194,16 @@ impl Definitions {
     /// IDs of checks are unique on an agent, also if they belong to different services.
     fn note_same_checks(&mut self) {
         let of_services = self.services.iter().flat_map(|service| {
-            service.definition.checks.iter().filter_map(|check| Some((check.id.as_ref()?, &service.place)))
+            service
+                .definition
+                .checks
+                .iter()
+                .filter_map(|check| Some((check.definition.id.as_ref()?, &service.place)))
         });
         let named = self.checks.iter();
-        let named =
-            named.map(|check| (check.definition.id.as_ref().unwrap_or(&check.definition.name), &check.place));
+        let named = named.map(|Located { definition: CheckSpec { definition, .. }, place }| {
+            (definition.id.as_ref().unwrap_or(&definition.name), place)
+        });
         let mut places = BTreeMap::new();
         let mut notes = Vec::new();
         for (id, place) in of_services.chain(named) {
@@ -212,7 +227,7 @@ pub fn validate(path: &Path) -> Vec<Problem> {
     let problem = |text: String, is_error| vec![Problem { place: shown_path.clone(), text, is_error }];
     if !path.is_dir() {
         return match examine(path) {
-            Ok(Some(definitions)) => Definitions::merged([definitions]).notes,
+            Ok(Some(specs)) => problems_of(vec![specs]),
             Ok(None) => problem("there is no service and no check in it".to_owned(), false),
             Err(problems) => problems,
         };
@@ -231,15 +246,25 @@ pub fn validate(path: &Path) -> Vec<Problem> {
             Err(wrong) => problems.extend(wrong),
         }
     }
-    problems.extend(Definitions::merged(found).notes);
+    // A file that could not be read may define the service that a check in another file refers to.
+    let has_unreadable = !problems.is_empty();
+    problems.extend(problems_of(found).into_iter().filter(|problem| !(has_unreadable && problem.is_error)));
+    problems
+}
+
+/// The warnings about these files, and the reasons for which a registry would reject them.
+fn problems_of(files: Vec<Specs>) -> Vec<Problem> {
+    let mut specs = Specs::merged(files);
+    let mut problems = std::mem::take(&mut specs.notes);
+    problems.extend(Registry::validate(specs));
     problems
 }
 
 /// The definitions of a file; `None` if it has none.
-fn examine(file: &Path) -> Result<Option<Definitions>, Vec<Problem>> {
+fn examine(file: &Path) -> Result<Option<Specs>, Vec<Problem>> {
     let shown_file = file.display().to_string();
     match folder::contents(file, folder::FILE_BYTES_MAX) {
-        Ok(bytes) => read_contents(&shown_file, &bytes),
+        Ok(bytes) => read_spec_contents(&shown_file, &bytes),
         Err(error) => {
             let text = format!("the file cannot be read: {error}");
             Err(vec![Problem { place: shown_file, text, is_error: true }])
@@ -251,7 +276,7 @@ fn examine(file: &Path) -> Result<Option<Definitions>, Vec<Problem>> {
 ///
 /// # Errors
 /// All that is wrong, in the order of the file.
-pub fn read_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Definitions>, Vec<Problem>> {
+pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs>, Vec<Problem>> {
     let problem = |place: String, text: String| vec![Problem { place, text, is_error: true }];
     let whole = |text: String| problem(shown_file.to_owned(), text);
     let format = Format::of(Path::new(shown_file))
@@ -265,7 +290,7 @@ pub fn read_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Definition
         )
     })?;
     if has_definitions(&tree, format) {
-        return read(shown_file, text, &tree, format).map(Some);
+        return read_specs(shown_file, text, &tree, format).map(Some);
     }
     // No setting of the agent is called so.
     let Value::Map(entries) = &tree.value else { return Ok(None) };

@@ -8,7 +8,8 @@ use thiserror::Error;
 use super::check::{self, Owner, health};
 use super::decoder::{Decoder, Field, Source, field, ignored, underscored};
 use super::service::{self, only_default};
-use super::{CheckDefinition, ServiceDefinition};
+use super::spec::HAS_OPTIONS;
+use super::{CheckDefinition, CheckSpec, ServiceDefinition, ServiceSpec};
 use crate::document::{self, Format, Tree, Value};
 
 /// Why a body is refused, as one sentence for people.
@@ -93,25 +94,43 @@ impl External {
 /// ```
 /// use thane_services::definition::request;
 ///
-/// let web = request::service(br#"{"Name": "web", "Port": 80, "Check": {"TTL": "10s"}}"#)?;
+/// let web = request::service_spec(br#"{"Name": "web", "Port": 80, "Check": {"TTL": "10s"}}"#)?;
 /// assert_eq!((&*web.service.id, web.checks.len()), ("web", 1));
-/// let refused = request::service(br#"{"Name": "web", "Prot": 80}"#).unwrap_err();
+/// let refused = request::service_spec(br#"{"Name": "web", "Prot": 80}"#).unwrap_err();
 /// assert_eq!((refused.status(), &*refused.to_string()), (400, "Prot: there is no such key; did you mean Port?"));
 /// # Ok::<(), request::RequestError>(())
 /// ```
 ///
 /// # Errors
 /// The first thing that is wrong.
-pub fn service(body: &[u8]) -> Result<ServiceDefinition, RequestError> {
+pub fn service_spec(body: &[u8]) -> Result<ServiceSpec, RequestError> {
     read(body, service::read)
+}
+
+/// Like [`service_spec`], but returns a plain definition.
+///
+/// # Errors
+/// Also if a check has [options](super::CheckOptions).
+pub fn service(body: &[u8]) -> Result<ServiceDefinition, RequestError> {
+    let spec = Some(service_spec(body)?).filter(|spec| !spec.has_options());
+    spec.map(ServiceSpec::without_options).ok_or_else(|| RequestError::Invalid(HAS_OPTIONS.to_owned()))
 }
 
 /// Reads the body of `agent/check/register`.
 ///
 /// # Errors
 /// The first thing that is wrong.
-pub fn check(body: &[u8]) -> Result<CheckDefinition, RequestError> {
+pub fn check_spec(body: &[u8]) -> Result<CheckSpec, RequestError> {
     read(body, |from, tree| check::read(from, tree, Owner::Named))
+}
+
+/// Like [`check_spec`], but returns a plain definition.
+///
+/// # Errors
+/// Also if the check has [options](super::CheckOptions).
+pub fn check(body: &[u8]) -> Result<CheckDefinition, RequestError> {
+    let spec = Some(check_spec(body)?).filter(|spec| !spec.has_options());
+    spec.map(|spec| spec.definition).ok_or_else(|| RequestError::Invalid(HAS_OPTIONS.to_owned()))
 }
 
 /// Reads the body of `agent/check/update`.

@@ -1,12 +1,13 @@
 //! The keys of a service, and what makes one of them.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use thane::services::{Service, ServiceAddress, Weights};
+use thane::services::{Locality, Service, ServiceAddress, Weights};
 
 use super::check::{self, Owner};
 use super::decoder::{Decoder, Field, Source, field, ignored, shown, underscored};
-use super::{CheckDefinition, ServiceDefinition};
+use super::{CheckSpec, ServiceSpec};
 use crate::document::{Tree, Value};
 
 /// Most pairs in the metadata of a service.
@@ -25,8 +26,8 @@ const PORTS: std::ops::RangeInclusive<i64> = -1..=65_535;
 struct Draft {
     service: Service,
     /// Those of `check`, which come first.
-    check: Vec<CheckDefinition>,
-    checks: Vec<CheckDefinition>,
+    check: Vec<CheckSpec>,
+    checks: Vec<CheckSpec>,
 }
 
 /// The keys of a service.
@@ -38,10 +39,23 @@ const FIELDS: &[Field<Draft>] = &[
     field("tags", "Tags", |it, tree, from| from.texts(tree, &mut it.service.tags)),
     field("meta", "Meta", |it, tree, from| from.map(tree, &mut it.service.meta, Decoder::text)),
     underscored(field("tagged_addresses", "TaggedAddresses", |it, tree, from| {
-        from.map(tree, &mut it.service.tagged_addresses, |from, tree, address| {
-            from.fields(&[ADDRESS], tree, address);
-        });
+        let mut addresses = BTreeMap::new();
+        from.map(tree, &mut addresses, |from, tree, address| from.fields(&[ADDRESS], tree, address));
+        if addresses.keys().any(|name| name.contains(char::is_control)) {
+            from.fault(tree.at, "a name cannot contain control characters");
+        }
+        it.service.tagged_addresses.extend(addresses);
     })),
+    field("socket_path", "SocketPath", |draft, tree, from| {
+        let mut path = String::new();
+        from.id(tree, &mut path);
+        draft.service.set_socket_path(&path);
+    }),
+    field("locality", "Locality", |draft, tree, from| {
+        let mut locality = Default::default();
+        from.fields(&[LOCALITY], tree, &mut locality);
+        draft.service.set_locality(Locality { region: &locality.0, zone: &locality.1 });
+    }),
     field("weights", "Weights", |it, tree, from| from.fields(&[WEIGHTS], tree, &mut it.service.weights)),
     underscored(field("enable_tag_override", "EnableTagOverride", |it, tree, from| {
         from.bool(tree, &mut it.service.enable_tag_override);
@@ -83,8 +97,21 @@ const WEIGHTS: &[Field<Weights>] = &[
     field("warning", "Warning", |it, tree, from| from.whole(tree, &mut it.warning)),
 ];
 
+const LOCALITY: &[Field<(String, String)>] = &[
+    field("region", "Region", |(region, _), tree, from| from.id(tree, region)),
+    field("zone", "Zone", |(_, zone), tree, from| from.id(tree, zone)),
+];
+
+/// Whether a value is the zero value of its type in Go, or a map of such values.
 fn is_empty(tree: &Tree) -> bool {
-    matches!(&tree.value, Value::Map(entries) if entries.iter().all(|entry| entry.tree.value == Value::Null))
+    match &tree.value {
+        Value::Null | Value::Bool(false) | Value::Integer(0) => true,
+        Value::Float(number) => *number == 0.0,
+        Value::Text(text) => text.is_empty(),
+        Value::List(elements) => elements.is_empty(),
+        Value::Map(entries) => entries.iter().all(|entry| is_empty(&entry.tree)),
+        _ => false,
+    }
 }
 
 fn no_mesh(tree: &Tree, from: &mut Decoder) {
@@ -101,7 +128,7 @@ pub(super) fn only_default(tree: &Tree, from: &mut Decoder) {
 }
 
 /// Reads a service that an agent is to have.
-pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceDefinition> {
+pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceSpec> {
     let before = from.faults.len();
     let mut draft = Draft::default();
     from.fields(&[FIELDS], tree, &mut draft);
@@ -110,9 +137,14 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceDefinition>
     }
     let Draft { mut service, mut check, checks } = draft;
     complete(from, tree.at, &mut service);
+    // Consul accepts both in a request.
+    let has_address = service.port != 0 || !service.address.is_empty();
+    if from.source != Source::Request && has_address && !service.socket_path().is_empty() {
+        from.fault(tree.at, "the service has both a socket_path and an address or port: remove one of them");
+    }
     add_families(&mut service);
     check.extend(checks);
-    (from.faults.len() == before).then_some(ServiceDefinition { service, checks: check })
+    (from.faults.len() == before).then_some(ServiceSpec { service, checks: check })
 }
 
 /// Reads a service as the catalog has it.

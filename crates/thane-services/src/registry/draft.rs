@@ -9,10 +9,7 @@ use super::entry::{About, Defined, Entry};
 use super::maintenance::is_maintenance;
 use super::{ExistingChecks, RegistryError, Source, State, own_node};
 use crate::checks::Schedule;
-use crate::definition::{CheckDefinition, Probe, ServiceDefinition};
-
-/// Bytes that may be persisted for the checks of one service or node. Bodies of HTTP checks count most.
-const PRIVATE_BYTES_MAX: usize = 256 << 10;
+use crate::definition::{CheckDefinition, CheckSpec, Probe, ServiceSpec, validate_address};
 
 /// A change that is not applied yet.
 #[derive(Debug)]
@@ -64,9 +61,9 @@ impl<'a> Draft<'a> {
         service.map(|id| RecordId::service(id))
     }
 
-    pub(super) fn definition(&self, check: &str) -> Option<&Arc<CheckDefinition>> {
+    pub(super) fn definition(&self, check: &str) -> Option<&CheckDefinition> {
         let entry = self.entry(&self.home(check)?)?;
-        entry.defined.get(check).map(|it| &it.definition)
+        entry.defined.get(check).map(|defined| &defined.spec.definition)
     }
 
     pub(crate) fn schedule(&self) -> &Schedule {
@@ -80,11 +77,11 @@ impl<'a> Draft<'a> {
 
     pub(super) fn register_service(
         &mut self,
-        definition: ServiceDefinition,
+        spec: impl Into<ServiceSpec>,
         existing: ExistingChecks,
         source: Source,
     ) -> Result<(), RegistryError> {
-        let ServiceDefinition { mut service, checks } = definition;
+        let ServiceSpec { mut service, checks } = spec.into();
         if service.name.is_empty() {
             return Err(RegistryError::Invalid("Missing service name".to_owned()));
         }
@@ -92,10 +89,11 @@ impl<'a> Draft<'a> {
             service.id.clone_from(&service.name);
         }
         check_id("service", &service.id)?;
+        validate_addresses(&service)?;
         let (id, name) = (service.id.clone(), service.name.clone());
         let record = RecordId::service(&id);
         let numbered = checks.len() > 1;
-        let ids = checks.iter().enumerate().map(|(at, check)| match &check.id {
+        let ids = checks.iter().enumerate().map(|(at, check)| match &check.definition.id {
             Some(id) if !id.is_empty() => id.clone(),
             _ if numbered => format!("service:{id}:{}", at + 1),
             _ => format!("service:{id}"),
@@ -103,14 +101,15 @@ impl<'a> Draft<'a> {
         let ids: Vec<_> = ids.collect();
         if existing == ExistingChecks::Replace {
             let former = self.entry(&record).map(Entry::checks).unwrap_or_default();
-            let gone = former.iter().filter(|it| !is_maintenance(it) && !ids.contains(&it.id));
+            let kept: BTreeSet<_> = ids.iter().collect();
+            let gone = former.iter().filter(|check| !is_maintenance(check) && !kept.contains(&check.id));
             for check in gone.map(|it| it.id.clone()).collect::<Vec<_>>() {
                 self.remove_check(&check);
             }
         }
         self.set_service(&record, service, source);
-        for (check, definition) in ids.into_iter().zip(checks) {
-            self.set_check(&record, &name, check, definition, source)?;
+        for (check, spec) in ids.into_iter().zip(checks) {
+            self.set_check(&record, &name, check, spec, source)?;
         }
         // A registration that the disk does not have yet is written again: whoever repeats it learns whether it lasts.
         if self.state.behind.contains(&record) {
@@ -159,11 +158,8 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    pub(super) fn register_check(
-        &mut self,
-        definition: CheckDefinition,
-        source: Source,
-    ) -> Result<(), RegistryError> {
+    pub(super) fn register_check(&mut self, spec: CheckSpec, source: Source) -> Result<(), RegistryError> {
+        let definition = &spec.definition;
         let service = definition.service_id.clone().unwrap_or_default();
         let record = RecordId::service(&service);
         let name = match self.entry(&record) {
@@ -179,7 +175,7 @@ impl<'a> Draft<'a> {
         if id.is_empty() {
             return Err(RegistryError::Invalid("Missing check name".to_owned()));
         }
-        self.set_check(&record, &name, id, definition, source)
+        self.set_check(&record, &name, id, spec, source)
     }
 
     /// Sets a check of an entry that is there. It keeps its state as long as it is of the same kind, so that a healthy service does not
@@ -189,10 +185,11 @@ impl<'a> Draft<'a> {
         record: &RecordId,
         service_name: &str,
         id: String,
-        mut definition: CheckDefinition,
+        mut spec: CheckSpec,
         source: Source,
     ) -> Result<(), RegistryError> {
         check_id("check", &id)?;
+        let definition = &mut spec.definition;
         if source == Source::Program && matches!(definition.probe, Probe::Script { .. }) {
             return Err(RegistryError::ScriptFromProgram(id));
         }
@@ -209,8 +206,8 @@ impl<'a> Draft<'a> {
             return Err(RegistryError::UnknownService(record.service.clone()));
         };
         let before = entry.defined.remove(&id).zip(entry.check(&id).cloned());
-        let kind = definition.probe.kind();
-        let is_same = before.as_ref().is_some_and(|(before, _)| *before.definition == definition);
+        let (definition, kind) = (&spec.definition, spec.kind());
+        let is_same = before.as_ref().is_some_and(|(before, _)| *before.spec == spec);
         let before = before.filter(|(before, check)| is_same || check.kind == kind && before.has_result);
         let (health, output, has_result, announced) = match before {
             Some((before, check)) => {
@@ -220,8 +217,7 @@ impl<'a> Draft<'a> {
         };
         let (name, notes) = (definition.name.clone(), definition.notes.clone());
         entry.set_check(Check { id: id.clone(), name, notes, kind: kind.to_owned(), health, output });
-        let definition = Arc::new(definition);
-        entry.defined.insert(id.clone(), Defined { definition, source, has_result, announced });
+        entry.defined.insert(id.clone(), Defined { spec: Arc::new(spec), source, has_result, announced });
         self.checks.insert(id, Some(record.service.clone()));
         Ok(())
     }
@@ -274,7 +270,9 @@ impl<'a> Draft<'a> {
         entry.set_result(check, health, output);
         // What a program has said is nowhere else. All other checks run again after a restart.
         let defined = entry.defined.get(check);
-        if defined.is_some_and(|it| it.announced.is_some() && matches!(it.definition.probe, Probe::Ttl(_))) {
+        if defined.is_some_and(|defined| {
+            defined.announced.is_some() && matches!(defined.spec.definition.probe, Probe::Ttl(_))
+        }) {
             self.unsaved.insert(home);
         }
     }
@@ -306,15 +304,15 @@ impl<'a> Draft<'a> {
     }
 }
 
-fn write(id: &RecordId, entry: Option<&Entry>) -> Result<Write, RegistryError> {
+pub(super) fn write(id: &RecordId, entry: Option<&Entry>) -> Result<Write, RegistryError> {
     let private = entry.map(Entry::private).transpose()?.unwrap_or_default();
-    if private.len() > PRIVATE_BYTES_MAX {
-        let (about, bytes) = (&id.service, private.len());
-        return Err(RegistryError::Invalid(format!(
-            "the checks of {about:?} take {bytes} bytes, and {PRIVATE_BYTES_MAX} are the most; register fewer, or with shorter bodies"
-        )));
-    }
     Ok(Write { id: id.clone(), record: entry.map(Entry::record), private })
+}
+
+pub(super) fn validate_addresses(service: &Service) -> Result<(), RegistryError> {
+    let tagged = service.named_addresses().map(|(_, tagged)| &tagged.address);
+    let result = tagged.chain([&service.address]).try_for_each(|address| validate_address(address));
+    result.map_err(|invalid| RegistryError::Invalid(format!("service {:?}: {invalid}", service.id)))
 }
 
 /// Control characters separate the parts of a record's name.

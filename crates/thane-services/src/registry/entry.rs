@@ -6,7 +6,7 @@ use std::sync::Arc;
 use thane::services::{Check, Health, NodeRecord, Record, Service};
 
 use super::Source;
-use crate::definition::CheckDefinition;
+use crate::definition::{CheckSpec, Probe};
 
 /// A service with its checks, or a node with those that concern all its services.
 #[derive(Debug, Clone)]
@@ -31,7 +31,7 @@ pub(super) enum About {
 #[derive(Debug, Clone)]
 pub(crate) struct Defined {
     /// Its ID, name and service are set.
-    pub(crate) definition: Arc<CheckDefinition>,
+    pub(crate) spec: Arc<CheckSpec>,
     pub(super) source: Source,
     /// Whether its state is a result, and not what its definition begins with.
     pub(crate) has_result: bool,
@@ -74,6 +74,16 @@ impl Entry {
         self.checks().get(at)
     }
 
+    /// The ID of the service that a check mirrors, if it is an alias.
+    pub(super) fn alias_target(&self, check: &str) -> Option<&str> {
+        self.defined.get(check)?.alias_target()
+    }
+
+    /// The IDs of the alias checks, each with the ID of its target.
+    pub(super) fn aliases(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.defined.iter().filter_map(|(id, defined)| Some((id.as_str(), defined.alias_target()?)))
+    }
+
     /// Inserts a check, or replaces the one with the same ID.
     pub(super) fn set_check(&mut self, check: Check) {
         let checks = self.checks_mut();
@@ -106,8 +116,9 @@ impl Entry {
         } else {
             return;
         }
-        if let Some(check) = self.checks_mut().iter_mut().find(|it| it.id == id) {
-            (check.health, check.output) = (health, output);
+        let checks = self.checks_mut();
+        if let Ok(at) = checks.binary_search_by(|check| check.id.as_str().cmp(id)) {
+            (checks[at].health, checks[at].output) = (health, output);
         }
     }
 
@@ -134,7 +145,7 @@ impl Entry {
     pub(super) fn is_same(&self, other: &Self) -> bool {
         let defined = |entry: &Self| {
             let defined = entry.defined.values();
-            defined.map(|it| (Arc::clone(&it.definition), it.source)).collect::<Vec<_>>()
+            defined.map(|defined| (Arc::clone(&defined.spec), defined.source)).collect::<Vec<_>>()
         };
         self.source == other.source
             && self.registered_tags == other.registered_tags
@@ -152,9 +163,16 @@ impl Entry {
     }
 }
 
-#[cfg(test)]
 impl Defined {
-    pub(crate) fn for_test(definition: CheckDefinition) -> Self {
-        Self { definition: Arc::new(definition), source: Source::Program, has_result: false, announced: None }
+    fn alias_target(&self) -> Option<&str> {
+        match &self.spec.definition.probe {
+            Probe::Alias { service_id } => Some(service_id),
+            _ => None,
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_test(spec: impl Into<CheckSpec>) -> Self {
+        Self { spec: Arc::new(spec.into()), source: Source::Program, has_result: false, announced: None }
     }
 }

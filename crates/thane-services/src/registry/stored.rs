@@ -11,10 +11,14 @@ use thane::services::{Record, RecordId, Write};
 
 use super::entry::{About, Defined, Entry};
 use super::{RegistryError, Source};
-use crate::definition::CheckDefinition;
+use crate::checks::prefix;
+use crate::definition::{CheckDefinition, CheckOptions, CheckSpec};
 
 /// The version of what is written here. Whoever changes the meaning of a field raises it, and reads the former ones too.
 const VERSION: u8 = 1;
+
+/// Maximum size of what is persisted for the checks of one service or node.
+const PRIVATE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -29,6 +33,8 @@ struct Stored {
 #[derive(Debug, Serialize, Deserialize)]
 struct StoredCheck {
     definition: CheckDefinition,
+    #[serde(default, skip_serializing_if = "CheckOptions::is_default")]
+    options: CheckOptions,
     #[serde(default)]
     is_from_file: bool,
     #[serde(default)]
@@ -43,16 +49,35 @@ fn source(is_from_file: bool) -> Source {
 }
 
 impl Entry {
-    /// The private part of the record.
+    /// The private part of the record. If it would be too large, the outputs in it are cut: they must never prevent a change of state.
     pub(super) fn private(&self) -> Result<Bytes, RegistryError> {
+        let fair_share = PRIVATE_BYTES_MAX / 4 / self.defined.len().max(1);
+        let mut size = 0;
+        for output_bytes_max in [Some(usize::MAX), Some(fair_share), None] {
+            let private = self.serialize(output_bytes_max)?;
+            size = private.len();
+            if size <= PRIVATE_BYTES_MAX {
+                return Ok(private);
+            }
+        }
+        let owner =
+            self.service().map_or("the node".to_owned(), |service| format!("service {:?}", service.id));
+        Err(RegistryError::Invalid(format!(
+            "the checks of {owner} take {size} bytes, but the maximum is {PRIVATE_BYTES_MAX}: register fewer checks, or shorten their bodies"
+        )))
+    }
+
+    /// Without `output_bytes_max`, no outputs are included.
+    fn serialize(&self, output_bytes_max: Option<usize>) -> Result<Bytes, RegistryError> {
         let checks = self.defined.iter().map(|(id, defined)| StoredCheck {
-            definition: CheckDefinition::clone(&defined.definition),
+            definition: defined.spec.definition.clone(),
+            options: defined.spec.options.clone(),
             is_from_file: defined.source == Source::File,
             has_result: defined.has_result,
             output: defined
                 .announced
                 .as_ref()
-                .and_then(|_older| self.check(id).map(|check| check.output.clone())),
+                .and_then(|_older| Some(prefix(&self.check(id)?.output, output_bytes_max?).to_owned())),
         });
         let stored = Stored {
             is_from_file: self.source == Source::File,
@@ -78,13 +103,14 @@ impl Entry {
         entry.checks_mut().sort_by(|a, b| a.id.cmp(&b.id));
         entry.registered_tags = stored.registered_tags;
         let mut defined = BTreeMap::new();
-        for StoredCheck { definition, is_from_file, has_result, output } in stored.checks {
+        for StoredCheck { definition, options, is_from_file, has_result, output } in stored.checks {
             let Some(id) = definition.id.clone() else { continue };
             let check = entry.checks_mut().iter_mut().find(|it| it.id == id);
             let announced =
                 check.zip(output).map(|(check, output)| std::mem::replace(&mut check.output, output));
             let source = source(is_from_file);
-            defined.insert(id, Defined { definition: Arc::new(definition), source, has_result, announced });
+            let spec = Arc::new(CheckSpec { definition, options });
+            defined.insert(id, Defined { spec, source, has_result, announced });
         }
         entry.defined = defined;
         Ok(Some(entry))

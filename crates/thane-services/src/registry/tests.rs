@@ -4,6 +4,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::*;
+use crate::definition::request;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -577,12 +578,12 @@ fn what_the_first_version_has_persisted_is_read() {
     let mut private = vec![1];
     private.extend_from_slice(PERSISTED.as_bytes());
     let (id, record) = (RecordId::service("web"), Some(entry.record()));
-    let write = thane::services::Write { id, record, private: private.into() };
+    let write = Write { id, record, private: private.into() };
     let restored = Entry::restore(write.clone()).unwrap().unwrap();
     assert!(restored.is_same(entry));
     assert_eq!(restored.check("c").unwrap().output, "newest");
 
-    let later = thane::services::Write { private: vec![2, b'?'].into(), ..write };
+    let later = Write { private: vec![2, b'?'].into(), ..write };
     assert!(matches!(Entry::restore(later), Err(RegistryError::Unreadable { .. })));
 }
 
@@ -627,4 +628,148 @@ async fn a_failure_is_remembered_after_the_check_has_recovered() {
     registry.deregister_check("disk").await.unwrap();
     registry.register_check(passing("disk"), Source::Program).await.unwrap();
     assert!(registry.has_failed_since("disk", after));
+}
+
+/// The state and output of a node check as other members have them.
+fn announced(node: &thane::Node, id: &str) -> (Health, String) {
+    let catalog = node.services().catalog().clone();
+    let index = catalog.read();
+    let check = index.node("a").unwrap().checks.iter().find(|check| check.id == id).unwrap();
+    (check.health, check.output.clone())
+}
+
+#[tokio::test]
+async fn long_outputs_never_prevent_a_change_of_state() {
+    let (node, registry) = registry().await;
+    // The notes leave room in the record for a few short outputs, and the long ID leaves none for the name of an output's own record.
+    let ids: Vec<_> = (0..30).map(|number| number.to_string()).chain(["x".repeat(1023)]).collect();
+    let checks = ids.iter().map(|id| CheckDefinition {
+        name: "c".to_owned(),
+        notes: "n".repeat(2000),
+        ..ttl(Some(id))
+    });
+    registry.register_all(Vec::new(), checks.collect(), Source::Program).await.unwrap();
+    for output in ["a".repeat(128), "\0".repeat(4000)] {
+        for id in &ids {
+            registry.report(id, Health::Passing, output.clone()).await.unwrap();
+        }
+    }
+    for id in [&ids[0], &ids[30]] {
+        registry.report(id, Health::Critical, "b".repeat(4000)).await.unwrap();
+        assert_eq!(announced(&node, id), (Health::Critical, "b".repeat(128)));
+    }
+    assert_eq!(states(&registry)[0].2.len(), 4000, "the agent itself has the full output");
+    assert!(registry.counters().outputs_cut > 0);
+}
+
+#[tokio::test]
+async fn an_invalid_address_is_rejected_but_does_not_prevent_a_restart() {
+    let node = node().await;
+    let mut stored = web("old", 80, vec![]);
+    stored.service.address = "10.0.0.1;\nserver other".to_owned();
+    node.services().register(stored.service.clone(), &[]).await.unwrap();
+    let registry = Registry::start(&node).await.unwrap();
+    let refused = registry.register_service(stored, ExistingChecks::Keep, Source::Program).await;
+    assert!(matches!(refused, Err(RegistryError::Invalid(_))), "{refused:?}");
+    registry.maintain_service("old", Some(String::new())).await.unwrap();
+    registry.deregister_service("old").await.unwrap();
+}
+
+/// The private part of a record with check options, without its version byte. Later releases must read it.
+const PERSISTED_OPTIONS: &str = include_str!("tests/persisted_1_options.json");
+
+#[tokio::test]
+async fn options_and_placement_survive_a_restart() {
+    let (node, registry) = registry().await;
+    let body = br#"{"Name": "web", "SocketPath": "/s", "Locality": {"Region": "eu"}, "Check": {"H2PING": "127.0.0.1:1", "Interval": "1h",
+        "TLSServerName": "shop", "DisableRedirects": true, "FailuresBeforeWarning": 1, "FailuresBeforeCritical": 2}}"#;
+    let spec = request::service_spec(body).unwrap();
+    registry.register_service(spec.clone(), ExistingChecks::Keep, Source::Program).await.unwrap();
+    drop(registry);
+    let mut write = node.services().own().remove(0);
+    // The first probe may already have finished.
+    let written =
+        String::from_utf8_lossy(&write.private[1..]).replace("\"has_result\":true", "\"has_result\":false");
+    assert_eq!(written, PERSISTED_OPTIONS.trim_end());
+    write.private = [&[1], PERSISTED_OPTIONS.as_bytes()].concat().into();
+    let entry = Entry::restore(write).unwrap().unwrap();
+    assert_eq!(entry.defined["service:web"].spec.options, spec.checks[0].options);
+    let service = entry.service().unwrap();
+    assert_eq!((service.socket_path(), service.locality().unwrap().region), ("/s", "eu"));
+    assert_eq!(service.checks[0].kind, "h2ping");
+}
+
+/// Applies a change to a state that has no node.
+fn apply(state: &mut State, change: impl FnOnce(&mut Draft<'_>)) {
+    let mut draft = Draft::new(state);
+    change(&mut draft);
+    let entries = draft.finish().unwrap().entries;
+    state.apply(entries, thane::Time::ZERO);
+}
+
+#[test]
+fn a_change_evaluates_only_the_aliases_that_depend_on_it() {
+    let mut state = State::default();
+    apply(&mut state, |draft| {
+        for number in 0..10 {
+            let (target, follower) = (format!("db{number}"), format!("web{number}"));
+            for definition in [web(&target, 1, vec![ttl(None)]), web(&follower, 1, vec![alias(&target)])] {
+                draft.register_service(definition, ExistingChecks::Keep, Source::Program).unwrap();
+            }
+        }
+    });
+    for (output, expected) in [("first", &["service:web3"][..]), ("second", &[])] {
+        apply(&mut state, |draft| {
+            draft.set_result("service:db3", Health::Passing, output.to_owned());
+            assert_eq!(draft.stale_aliases().into_keys().collect::<Vec<_>>(), expected);
+        });
+    }
+}
+
+/// The state that an alias of `target` must have, computed from scratch.
+fn expected_alias(state: &State, target: &str) -> Health {
+    let (mut pending, mut seen, mut worst) = (vec![target, ""], BTreeSet::new(), Health::Passing);
+    while let Some(service) = pending.pop() {
+        match state.entries.get(&RecordId::service(service)) {
+            None if !service.is_empty() => worst = Health::Critical,
+            Some(entry) if seen.insert(service) => {
+                for check in entry.checks() {
+                    match entry.alias_target(&check.id) {
+                        Some(next) => pending.push(next),
+                        None => worst = worst.max(check.health),
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    worst
+}
+
+proptest::proptest! {
+    #[test]
+    fn aliases_agree_with_a_full_evaluation(steps in proptest::collection::vec((0..7, 0..4_usize, 0..4_usize, 0..5_u8), 1..40)) {
+        let mut state = State::default();
+        for (action, first, second, number) in steps {
+            let (service, id) = (["", "a", "b", "c"][first], number.to_string());
+            let own = |probe| CheckDefinition { service_id: Some(service.to_owned()), initial: Health::Passing, ..check(Some(&id), probe) };
+            // Steps that name a missing service are rejected, and change nothing.
+            apply(&mut state, |draft| match action {
+                0 | 1 => _ = draft.register_service(web(["a", "b", "c"][first % 3], 1, vec![]), ExistingChecks::Keep, Source::Program),
+                2 => _ = draft.register_check(own(ttl(None).probe).into(), Source::Program),
+                3 => _ = draft.register_check(own(alias(["a", "b", "c"][second % 3]).probe).into(), Source::Program),
+                4 if second == 0 => _ = draft.remove_service(service),
+                4 => draft.remove_check(&id),
+                _ if draft.definition(&id).is_some_and(|check| check.probe.kind() == "ttl") => {
+                    draft.set_result(&id, [Health::Passing, Health::Warning, Health::Critical][second % 3], String::new());
+                }
+                _ => {}
+            });
+            for entry in state.entries.values() {
+                for (check, target) in entry.aliases() {
+                    proptest::prop_assert_eq!(entry.check(check).unwrap().health, expected_alias(&state, target));
+                }
+            }
+        }
+    }
 }

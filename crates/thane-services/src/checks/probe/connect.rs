@@ -1,104 +1,150 @@
-//! TCP connections, with errors in the words of Go, which people know from Consul.
+//! Name resolution and TCP connections. Errors use Go's wording, which operators know from Consul.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::Duration;
 
 use rustix::io::Errno;
-use thane::services::Health;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
-/// Names that are looked up at one time. Each takes a thread.
+use super::tls;
+
+/// Maximum number of concurrent name lookups. Each one occupies a thread.
 const LOOKUPS_MAX: usize = 32;
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
-/// Why a probe has found nothing good.
+/// Errors that mean that the agent or its host is missing a resource or an address family.
+const AGENT_ERRORS: [Errno; 7] = [
+    Errno::MFILE,
+    Errno::NFILE,
+    Errno::NOBUFS,
+    Errno::NOMEM,
+    Errno::AGAIN,
+    Errno::ADDRNOTAVAIL,
+    Errno::AFNOSUPPORT,
+];
+
+/// Why a probe failed, by who is to blame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Problem {
-    /// The service does not answer as it should.
-    Theirs(String),
-    /// This process could not ask.
-    Ours(String),
+    /// The service did not respond correctly.
+    Service(String),
+    /// The agent could not contact the service.
+    Agent(String),
 }
 
 impl Problem {
+    /// Classifies an error of the operating system that occurred during `action`.
+    pub(super) fn of_io(action: &str, error: &io::Error) -> Self {
+        let text = format!("{action}: {}", reason(error));
+        if is_agent_error(error) { Self::Agent(text) } else { Self::Service(text) }
+    }
+
     pub(super) fn map(self, change: impl FnOnce(String) -> String) -> Self {
         match self {
-            Self::Theirs(reason) => Self::Theirs(change(reason)),
-            Self::Ours(reason) => Self::Ours(reason),
+            Self::Service(reason) => Self::Service(change(reason)),
+            Self::Agent(reason) => Self::Agent(change(reason)),
         }
+    }
+
+    /// Picks the problem to report for a host with several addresses: the first one that says something about the service.
+    pub(super) fn most_telling(problems: Vec<Self>) -> Self {
+        let first = problems.into_iter().min_by_key(|problem| matches!(problem, Self::Agent(_)));
+        first.unwrap_or_else(|| Self::Service("no such host".to_owned()))
     }
 }
 
-/// A check that only connects.
-pub(super) async fn run(address: &str, limit: Duration) -> Result<(Health, String), Problem> {
-    let (host, port) = host_and_port(address, None)
-        .ok_or_else(|| Problem::Theirs(format!("dial tcp: address {address}: missing port in address")))?;
-    connect(host, port, Instant::now() + limit).await?;
-    Ok((Health::Passing, format!("TCP connect {address}: Success")))
+/// A connection with or without TLS.
+pub(super) type Stream = Box<dyn Io>;
+
+pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// Connects to `host:port`. With `tls`, it also completes a handshake that offers these ALPN `protocols`.
+pub(super) async fn open(
+    address: &str,
+    tls: Option<tls::Client<'_>>,
+    protocols: &[&[u8]],
+    deadline: Instant,
+) -> Result<Stream, Problem> {
+    let (host, port) = target("tcp", address)?;
+    let stream = connect(host, port, deadline).await?;
+    Ok(match tls {
+        Some(tls) => Box::new(tls.connect(host, stream, protocols, deadline).await?),
+        None => Box::new(stream),
+    })
 }
 
-/// Splits `host:port`. An address may be in brackets: IPv6 has to be, and some programs write IPv4 so.
+/// Splits an address that must have a port.
+pub(super) fn target<'a>(network: &str, address: &'a str) -> Result<(&'a str, u16), Problem> {
+    host_and_port(address, None).ok_or_else(|| {
+        Problem::Service(format!("dial {network}: address {address}: missing port in address"))
+    })
+}
+
+/// Splits `host:port`. IPv6 addresses must be in brackets, and some clients write IPv4 addresses that way too. As in Go, an empty host is
+/// the local machine.
 pub(super) fn host_and_port(address: &str, default: Option<u16>) -> Option<(&str, u16)> {
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') && (!host.contains(':') || host.ends_with(']')) => {
-            (host, port.parse().ok()?)
+            (host, if port.is_empty() { default? } else { port.parse().ok()? })
         }
         _ => (address, default?),
     };
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    Some((bare.unwrap_or(host), port))
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    Some((if host.is_empty() { "localhost" } else { host }, port))
 }
 
-/// Connects to the first address of a host that accepts it.
+/// Connects to the first address of a host that accepts the connection.
 pub(super) async fn connect(host: &str, port: u16, deadline: Instant) -> Result<TcpStream, Problem> {
-    let addresses = match timeout_at(deadline, look_up(host, port)).await {
-        Ok(addresses) => addresses.map_err(|reason| Problem::Theirs(format!("dial tcp: {reason}")))?,
-        Err(_late) => return Err(Problem::Theirs(format!("dial tcp: lookup {host}: i/o timeout"))),
-    };
-    let mut last = format!("dial tcp: lookup {host}: no such host");
-    let mut left = addresses.len() as u32;
-    for address in addresses {
-        // An address that never answers leaves time for the others.
-        let share = (deadline - Instant::now()) / left.max(1);
-        left -= 1;
-        match timeout_at(Instant::now() + share, TcpStream::connect(address)).await {
+    let addresses = resolve("tcp", host, port, deadline).await?;
+    let mut problems = Vec::new();
+    for (tried, address) in addresses.iter().enumerate() {
+        // An address that never responds must leave time for the others.
+        let share = (deadline - Instant::now()) / (addresses.len() - tried) as u32;
+        problems.push(match timeout_at(Instant::now() + share, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) if is_ours(&error) => return Err(Problem::Ours(error.to_string())),
-            Ok(Err(error)) => last = format!("dial tcp {address}: connect: {}", reason(&error)),
-            Err(_late) => last = format!("dial tcp {address}: i/o timeout"),
-        }
+            Ok(Err(error)) => Problem::of_io(&format!("dial tcp {address}: connect"), &error),
+            Err(_elapsed) => Problem::Service(format!("dial tcp {address}: i/o timeout")),
+        });
     }
-    Err(Problem::Theirs(last))
+    Err(Problem::most_telling(problems))
 }
 
-async fn look_up(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+/// Returns the addresses of a host. A failed lookup fails the check, as in Consul: clients could not resolve the name either.
+pub(super) async fn resolve(
+    network: &str,
+    host: &str,
+    port: u16,
+    deadline: Instant,
+) -> Result<Vec<SocketAddr>, Problem> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
     if host.eq_ignore_ascii_case("localhost") {
-        // Most checks are of this machine, and its name is no secret (RFC 6761): a thread for each would be a waste.
-        let both = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
-        return Ok(both.map(|ip| SocketAddr::new(ip, port)).to_vec());
+        // Most checks use this name, and RFC 6761 fixes its addresses, so it does not need a resolver thread.
+        let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+        return Ok(loopback.map(|ip| SocketAddr::new(ip, port)).to_vec());
     }
-    // Nobody closes it.
-    let _place = LOOKUPS.acquire().await;
-    thane::look_up(host, port).await.map_err(|reason| format!("lookup {host}: {reason}"))
+    let lookup = async {
+        let _slot = LOOKUPS.acquire().await;
+        thane::look_up(host, port).await
+    };
+    let found = timeout_at(deadline, lookup).await.unwrap_or_else(|_elapsed| Err("i/o timeout".to_owned()));
+    found.map_err(|reason| Problem::Service(format!("dial {network}: lookup {host}: {reason}")))
 }
 
-/// Whether this process lacks something. Then all its services are as healthy as before.
-pub(super) fn is_ours(error: &io::Error) -> bool {
-    let lacking =
-        [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM, Errno::ADDRNOTAVAIL, Errno::AGAIN];
-    error.raw_os_error().is_some_and(|code| lacking.iter().any(|errno| errno.raw_os_error() == code))
+pub(super) fn is_agent_error(error: &io::Error) -> bool {
+    Errno::from_io_error(error).is_some_and(|errno| AGENT_ERRORS.contains(&errno))
 }
 
-/// An error of the operating system as Go writes it.
+/// Formats an error of the operating system as Go does.
 pub(super) fn reason(error: &io::Error) -> String {
     let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or_default();
+    let Some((text, _code)) = text.split_once(" (os error") else { return text };
     let mut characters = text.chars();
     characters.next().map(|first| first.to_lowercase().chain(characters).collect()).unwrap_or_default()
 }

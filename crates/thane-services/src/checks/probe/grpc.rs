@@ -2,19 +2,15 @@
 //!
 //! <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>
 
-use std::time::Duration;
-
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client;
 use http::{HeaderMap, Request};
-use thane::services::Health;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 
-use super::connect::{Problem, connect, host_and_port};
-use super::tls;
+use super::connect::{Problem, Stream, open};
+use super::{http2, tls};
 
-/// Bytes of an answer that are read. It takes 7.
+/// Maximum size of a response. A valid one has 7 bytes.
 const ANSWER_BYTES_MAX: usize = 1024;
 /// `ServingStatus` in the answer.
 const SERVING: u64 = 1;
@@ -22,36 +18,27 @@ const SERVING: u64 = 1;
 pub(super) async fn run(
     target: &str,
     tls: Option<tls::Client<'_>>,
-    limit: Duration,
-) -> Result<(Health, String), Problem> {
-    let deadline = Instant::now() + limit;
-    let late = Err(Problem::Theirs("context deadline exceeded".to_owned()));
-    match timeout_at(deadline, ask(target, tls, deadline)).await.unwrap_or(late) {
-        Ok(()) => Ok((Health::Passing, format!("gRPC check {target}: success"))),
+    deadline: Instant,
+) -> Result<String, Problem> {
+    let (address, service) = target.split_once('/').unwrap_or((target, ""));
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    let result = async {
+        let stream = open(address, tls, &[http2::ALPN], deadline).await?;
+        let called = timeout_at(deadline, call(scheme, address, service, stream)).await;
+        called
+            .unwrap_or_else(|_elapsed| Err("context deadline exceeded".to_owned()))
+            .map_err(Problem::Service)
+    };
+    match result.await {
+        Ok(()) => Ok(format!("gRPC check {target}: success")),
         Err(problem) => Err(problem.map(|reason| format!("gRPC check {target}: {reason}"))),
     }
 }
 
-async fn ask(target: &str, tls: Option<tls::Client<'_>>, deadline: Instant) -> Result<(), Problem> {
-    let (address, service) = target.split_once('/').unwrap_or((target, ""));
-    let (host, port) = host_and_port(address, None)
-        .ok_or_else(|| Problem::Theirs(format!("the address {address:?} has no port")))?;
-    let stream = connect(host, port, deadline).await?;
-    let answer = match tls {
-        Some(tls) => call("https", address, service, tls.connect(host, stream, b"h2").await?).await,
-        None => call("http", address, service, stream).await,
-    };
-    answer.map_err(Problem::Theirs)
-}
-
-async fn call(
-    scheme: &str,
-    address: &str,
-    service: &str,
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-) -> Result<(), String> {
+async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Result<(), String> {
+    let host = if address.starts_with(':') { "localhost" } else { "" };
     let words = |error: h2::Error| error.to_string();
-    let request = Request::post(format!("{scheme}://{address}/grpc.health.v1.Health/Check"))
+    let request = Request::post(format!("{scheme}://{host}{address}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .header("user-agent", super::USER_AGENT)
@@ -89,11 +76,7 @@ async fn call(
             _ => Err("the answer is malformed".to_owned()),
         }
     };
-    let mut connection = std::pin::pin!(connection);
-    tokio::select! {
-        answer = talk => answer,
-        answer = async { _ = (&mut connection).await; std::future::pending().await } => answer,
-    }
+    http2::drive(connection, talk).await
 }
 
 /// Errors of gRPC are in a header or a trailer.

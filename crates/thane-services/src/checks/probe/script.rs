@@ -1,4 +1,4 @@
-//! Script checks: programs with the environment and the folder of this process.
+//! Script checks: commands that inherit the environment and the working directory of this process.
 
 use std::io;
 use std::process::{ExitStatus, Stdio};
@@ -11,7 +11,7 @@ use tokio::net::unix::pipe;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::connect::{Problem, is_ours, reason};
+use super::connect::Problem;
 use crate::checks::children;
 use crate::checks::output::Tail;
 
@@ -34,7 +34,7 @@ impl Drop for Group {
 
 pub(super) async fn run(args: &[String], limit: Duration) -> Result<(Health, String), Problem> {
     let Some((program, args)) = args.split_first() else {
-        return Err(Problem::Theirs("the check has no program to run".to_owned()));
+        return Err(Problem::Service("the check has no program to run".to_owned()));
     };
     let mut tail = Tail::default();
     let mut command = Command::new(program);
@@ -42,15 +42,9 @@ pub(super) async fn run(args: &[String], limit: Duration) -> Result<(Health, Str
     let Ok(ended) = timeout(limit, run).await else {
         let output = tail.text();
         let separator = if output.is_empty() { "" } else { ": " };
-        return Err(Problem::Theirs(format!("Timed out ({limit:?}) running check{separator}{output}")));
+        return Err(Problem::Service(format!("Timed out ({limit:?}) running check{separator}{output}")));
     };
-    let status = ended.map_err(|error| {
-        if is_ours(&error) {
-            Problem::Ours(error.to_string())
-        } else {
-            Problem::Theirs(format!("fork/exec {program}: {}", reason(&error)))
-        }
-    })?;
+    let status = ended.map_err(|error| Problem::of_io(&format!("fork/exec {program}"), &error))?;
     let health = match status.code() {
         Some(0) => Health::Passing,
         Some(1) => Health::Warning,

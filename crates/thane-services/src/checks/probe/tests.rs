@@ -4,6 +4,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
+use crate::definition::{CheckDefinition, request};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
@@ -33,9 +34,22 @@ async fn run(probe: Probe) -> (Health, String) {
 }
 
 async fn run_for(probe: Probe, timeout: Duration) -> (Health, String) {
-    match Probes::new().run(&check(probe, timeout)).await {
+    result(&Probes::new(), &check(probe, timeout).into()).await
+}
+
+/// Runs a check that has these keys in a request.
+async fn run_json(keys: &str) -> (Health, String) {
+    result(&Probes::new(), &spec(keys)).await
+}
+
+fn spec(keys: &str) -> CheckSpec {
+    request::check_spec(format!(r#"{{"Name": "c", "Interval": "1s", {keys}}}"#).as_bytes()).unwrap()
+}
+
+async fn result(probes: &Probes, check: &CheckSpec) -> (Health, String) {
+    match probes.run(check).await {
         Outcome::Result(health, output) => (health, output),
-        Outcome::Unknown => panic!("the probe could not run"),
+        Outcome::NotRun(reason) => panic!("the probe could not run: {reason}"),
     }
 }
 
@@ -113,7 +127,7 @@ async fn a_request_is_as_its_check_says() {
         tls_skip_verify: false,
     };
     let (health, output) = run(probe).await;
-    assert_eq!(health, Health::Passing, "{output}");
+    assert!(health == Health::Passing && !output.contains("secret"), "{output}");
     let request = requests.await.unwrap().remove(0);
     assert!(
         request.starts_with("POST /health?deep=1 HTTP/1.1\r\n") && request.ends_with("\r\n\r\nping"),
@@ -261,7 +275,7 @@ async fn a_script_out_of_time_is_killed_with_all_that_it_started() {
         stream.read(&mut [0]).await.unwrap()
     };
     let both = Box::pin(async { tokio::join!(running, ended) });
-    let ((health, output), read) = tokio::time::timeout(LIMIT, both).await.unwrap();
+    let ((health, output), read) = timeout(LIMIT, both).await.unwrap();
     assert_eq!((health, output.as_str()), (Health::Critical, "Timed out (2s) running check: begun\n"));
     assert_eq!(read, 0);
 }
@@ -369,4 +383,160 @@ async fn a_certificate_that_nobody_trusts_is_accepted_only_if_the_check_says_so(
         health == Health::Critical && !output.contains("tls: "),
         "TLS works, and the rest does not: {output}"
     );
+}
+
+const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+
+#[tokio::test]
+async fn a_server_may_respond_without_reading_the_request() {
+    let (listener, address) = listen().await;
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            stream.write_all(OK.as_bytes()).await.unwrap();
+        }
+    });
+    // The second body is too large for the socket's buffer, so writing it fails.
+    for body in [String::new(), "x".repeat(8 << 20)] {
+        let (url, method, header) = (format!("http://{address}/"), "POST".to_owned(), BTreeMap::new());
+        let (health, output) = run(Probe::Http { url, method, header, body, tls_skip_verify: false }).await;
+        assert_eq!(health, Health::Passing, "{output}");
+    }
+}
+
+#[tokio::test]
+async fn a_redirect_changes_the_request_as_in_go() {
+    let (other, elsewhere) = serve(&[OK]).await;
+    let away = format!(
+        "HTTP/1.1 303 See Other\r\nLocation: http://{}/c\r\n\r\n",
+        other.replace("127.0.0.1", "localhost")
+    );
+    let (address, requests) = serve(&["HTTP/1.1 307 Again\r\nLocation: /b\r\n\r\n", &away]).await;
+    let header = r#"{"Host": ["shop"], "Authorization": ["Bearer t"]}"#;
+    let (health, output) =
+        run_json(&format!(r#""HTTP": "http://{address}/a", "Method": "POST", "Header": {header}"#)).await;
+    assert_eq!(health, Health::Passing, "{output}");
+    let again = requests.await.unwrap().remove(1);
+    for part in ["POST /b ", "\nHost: shop\r", "\nAuthorization: Bearer t\r", "\nContent-Length: 0\r"] {
+        assert!(again.contains(part), "{part:?} is missing: {again}");
+    }
+    let last = elsewhere.await.unwrap().remove(0);
+    assert!(last.starts_with("GET /c HTTP/1.1\r\nHost: localhost:") && !last.contains("Bearer"), "{last}");
+}
+
+#[tokio::test]
+async fn a_redirect_is_the_result_if_redirects_are_disabled() {
+    let (address, _) = serve(&["HTTP/1.1 302 Found\r\nLocation: /b\r\n\r\n", OK]).await;
+    let result = run_json(&format!(r#""HTTP": "http://{address}/", "DisableRedirects": true"#)).await;
+    assert_eq!(result, (Health::Critical, format!("HTTP GET http://{address}/: 302 Found Output: ")));
+}
+
+#[tokio::test]
+async fn an_address_without_a_host_is_the_local_machine() {
+    let (listener, _) = listen().await;
+    let port = listener.local_addr().unwrap().port();
+    assert_eq!(run(Probe::Tcp { address: format!(":{port}") }).await.0, Health::Passing);
+}
+
+#[test]
+fn a_refused_connection_outweighs_an_address_family_that_is_missing() {
+    let problem = |errno: rustix::io::Errno| Problem::of_io("dial", &errno.into());
+    let (refused, no_ipv6) =
+        (problem(rustix::io::Errno::CONNREFUSED), problem(rustix::io::Errno::ADDRNOTAVAIL));
+    assert!(matches!(Problem::most_telling(vec![no_ipv6.clone()]), Problem::Agent(_)));
+    for problems in [vec![refused.clone(), no_ipv6.clone()], vec![no_ipv6, refused]] {
+        assert_eq!(Problem::most_telling(problems), Problem::Service("dial: connection refused".to_owned()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_does_not_wait_forever_for_others() {
+    let probes = Probes::new();
+    let _all = probes.scripts.acquire_many(SCRIPTS_MAX as u32).await.unwrap();
+    assert!(matches!(probes.run(&check(script("true"), LIMIT).into()).await, Outcome::NotRun(_)));
+}
+
+#[tokio::test]
+async fn a_udp_check_fails_only_if_the_port_is_closed() {
+    let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = socket.local_addr().unwrap();
+    let silent = run_json(&format!(r#""UDP": "{address}", "Timeout": "100ms""#)).await;
+    assert_eq!(silent, (Health::Passing, format!("UDP connect {address}: Success")));
+    assert_eq!(socket.recv(&mut [0]).await.unwrap(), 0);
+    // A connected socket keeps the port reserved, but refuses datagrams from everyone else.
+    socket.connect(address).await.unwrap();
+    let closed = run_json(&format!(r#""UDP": "{address}""#)).await;
+    assert_eq!(closed, (Health::Critical, format!("read udp {address}: connection refused")));
+}
+
+#[tokio::test]
+async fn an_h2ping_check_needs_an_http2_server() {
+    let address = serve_grpc().await;
+    let plain = run_json(&format!(r#""H2PING": "{address}", "H2PingUseTLS": false"#)).await;
+    assert_eq!(plain, (Health::Passing, "HTTP2 ping was successful".to_owned()));
+    let (address, _) = serve(&[OK]).await;
+    let (health, output) = run_json(&format!(r#""H2PING": "{address}", "H2PingUseTLS": false"#)).await;
+    assert!(health == Health::Critical && output.starts_with("HTTP2 ping failed: "), "{output}");
+}
+
+/// Self-signed certificates for `shop.example`, all with the key in `key.der`. The first is marked as a CA, as `openssl req -x509` does.
+const SELF_SIGNED: &[u8] = include_bytes!("tests/self_signed.der");
+const EXPIRED: &[u8] = include_bytes!("tests/expired.der");
+const VERSION_1: &[u8] = include_bytes!("tests/version_1.der");
+
+/// Serves only HTTP/2 over TLS, and responds to every request with the server name that the client sent.
+async fn serve_https(certificate: &'static [u8]) -> String {
+    use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let key = provider.key_provider.load_private_key(include_bytes!("tests/key.der")[..].try_into().unwrap());
+    let resolver = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key.unwrap()));
+    let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let mut config = config.unwrap().with_no_client_auth().with_cert_resolver(Arc::new(resolver));
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    let (listener, address) = listen().await;
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let Ok(stream) = acceptor.accept(stream).await else { continue };
+            let name = stream.get_ref().1.server_name().unwrap_or_default().to_owned();
+            let Ok(mut connection) = h2::server::handshake(stream).await else { continue };
+            while let Some(Ok((_request, mut respond))) = connection.accept().await {
+                let mut body = respond.send_response(::http::Response::new(()), false).unwrap();
+                body.send_data(name.clone().into(), true).unwrap();
+            }
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn every_type_of_check_verifies_certificates_in_the_same_way() {
+    for (certificate, keys, failure) in [
+        (SELF_SIGNED, r#""TLSServerName": "shop.example""#, None),
+        (SELF_SIGNED, r#""TLSServerName": "other.example""#, Some("not valid for name")),
+        (EXPIRED, r#""TLSServerName": "shop.example""#, Some("expired")),
+        (EXPIRED, r#""TLSServerName": "shop.example", "TLSSkipVerify": true"#, None),
+        (VERSION_1, r#""TLSServerName": "shop.example", "TLSSkipVerify": true"#, None),
+    ] {
+        let address = serve_https(certificate).await;
+        let probes = Probes { tls: Arc::new(tls::Tls::trusting(certificate.into())), ..Probes::new() };
+        for (target, success) in [
+            (format!(r#""HTTP": "https://{address}/""#), "200 OK Output: shop.example"),
+            (format!(r#""TCP": "{address}", "TCPUseTLS": true"#), "Success"),
+            (format!(r#""H2PING": "{address}""#), "successful"),
+        ] {
+            let (health, output) = result(&probes, &spec(&format!("{target}, {keys}"))).await;
+            assert_eq!(health == Health::Passing, failure.is_none(), "{target}, {keys}: {output}");
+            assert!(output.contains(failure.unwrap_or(success)), "{target}, {keys}: {output}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_self_signed_certificate_must_itself_be_trusted() {
+    let address = serve_https(SELF_SIGNED).await;
+    let probes = Probes { tls: Arc::new(tls::Tls::trusting(EXPIRED.into())), ..Probes::new() };
+    let keys = format!(r#""HTTP": "https://{address}/", "TLSServerName": "shop.example""#);
+    let (health, output) = result(&probes, &spec(&keys)).await;
+    assert!(health == Health::Critical && output.contains("invalid peer certificate"), "{output}");
 }

@@ -1,95 +1,139 @@
-//! TLS for checks: with the certificates that this machine trusts, or with any.
+//! TLS for checks. It accepts the same certificates as Go's `crypto/tls` in the cases that internal services commonly have.
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls_native_certs::ErrorKind;
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
+use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::connect::Problem;
+use super::connect::{Problem, is_agent_error};
 
-/// The configurations, each made when it is first needed.
+/// The client configurations, each created on first use.
 #[derive(Debug, Default)]
 pub(super) struct Tls {
     verifying: OnceCell<ClientConfig>,
-    trusting: OnceCell<ClientConfig>,
+    skipping: OnceCell<ClientConfig>,
 }
 
-/// How one check uses TLS.
+/// The TLS settings of one check.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Client<'a> {
     pub(super) tls: &'a Tls,
-    /// Whether any certificate will do.
+    /// The name to send and to verify instead of the host.
+    pub(super) server_name: Option<&'a str>,
+    /// Whether to accept any certificate.
     pub(super) skip_verify: bool,
 }
 
 impl Client<'_> {
-    /// Begins TLS on a connection. `protocol` is its name in ALPN.
+    /// Performs the handshake on a connection to `host`, and offers these ALPN `protocols`.
     pub(super) async fn connect(
         self,
         host: &str,
         stream: TcpStream,
-        protocol: &[u8],
+        protocols: &[&[u8]],
+        deadline: Instant,
     ) -> Result<TlsStream<TcpStream>, Problem> {
         let config = if self.skip_verify {
-            self.tls.trusting.get_or_try_init(async || trusting()).await
+            self.tls.skipping.get_or_try_init(async || config(Verifier::Skip)).await
         } else {
-            self.tls.verifying.get_or_try_init(verifying).await
+            self.tls.verifying.get_or_try_init(async || trusting(system_certificates().await?)).await
         };
         let mut config = config?.clone();
-        config.alpn_protocols = vec![protocol.to_vec()];
-        let name = ServerName::try_from(host.to_owned());
-        let name = name.map_err(|_error| Problem::Theirs(format!("tls: {host:?} is no name of a host")))?;
-        let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-        connected.map_err(|error| Problem::Theirs(format!("tls: {error}")))
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        let name = self.server_name.unwrap_or(host);
+        let name = match (ServerName::try_from(name.to_owned()), stream.peer_addr()) {
+            (Ok(name), _) => name,
+            // Nothing is compared with the name, and an IP address is not sent.
+            (Err(_), Ok(peer)) if self.skip_verify => peer.ip().into(),
+            (Err(_), _) => return Err(Problem::Service(format!("tls: {name:?} is not a valid server name"))),
+        };
+        match timeout_at(deadline, TlsConnector::from(Arc::new(config)).connect(name, stream)).await {
+            Ok(connected) => connected.map_err(|error| Problem::Service(format!("tls: {error}"))),
+            Err(_elapsed) => Err(Problem::Service("tls: handshake timeout".to_owned())),
+        }
     }
 }
 
-fn broken(error: &rustls::Error) -> Problem {
-    Problem::Ours(error.to_string())
+#[cfg(test)]
+impl Tls {
+    pub(super) fn trusting(certificate: CertificateDer<'static>) -> Self {
+        Self { verifying: OnceCell::new_with(trusting(vec![certificate]).ok()), ..Self::default() }
+    }
 }
 
-async fn verifying() -> Result<ClientConfig, Problem> {
+async fn system_certificates() -> Result<Vec<CertificateDer<'static>>, Problem> {
     let found = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
-    let found = found.map_err(|error| Problem::Ours(error.to_string()))?;
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    if roots.is_empty() {
-        let what = "tls: this machine trusts no certificate authority: install its package \"ca-certificates\", or set \"tls_skip_verify\"";
-        return Err(Problem::Theirs(what.to_owned()));
+    let found = found.map_err(|error| Problem::Agent(error.to_string()))?;
+    // The list is kept for the life of the process, so it must not be missing the files that could not be opened just now.
+    let is_transient =
+        |kind: &ErrorKind| matches!(kind, ErrorKind::Io { inner, .. } if is_agent_error(inner));
+    match found.errors.iter().find(|error| is_transient(&error.kind)) {
+        Some(error) => Err(Problem::Agent(error.to_string())),
+        None => Ok(found.certs),
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| broken(&error))?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-fn trusting() -> Result<ClientConfig, Problem> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| broken(&error))?;
-    let any = Arc::new(AnyCertificate(provider));
-    Ok(builder.dangerous().with_custom_certificate_verifier(any).with_no_client_auth())
+fn trusting(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Problem> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(trusted.iter().cloned());
+    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+    let chains = chains.map_err(|_no_roots| {
+        let advice = "install the package \"ca-certificates\", or set \"tls_skip_verify\"";
+        Problem::Service(format!("tls: this machine trusts no certificate authority: {advice}"))
+    })?;
+    config(Verifier::Trust { chains, trusted })
 }
 
-/// Accepts any certificate, but only from who has its key.
+fn config(verifier: Verifier) -> Result<ClientConfig, Problem> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| Problem::Agent(error.to_string()))?;
+    let mut config =
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
+    // A resumed session skips the certificate, which may have expired since the last probe.
+    config.resumption = Resumption::disabled();
+    Ok(config)
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(aws_lc_rs::default_provider())
+}
+
 #[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
+enum Verifier {
+    /// Accepts a certificate that has a chain to a trusted one, or that is itself trusted.
+    Trust { chains: Arc<WebPkiServerVerifier>, trusted: Vec<CertificateDer<'static>> },
+    /// Accepts any certificate without parsing it, so X.509 version 1 and short keys work too. The handshake signature is not checked
+    /// either: it only proves that the server has the key of a certificate that anyone could have created.
+    Skip,
+}
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
+        let Self::Trust { chains, trusted } = self else { return Ok(ServerCertVerified::assertion()) };
+        match chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+            Err(error) if is_about_the_chain(&error) && trusted.contains(end_entity) => {
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            result => result,
+        }
     }
 
     fn verify_tls12_signature(
@@ -98,7 +142,10 @@ impl ServerCertVerifier for AnyCertificate {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.0.signature_verification_algorithms)
+        match self {
+            Self::Trust { chains, .. } => chains.verify_tls12_signature(message, cert, dss),
+            Self::Skip => Ok(HandshakeSignatureValid::assertion()),
+        }
     }
 
     fn verify_tls13_signature(
@@ -107,10 +154,25 @@ impl ServerCertVerifier for AnyCertificate {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.0.signature_verification_algorithms)
+        match self {
+            Self::Trust { chains, .. } => chains.verify_tls13_signature(message, cert, dss),
+            Self::Skip => Ok(HandshakeSignatureValid::assertion()),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Whether a certificate was rejected only for its place in a chain: it has no trusted issuer, or it is marked as a CA, as `openssl req
+/// -x509` does by default. webpki checks the validity period before both, so an expired certificate has a different error.
+fn is_about_the_chain(error: &rustls::Error) -> bool {
+    match error {
+        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
+        rustls::Error::InvalidCertificate(CertificateError::Other(other)) => {
+            matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+        }
+        _ => false,
     }
 }

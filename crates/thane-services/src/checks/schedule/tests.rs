@@ -1,4 +1,5 @@
 use super::*;
+use crate::definition::CheckDefinition;
 
 fn at(milliseconds: u64) -> Time {
     Time::from_start(Duration::from_millis(milliseconds))
@@ -110,6 +111,25 @@ async fn a_result_of_an_earlier_definition_does_not_count() {
     let other = defined("a", Probe::Tcp { address: "127.0.0.1:2".to_owned() });
     schedule.set(&other, Health::Critical, at(1000));
     schedule.turn(at(2000), &mut begin);
-    assert!(!schedule.probed("a", generations[0], Health::Passing, at(2000)));
-    assert!(schedule.probed("a", generations[1], Health::Passing, at(2000)));
+    let mut probed = |generation| {
+        schedule.probed("a", generation, Outcome::Result(Health::Passing, String::new()), at(2000))
+    };
+    assert!(probed(generations[0]).is_none());
+    assert!(probed(generations[1]).is_some());
+}
+
+#[tokio::test]
+async fn a_probe_that_could_not_run_is_retried_before_its_interval() {
+    let mut schedule = Schedule::default();
+    let hourly = CheckDefinition { interval: Duration::from_secs(3600), ..tcp("a").spec.definition.clone() };
+    schedule.set(&Defined::for_test(hourly), Health::Passing, at(0));
+    let mut published = Vec::new();
+    for second in 1..=3 {
+        assert_eq!(begun(&mut schedule, at(second * 1000)).await.len(), 1, "second {second}");
+        let outcome = Outcome::NotRun("too many open files".to_owned());
+        published.push(schedule.probed("a", schedule.generation, outcome, at(second * 1000)));
+        schedule.next_turn = Some(at(second * 1000));
+    }
+    let output = "The agent could not run this check: too many open files".to_owned();
+    assert_eq!(published, [None, None, Some((Health::Critical, output))]);
 }
