@@ -49,7 +49,7 @@ fn is_printable(c: char) -> bool {
 }
 
 /// `text` with each character escaped that could move a terminal's cursor, change its colours or hide text. Line
-/// feeds and tabs stay: log lines and error messages are laid out with them.
+/// feeds and tabs stay: error messages are laid out with them.
 pub(crate) fn for_terminal(text: &str) -> Cow<'_, str> {
     let is_harmless = |c: char| c == '\n' || c == '\t' || c == ' ' || is_printable(c);
     if text.chars().all(is_harmless) {
@@ -66,15 +66,33 @@ pub(crate) fn for_terminal(text: &str) -> Cow<'_, str> {
     Cow::Owned(safe)
 }
 
+/// Escapes everything that would end a line or move the cursor, so that text from other members cannot pose as a row or a log line.
+pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
+    let is_unsafe = |c: char| (c.is_control() && c != '\t') || matches!(c, '\u{2028}' | '\u{2029}');
+    if !text.contains(is_unsafe) {
+        return Cow::Borrowed(text);
+    }
+    let mut line = String::with_capacity(text.len() + 8);
+    for c in text.chars() {
+        match c {
+            '\n' => line.push_str("\\n"),
+            c if is_unsafe(c) => push_escape(&mut line, c),
+            c => line.push(c),
+        }
+    }
+    Cow::Owned(line)
+}
+
 /// Lines up `rows` in columns: each cell trimmed and padded to the widest of its column, two spaces between columns,
 /// nothing after the last cell of a row. Widths count characters, as Serf's tables do.
 ///
-/// Differs from Serf: a `|` in a cell is just a character, where Serf would break the cell in two.
+/// Differs from Serf: a `|` in a cell is just a character, where Serf would break the cell in two, and line breaks are escaped.
 pub(crate) fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
+    let rows: Vec<_> = rows.iter().map(|row| row.each_ref().map(|cell| one_line(cell.trim()))).collect();
     let mut widths = [0; COLUMNS];
-    for row in rows {
+    for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.trim().chars().count());
+            *width = (*width).max(cell.chars().count());
         }
     }
     let mut text = String::new();
@@ -83,7 +101,6 @@ pub(crate) fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String 
             text.push('\n');
         }
         for (column, (cell, width)) in row.iter().zip(widths).enumerate() {
-            let cell = cell.trim();
             text.push_str(cell);
             if column + 1 < COLUMNS {
                 text.extend(std::iter::repeat_n(' ', width - cell.chars().count() + 2));
@@ -143,6 +160,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn a_row_is_one_line_whatever_its_cells_contain() {
+        let rows = [["a\nb".to_owned(), "c\r\u{85}\u{2028}d\n".to_owned()], ["e".to_owned(), "f".to_owned()]];
+        assert_eq!(table(&rows), "a\\nb  c\\x0d\\u0085\\u2028d\ne     f");
+    }
 
     #[test]
     fn quoting_follows_gos_rules() {

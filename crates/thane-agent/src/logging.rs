@@ -21,7 +21,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 pub(crate) use syslog::SyslogSink;
 
-use crate::format::for_terminal;
+use crate::format::{for_terminal, one_line};
 use crate::local_time;
 
 /// The number of lines that are kept for clients that begin to monitor, and the most that are held back at the start.
@@ -270,10 +270,11 @@ impl Log {
     }
 }
 
-/// Names, tags and errors come from others, so what would move a terminal's cursor or hide text is escaped.
+/// Names, tags and errors come from others, so anything that would start a new line, move the cursor or hide text is escaped.
 fn format_line(now: &jiff::Zoned, level: LogLevel, component: &str, text: &str) -> String {
     let time = now.strftime("%Y/%m/%d %H:%M:%S");
-    let mut line = format!("{time} [{level}] {component}: {}", for_terminal(text.trim_end_matches('\n')));
+    let text = one_line(text.trim_end_matches('\n'));
+    let mut line = format!("{time} [{level}] {component}: {}", for_terminal(&text));
     if line.len() > LINE_BYTES_MAX {
         let whole = (0..=LINE_BYTES_MAX).rev().find(|end| line.is_char_boundary(*end));
         line.truncate(whole.unwrap_or(0));

@@ -62,7 +62,7 @@ fn rank(health: &str) -> u8 {
 
 fn row(check: &CheckEntry) -> [String; 5] {
     let service = if check.service.is_empty() { "(the node)" } else { &check.service };
-    // Scripts print several lines, and a row has one.
+    // Scripts often print several lines, which read better with spaces than with escapes.
     let output = check.output.split_whitespace().collect::<Vec<_>>().join(" ");
     let output = if output.is_empty() { check.notes.clone() } else { output };
     [check.health.clone(), check.node.clone(), service.to_owned(), check.id.clone(), output]

@@ -65,7 +65,7 @@ fn lines_have_serfs_form() {
     );
     assert_eq!(
         format_line(&now, LogLevel::Warn, "serf", "a\u{1b}[31m\u{202e}b\r\n\tc"),
-        "2026/11/21 19:56:01 [WARN] serf: a\\x1b[31m\\u202eb\\x0d\n\tc"
+        "2026/11/21 19:56:01 [WARN] serf: a\\x1b[31m\\u202eb\\x0d\\n\tc"
     );
     let long = format_line(&now, LogLevel::Info, "agent", &"é".repeat(LINE_BYTES_MAX));
     assert!(long.len() <= LINE_BYTES_MAX + 3 && long.ends_with("é..."), "{} bytes", long.len());
