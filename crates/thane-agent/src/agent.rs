@@ -25,6 +25,7 @@ mod supervise;
 mod tags_file;
 #[cfg(test)]
 mod test_directory;
+pub(crate) mod validation;
 
 /// The agent's parsers, for the fuzzer.
 pub(crate) mod readers {
@@ -34,7 +35,7 @@ pub(crate) mod readers {
     use crate::base64_key;
 
     pub(crate) fn configuration(name: &str, text: &[u8]) -> Result<(), String> {
-        config::understand(name, text).map(drop)
+        config::understand(name, text).map(drop).map_err(|rejected| rejected.to_string())
     }
 
     pub(crate) fn tags(text: &[u8]) -> Result<BTreeMap<String, String>, String> {

@@ -10,7 +10,7 @@ mod keys;
 mod layer;
 mod meant;
 
-pub(super) use files::understand;
+pub(super) use files::{file_errors, understand};
 use keys::{ENCRYPTION, Form, KEYS, Kind};
 pub(super) use layer::Layer;
 use layer::Setting;
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 pub(super) use thane_config::document::folder::contents;
 use thane_config::document::{Value, hint, json, position};
-use thane_services::definition::Definitions;
+use thane_services::definition::Specs;
 use thane_wire::text;
 
 use crate::goflags::{FlagSet, Parsed, parse_duration};
@@ -51,7 +51,7 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
 ///
 /// # Errors
 /// The first problem, as it is to be shown.
-pub(super) fn read(given: &Parsed) -> Result<(Layer, Definitions), String> {
+pub(super) fn read(given: &Parsed) -> Result<(Layer, Specs), String> {
     let flags = from_flags(given)?;
     let mut config = Layer::defaults();
     let (files, definitions) = files::read(given.list(FILES_FLAG))?;

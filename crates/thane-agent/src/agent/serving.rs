@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use thane_http::{Api, KeysFrom, Tls};
 use thane_services::Registry;
-use thane_services::definition::Definitions;
+use thane_services::definition::Specs;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tracing::warn;
@@ -230,10 +230,8 @@ fn recursor(text: &str) -> Result<SocketAddr, String> {
 ///
 /// # Errors
 /// What is to be shown; nothing has changed then.
-pub(super) async fn register(registry: &Registry, definitions: Definitions) -> Result<(), String> {
-    let services = definitions.services.into_iter().map(|it| it.definition).collect();
-    let checks = definitions.checks.into_iter().map(|it| it.definition).collect();
-    let registered = registry.reload(services, checks).await;
+pub(super) async fn register(registry: &Registry, definitions: Specs) -> Result<(), String> {
+    let registered = registry.load(definitions).await;
     registered.map_err(|reason| format!("Error registering the services of definition files: {reason}"))
 }
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use thane::{Detector, NAME_BYTES_MAX, NETWORKS_MAX, Network, Profile, Tags, USER_EVENT_BYTES_MAX};
-use thane_services::definition::Definitions;
+use thane_services::definition::Specs;
 
 use super::config::{self, Layer};
 use super::own_files::OwnFiles;
@@ -79,7 +79,7 @@ pub(super) struct Settings {
     pub(super) metrics_addr: Option<String>,
     pub(super) serving: ServingSettings,
     /// Services and checks of the definition files.
-    pub(super) definitions: Definitions,
+    pub(super) definitions: Specs,
     config: Layer,
     /// To be shown before the agent starts, and on each reload.
     pub(super) warnings: Vec<String>,
@@ -264,6 +264,16 @@ impl Settings {
                 })?)
             }
         };
+        let (encrypt_key, profile) = self.key_and_profile()?;
+        let warning = advertise.and_then(|advertise| self.port_warning(bind, advertise));
+        Ok(Place { bind, interface, advertise, encrypt_key, profile, warning })
+    }
+
+    /// Decodes the encryption key and the name of the profile.
+    ///
+    /// # Errors
+    /// The message for the first one that is invalid.
+    pub(super) fn key_and_profile(&self) -> Result<(Option<Vec<u8>>, Profile), String> {
         let encrypt_key = match &self.encrypt_key {
             None => None,
             Some(text) => {
@@ -278,8 +288,7 @@ impl Settings {
                 })?)
             }
         };
-        let warning = advertise.and_then(|advertise| self.port_warning(bind, advertise));
-        Ok(Place { bind, interface, advertise, encrypt_key, profile: read_profile(&self.profile)?, warning })
+        Ok((encrypt_key, read_profile(&self.profile)?))
     }
 
     /// An address to advertise gets Serf's port, not the one listened on, which is seldom what was meant.
@@ -348,7 +357,7 @@ impl Settings {
 
     /// Whether this member lists its services, and knows those of the others.
     pub(super) fn has_services(&self) -> bool {
-        let Definitions { services, checks, .. } = &self.definitions;
+        let Specs { services, checks, .. } = &self.definitions;
         self.serving.is_on() || !services.is_empty() || !checks.is_empty()
     }
 

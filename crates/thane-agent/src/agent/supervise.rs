@@ -105,7 +105,7 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
     Supervisor { console, log: &log, flags, settings: &settings, latest, running }.run().await
 }
 
-fn invalid_level(unknown: &str) -> String {
+pub(super) fn invalid_level(unknown: &str) -> String {
     format!("Invalid log level: {unknown}. Valid log levels are: [TRACE DEBUG INFO WARN ERR]")
 }
 

@@ -1,5 +1,6 @@
 //! The catalog of services, and this agent's own services and checks.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thane::Error;
@@ -54,6 +55,7 @@ impl Operation for ListChecks {
         let Self { service, node } = self;
         // The agent knows the newest outputs of its own checks, and others hear of them when a state changes.
         let own = cx.agent().registry()?.checks();
+        let own: BTreeMap<_, _> = own.iter().map(|own| (&own.check.id, &own.check.output)).collect();
         let own_name = cx.node().name();
         let entry = |node: &str, of: Option<&Instance>, check: &Check| CheckEntry {
             id: check.id.clone(),
@@ -64,10 +66,11 @@ impl Operation for ListChecks {
             service: of.map_or_else(String::new, |it| it.service.name.clone()),
             service_id: of.map_or_else(String::new, |it| it.service.id.clone()),
             health: check.health.to_string(),
-            output: match own.iter().find(|it| node == own_name && it.check.id == check.id) {
-                Some(newest) => newest.check.output.clone(),
-                None => check.output.clone(),
-            },
+            output: own
+                .get(&check.id)
+                .filter(|_| node == own_name)
+                .map_or(&check.output, |newest| newest)
+                .clone(),
         };
         let services = cx.node().services();
         let catalog = services.catalog().read_loaded()?;
@@ -108,7 +111,7 @@ impl Operation for RegisterServices {
     async fn run(self, cx: Context<'_>) -> Result<Vec<String>, Error> {
         let Self { file, text } = self;
         let registry = cx.agent().registry()?.clone();
-        let read = definition::files::read_contents(&file, &text).map_err(|problems| {
+        let read = definition::files::read_spec_contents(&file, &text).map_err(|problems| {
             Error::invalid(problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("\n"))
         })?;
         let Some(definitions) = read else {
@@ -117,7 +120,7 @@ impl Operation for RegisterServices {
         let services: Vec<_> = definitions.services.into_iter().map(|it| it.definition).collect();
         let checks = definitions.checks.into_iter().map(|it| it.definition).collect();
         let ids = services.iter().map(|it| it.service.id.clone()).collect();
-        registry.register_all(services, checks, Source::Program).await?;
+        registry.register_specs(services, checks, Source::Program).await?;
         Ok(ids)
     }
 }

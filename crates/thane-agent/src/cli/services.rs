@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use thane_services::definition;
 
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Command, Failure, Output, Run};
+use crate::agent::validation::{self, Findings};
 use crate::client::{DeregisterService, ListServices, MaintainService, RegisterServices, ServiceEntry};
 use crate::goflags::{FlagSet, Parsed};
 use crate::terminal::Style;
@@ -303,7 +303,8 @@ fn validate_flags() -> FlagSet {
     FlagSet::new(
         "services validate",
         "services validate [flags] PATH...",
-        "Reads definition files, or all in a directory, and tells what is wrong with them. It needs no agent.",
+        "Reads files and directories as an agent would with -config-dir, and reports what would stop it from starting. Name\n\
+         all paths that the agent reads: a check may refer to a service in another file. This needs no running agent.",
     )
     .mixed()
     .example("thane services validate /etc/thane.d")
@@ -313,15 +314,13 @@ fn validate(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if parsed.args().is_empty() {
         return Err(Failure::Usage("It takes files or directories."));
     }
-    let (mut notes, mut problems) = (0, 0);
-    for path in parsed.args() {
-        for problem in definition::validate(path.as_ref()) {
-            *(if problem.is_error { &mut problems } else { &mut notes }) += 1;
-            output.line(&problem.to_string())?;
-        }
+    let Findings { warnings, errors } = validation::validate(parsed.args());
+    for message in warnings.iter().chain(&errors) {
+        output.line(message)?;
     }
+    let problems = errors.len();
     match problems {
-        0 if notes == 0 => Ok(output.line("All definitions are valid.")?),
+        0 if warnings.is_empty() => Ok(output.line("All definitions are valid.")?),
         0 => Ok(output.line("An agent takes these files all the same.")?),
         1 => Err(Failure::Aside("1 problem: an agent would not take these files.".to_owned())),
         _ => Err(Failure::Aside(format!("{problems} problems: an agent would not take these files."))),

@@ -8,7 +8,7 @@ use thane::Node;
 use thane::services::Health;
 use thane_dns::RequestCounts;
 use thane_http::Observer;
-use thane_services::Registry;
+use thane_services::{Counters, Registry};
 
 use super::raft::Raft;
 use super::requests::{self, HttpRequests};
@@ -56,7 +56,7 @@ impl Metrics {
         }
         if let Some(registry) = registry.get() {
             let states: Vec<Health> = registry.checks().iter().map(|own| own.check.health).collect();
-            write_checks(&mut text, &states);
+            write_checks(&mut text, &states, registry.counters());
         }
         if let Some(http) = http.get() {
             http.write(&mut text);
@@ -69,10 +69,14 @@ impl Metrics {
 }
 
 /// Clients choose the names of checks and services, so they are not labels.
-pub(super) fn write_checks(text: &mut Text, states: &[Health]) {
+pub(super) fn write_checks(text: &mut Text, states: &[Health], counters: Counters) {
     let counts = [Health::Passing, Health::Warning, Health::Critical]
         .map(|state| (state.as_str(), states.iter().filter(|it| **it == state).count()));
     let help =
         "Health checks registered on this agent, by state. Maintenance mode counts as a critical check.";
     text.labelled("thane_health_checks", help, "state", &counts);
+    let help = "Probes that the agent could not run, for example because it had no free file descriptor.";
+    text.counter("thane_health_probes_not_run_total", help, counters.probes_not_run);
+    let help = "Changes that were announced with shortened check outputs, because the full outputs exceeded a limit.";
+    text.counter("thane_health_outputs_cut_total", help, counters.outputs_cut);
 }

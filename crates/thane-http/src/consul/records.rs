@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
-use thane::services::{Check, Instance, Service, ServiceAddress, Weights, catalog};
+use thane::services::{Check, Instance, Locality, Service, ServiceAddress, Weights, catalog};
 
 use super::blocking::index;
 
@@ -78,10 +78,9 @@ fn tagged_addresses(service: &Service) -> Addresses<'_> {
     };
     let own =
         names.iter().map(|name| (*name, AddressEntry { address: &service.address, port: service.port }));
-    let given = service.tagged_addresses.iter();
-    let given = given.map(|(name, ServiceAddress { address, port })| {
-        (name.as_str(), AddressEntry { address, port: *port })
-    });
+    let given = service.named_addresses();
+    let given =
+        given.map(|(name, ServiceAddress { address, port })| (name, AddressEntry { address, port: *port }));
     own.chain(given).collect()
 }
 
@@ -96,6 +95,13 @@ impl From<Weights> for WeightsEntry {
     fn from(Weights { passing, warning }: Weights) -> Self {
         Self { passing, warning }
     }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct LocalityEntry<'a> {
+    region: &'a str,
+    zone: &'a str,
 }
 
 /// An object without fields.
@@ -127,8 +133,12 @@ pub(crate) struct ServiceEntry<'a> {
     address: &'a str,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     tagged_addresses: Addresses<'a>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    socket_path: &'a str,
     weights: WeightsEntry,
     enable_tag_override: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    locality: Option<LocalityEntry<'a>>,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     listed: Option<Listed>,
 }
@@ -155,6 +165,8 @@ impl<'a> ServiceEntry<'a> {
             port: service.port,
             address: &service.address,
             tagged_addresses: tagged_addresses(service),
+            socket_path: service.socket_path(),
+            locality: service.locality().map(|Locality { region, zone }| LocalityEntry { region, zone }),
             weights: service.weights.into(),
             enable_tag_override: service.enable_tag_override,
             listed: None,
@@ -270,6 +282,10 @@ pub(crate) struct CatalogEntry<'a> {
     service_weights: WeightsEntry,
     service_meta: Option<&'a BTreeMap<String, String>>,
     service_port: i64,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    service_socket_path: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service_locality: Option<LocalityEntry<'a>>,
     service_enable_tag_override: bool,
     service_proxy: Proxy,
     service_connect: Nothing,
@@ -298,6 +314,8 @@ impl<'a> CatalogEntry<'a> {
             service_weights: service.weights,
             service_meta: service.meta,
             service_port: service.port,
+            service_socket_path: service.socket_path,
+            service_locality: service.locality,
             service_enable_tag_override: service.enable_tag_override,
             service_proxy: NO_PROXY,
             service_connect: Nothing {},

@@ -1,13 +1,12 @@
 //! The files that `-config-file` and `-config-dir` name. (Serf: `config.go`, `ReadConfigPaths`.)
 
-use std::fs;
-use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{fmt, fs, io};
 
 use thane_config::document::folder::{self, FILE_BYTES_MAX, contents};
 use thane_config::document::{self, Format, place};
 use thane_services::definition::files as definitions;
-use thane_services::definition::files::{Definitions, Problem, has_definitions};
+use thane_services::definition::files::{Problem, Specs, has_definitions};
 use thane_wire::text;
 
 use super::decode::{Fault, Refusal, decode};
@@ -15,37 +14,51 @@ use super::layer::Layer;
 use crate::agent::home;
 use crate::hostport::error_text;
 
-/// Reads files, and the files of directories, in this order: their settings, and the services and checks that they define.
-///
-/// # Errors
-/// The first that cannot be read or understood, with the place in it, as it is to be shown.
-pub(super) fn read(paths: &[String]) -> Result<(Vec<Layer>, Definitions), String> {
-    let (mut layers, mut defined) = (Vec::new(), Vec::new());
-    let mut add = |(layer, definitions)| {
-        layers.push(layer);
-        defined.push(definitions);
-    };
-    for given in paths {
-        let path = &home::expand(given)?.display().to_string();
-        let unreadable =
-            |error: &io::Error| format!("Error reading '{path}': open {path}: {}", error_text(error));
-        if fs::metadata(path).map_err(|error| unreadable(&error))?.is_dir() {
-            let files = folder::documents(Path::new(path)).map_err(|error| unreadable(&error))?;
-            if files.is_empty() {
-                let mut nothing = Layer::default();
-                nothing.warn(format!(
-                    "Warning: there is no *.json and no *.toml in '{path}', so that it sets nothing"
-                ));
-                add((nothing, Definitions::default()));
-            }
-            for file in files {
-                add(read_file(&file)?);
-            }
-        } else {
-            add(read_file(Path::new(path))?);
+/// The reason why a file cannot be used.
+#[derive(Debug)]
+pub(in crate::agent) enum Rejected {
+    /// Its definitions have these problems.
+    Definitions { file: String, problems: Vec<Problem> },
+    /// It cannot be read or parsed, or its settings are invalid. The message includes the name of the file.
+    Other(String),
+}
+
+impl From<String> for Rejected {
+    fn from(message: String) -> Self {
+        Self::Other(message)
+    }
+}
+
+impl Rejected {
+    /// One message for each problem.
+    fn messages(&self) -> Vec<String> {
+        match self {
+            Self::Definitions { problems, .. } => problems.iter().map(Problem::to_string).collect(),
+            Self::Other(message) => vec![message.clone()],
         }
     }
-    let mut defined = Definitions::merged(defined);
+}
+
+impl fmt::Display for Rejected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Self::Definitions { file, .. } = self {
+            write!(f, "Error decoding '{file}': ")?;
+        }
+        f.write_str(&self.messages().join("\n"))
+    }
+}
+
+/// The settings and the definitions in a file. One of the two is empty.
+type Contents = (Layer, Specs);
+
+/// Reads files and the files in directories, in the given order. Returns their settings, and the services and checks that they define.
+///
+/// # Errors
+/// The message for the first file that cannot be used.
+pub(super) fn read(paths: &[String]) -> Result<(Vec<Layer>, Specs), String> {
+    let files: Result<(Vec<_>, Vec<_>), _> = paths.iter().flat_map(|path| read_path(path)).collect();
+    let (mut layers, defined) = files.map_err(|rejected| rejected.to_string())?;
+    let mut defined = Specs::merged(defined);
     let mut notes = Layer::default();
     for note in defined.notes.drain(..) {
         notes.warn(format!("Warning: {note}"));
@@ -54,7 +67,39 @@ pub(super) fn read(paths: &[String]) -> Result<(Vec<Layer>, Definitions), String
     Ok((layers, defined))
 }
 
-fn read_file(path: &Path) -> Result<(Layer, Definitions), String> {
+/// The problems of all files that [`read`] would reject.
+pub(in crate::agent) fn file_errors(paths: &[String]) -> Vec<String> {
+    let rejected = paths.iter().flat_map(|path| read_path(path)).filter_map(Result::err);
+    rejected.flat_map(|rejected| rejected.messages()).collect()
+}
+
+/// Reads a file, or each file in a directory.
+fn read_path(given: &str) -> Vec<Result<Contents, Rejected>> {
+    match list(given) {
+        Ok((path, files)) if files.is_empty() => {
+            let mut nothing = Layer::default();
+            nothing.warn(format!(
+                "Warning: there is no *.json and no *.toml in '{path}', so that it sets nothing"
+            ));
+            vec![Ok((nothing, Specs::default()))]
+        }
+        Ok((_, files)) => files.iter().map(|file| read_file(file)).collect(),
+        Err(message) => vec![Err(message.into())],
+    }
+}
+
+/// Returns the expanded path for messages, and the files that it stands for.
+fn list(given: &str) -> Result<(String, Vec<PathBuf>), String> {
+    let path = home::expand(given)?;
+    let shown = path.display().to_string();
+    let unreadable =
+        |error: io::Error| format!("Error reading '{shown}': open {shown}: {}", error_text(&error));
+    let is_directory = fs::metadata(&path).map_err(unreadable)?.is_dir();
+    let files = if is_directory { folder::documents(&path).map_err(unreadable)? } else { vec![path] };
+    Ok((shown, files))
+}
+
+fn read_file(path: &Path) -> Result<Contents, Rejected> {
     let shown = path.display().to_string();
     let text = contents(path, FILE_BYTES_MAX)
         .map_err(|error| format!("Error reading '{shown}': open {shown}: {}", error_text(&error)))?;
@@ -65,15 +110,13 @@ fn read_file(path: &Path) -> Result<(Layer, Definitions), String> {
 ///
 /// # Errors
 /// The first error with its position, or all of a definition file, as it is to be shown.
-pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<(Layer, Definitions), String> {
+pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents, Rejected> {
     let text = &*text::decode(file).map_err(|reason| format!("Error decoding '{shown}': {reason}"))?;
     let format = Format::of(Path::new(shown)).unwrap_or(Format::Json);
     let tree = document::parse(text, format).map_err(|error| error.in_file(shown, text))?;
     if has_definitions(&tree, format) {
-        let defined = definitions::read(shown, text, &tree, format).map_err(|problems| {
-            let lines: Vec<_> = problems.iter().map(Problem::to_string).collect();
-            format!("Error decoding '{shown}': {}", lines.join("\n"))
-        })?;
+        let defined = definitions::read_specs(shown, text, &tree, format)
+            .map_err(|problems| Rejected::Definitions { file: shown.to_owned(), problems })?;
         return Ok((Layer::default(), defined));
     }
     let found = decode(&tree, format == Format::Toml).map_err(|refusal| explain(shown, text, refusal))?;
@@ -88,7 +131,7 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<(Layer, D
     for (at, key) in found.blank {
         layer.ask_in_vain(format!("{key} at {}", place(shown, text, at)));
     }
-    Ok((layer, Definitions::default()))
+    Ok((layer, Specs::default()))
 }
 
 /// Serf's sentences, and then where and what to do.

@@ -17,7 +17,7 @@ fn everything<T: AsRef<[u8]>>(
     files: &[(&str, T)],
     order: &[&str],
     flags: &[&str],
-) -> Result<(Layer, Definitions), String> {
+) -> Result<(Layer, Specs), String> {
     let directory = TestDirectory::new("config");
     for (name, text) in files {
         let path = directory.path(name);
@@ -270,7 +270,7 @@ fn definitions_stand_beside_settings_and_change_none() {
     assert_eq!((config.text("node_name"), config.text("encrypt_key")), (Some("a"), None));
     assert!(config.list("retry_join").is_empty());
     let names: Vec<_> = definitions.services.iter().map(|it| &*it.definition.service.name).collect();
-    assert_eq!((&*names, &*definitions.checks[0].definition.name), (&["db", "web"][..], "disk"));
+    assert_eq!((&*names, &*definitions.checks[0].definition.definition.name), (&["db", "web"][..], "disk"));
     assert!(definitions.services[1].place.ends_with("d/web.json:1:13"), "{definitions:?}");
     let [first, second] = config.warnings() else { panic!("{config:?}") };
     assert!(

@@ -59,7 +59,7 @@ async fn every_metric() -> String {
         &mut text,
         &Replicas { consistent, consistent_usage, stores: vec![store], catalog: None },
     );
-    scrape::write_checks(&mut text, &[]);
+    scrape::write_checks(&mut text, &[], thane_services::Counters::default());
     let http = HttpRequests::default();
     thane_http::Observer::begin(&http, &Method::GET, &Uri::from_static("/v1/kv/a"))(StatusCode::OK);
     http.write(&mut text);

@@ -42,7 +42,7 @@ async fn services(State(api): State<Api>, params: Params) -> Result<Response, Ap
 }
 
 async fn register(State(api): State<Api>, params: Params, Content(body): Content) -> Result<(), ApiError> {
-    let definition = request::service(&body)?;
+    let definition = request::service_spec(&body)?;
     let replaces = params.flag("replace-existing-checks")?.unwrap_or(false);
     let existing = if replaces { ExistingChecks::Replace } else { ExistingChecks::Keep };
     Ok(api.registry().register_service(definition, existing, Source::Program).await?)

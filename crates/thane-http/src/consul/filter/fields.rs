@@ -21,6 +21,7 @@ use Kind::{Entries, Flag, List, Number, Object, Text, Texts};
 /// An address of a service.
 const ADDRESS: Kind = Object(&[("Address", Text), ("Port", Number)]);
 const WEIGHTS: Kind = Object(&[("Passing", Number), ("Warning", Number)]);
+const LOCALITY: Kind = Object(&[("Region", Text), ("Zone", Text)]);
 const CONNECT: Kind = Object(&[("Native", Flag)]);
 const PROXY: Kind = Object(&[("DestinationServiceName", Text), ("DestinationServiceID", Text)]);
 
@@ -34,6 +35,8 @@ pub(crate) const SERVICE: Kind = Object(&[
     ("Address", Text),
     ("Port", Number),
     ("TaggedAddresses", Entries(&ADDRESS)),
+    ("SocketPath", Text),
+    ("Locality", LOCALITY),
     ("Weights", WEIGHTS),
     ("EnableTagOverride", Flag),
     ("Connect", CONNECT),
@@ -84,6 +87,8 @@ pub(crate) const CATALOG_SERVICE: Kind = Object(&[
     ("ServiceWeights", WEIGHTS),
     ("ServiceMeta", Entries(&Text)),
     ("ServicePort", Number),
+    ("ServiceSocketPath", Text),
+    ("ServiceLocality", LOCALITY),
     ("ServiceEnableTagOverride", Flag),
     ("ServiceConnect", CONNECT),
     ("ServiceProxy", PROXY),

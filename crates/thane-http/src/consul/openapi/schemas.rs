@@ -87,6 +87,12 @@ fn definitions(api: &mut Document) {
             .optional("Meta", map(string()), "")
             .optional("Address", string(), "Defaults to the node's address.")
             .optional("Port", integer(), "")
+            .optional("SocketPath", string(), "The path of the service's Unix socket.")
+            .optional(
+                "Locality",
+                object().optional("Region", string(), "").optional("Zone", string(), ""),
+                "",
+            )
             .optional("TaggedAddresses", map(address), "")
             .optional(
                 "Weights",
@@ -100,26 +106,33 @@ fn definitions(api: &mut Document) {
     api.schema(
         "CheckDefinition",
         object()
-            .describe("A health check. Set one of `HTTP`, `TCP`, `GRPC`, `TTL` and `AliasService`.")
+            .describe("A health check. Set one of `HTTP`, `TCP`, `UDP`, `GRPC`, `H2PING`, `TTL` and `AliasService`.")
             .optional("ID", string(), "")
             .optional("CheckID", string(), "An alternative to `ID`.")
             .optional("Name", string(), "")
             .optional("Notes", string(), "")
             .optional("ServiceID", string(), "The service to check. Omit it for a node check.")
             .optional("Status", health(), "The initial status.")
-            .optional("Interval", duration(), "Required for HTTP, TCP and gRPC checks.")
+            .optional("Interval", duration(), "Required except for TTL and alias checks.")
             .optional("Timeout", duration(), "")
             .optional("TTL", duration(), "The check becomes critical unless it is updated within this time.")
             .optional("HTTP", string(), "The URL to request.")
             .optional("Method", string(), "")
             .optional("Header", map(list(string())), "")
             .optional("Body", string(), "")
+            .optional("DisableRedirects", boolean(), "Treat a redirect as the final response.")
+            .optional("TLSServerName", string(), "The name to send and to verify instead of the host.")
             .optional("TLSSkipVerify", boolean(), "")
             .optional("TCP", string(), "The address to connect to.")
+            .optional("TCPUseTLS", boolean(), "")
+            .optional("UDP", string(), "The address to send a datagram to.")
+            .optional("H2PING", string(), "The address to send an HTTP/2 PING frame to.")
+            .optional("H2PingUseTLS", boolean(), "Defaults to true.")
             .optional("GRPC", string(), "The address of a gRPC health service.")
             .optional("GRPCUseTLS", boolean(), "")
             .optional("AliasService", string(), "The ID of a service whose health this check mirrors.")
             .optional("SuccessBeforePassing", integer(), "")
+            .optional("FailuresBeforeWarning", integer(), "")
             .optional("FailuresBeforeCritical", integer(), "")
             .optional("DeregisterCriticalServiceAfter", duration(), ""),
     );
