@@ -70,7 +70,7 @@ pub(super) async fn open(
     protocols: &[&[u8]],
     deadline: Instant,
 ) -> Result<Stream, Problem> {
-    let (host, port) = target("tcp", address)?;
+    let (host, port) = target("tcp", address).await?;
     let stream = connect(host, port, deadline).await?;
     Ok(match tls {
         Some(tls) => Box::new(tls.connect(host, stream, protocols, deadline).await?),
@@ -78,10 +78,28 @@ pub(super) async fn open(
     })
 }
 
-/// Splits an address that must have a port.
-pub(super) fn target<'a>(network: &str, address: &'a str) -> Result<(&'a str, u16), Problem> {
-    host_and_port(address, None).ok_or_else(|| {
-        Problem::Service(format!("dial {network}: address {address}: missing port in address"))
+/// Splits an address that must have a port. The port may be a name from `/etc/services`, as in `localhost:ssh`.
+pub(super) async fn target<'a>(network: &str, address: &'a str) -> Result<(&'a str, u16), Problem> {
+    if let Some(target) = host_and_port(address, None) {
+        return Ok(target);
+    }
+    let invalid = |reason: &str| Problem::Service(format!("dial {network}: address {address}: {reason}"));
+    let (host, name) = address.rsplit_once(':').ok_or_else(|| invalid("missing port in address"))?;
+    let services = tokio::task::spawn_blocking(|| std::fs::read_to_string("/etc/services")).await;
+    let services = services.map_err(io::Error::other).flatten();
+    let services = services.map_err(|error| Problem::of_io("open /etc/services", &error))?;
+    let port = named_port(&services, name, network).ok_or_else(|| invalid("unknown port"))?;
+    Ok((bare_host(host), port))
+}
+
+/// Looks up a name in lines of the form `http 80/tcp www`.
+fn named_port(services: &str, name: &str, network: &str) -> Option<u16> {
+    services.lines().find_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let (official, (port, protocol)) = (words.next()?, words.next()?.split_once('/')?);
+        let matches =
+            protocol == network && words.chain([official]).any(|word| word.eq_ignore_ascii_case(name));
+        port.parse().ok().filter(|_| matches)
     })
 }
 
@@ -94,8 +112,12 @@ pub(super) fn host_and_port(address: &str, default: Option<u16>) -> Option<(&str
         }
         _ => (address, default?),
     };
+    Some((bare_host(host), port))
+}
+
+fn bare_host(host: &str) -> &str {
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    Some((if host.is_empty() { "localhost" } else { host }, port))
+    if host.is_empty() { "localhost" } else { host }
 }
 
 /// Connects to the first address of a host that accepts the connection.
@@ -147,4 +169,16 @@ pub(super) fn reason(error: &io::Error) -> String {
     let Some((text, _code)) = text.split_once(" (os error") else { return text };
     let mut characters = text.chars();
     characters.next().map(|first| first.to_lowercase().chain(characters).collect()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_may_have_a_name_or_an_alias() {
+        let services = "# ntp 1/tcp\nhttp\t80/tcp\twww # web\nntp 123/udp\n";
+        let ports = ["HTTP", "www", "web", "ntp"].map(|name| named_port(services, name, "tcp"));
+        assert_eq!(ports, [Some(80), Some(80), None, None]);
+    }
 }

@@ -84,6 +84,8 @@ struct Request<'a> {
     host: Option<&'a str>,
     /// All other headers of the check. Names keep their spelling, because some servers compare them case-sensitively.
     headers: Vec<(&'a str, &'a str)>,
+    /// The URL that redirected to this request.
+    referer: Option<String>,
     body: &'a str,
 }
 
@@ -91,7 +93,8 @@ impl<'a> Request<'a> {
     fn new(call: &Call<'a>, method: &str) -> Result<Self, String> {
         let url = Url::parse(call.url)?;
         let method = method.parse().map_err(|_invalid| format!("net/http: invalid method {method:?}"))?;
-        let mut request = Self { url, method, host: None, headers: Vec::new(), body: call.body };
+        let mut request =
+            Self { url, method, host: None, headers: Vec::new(), referer: None, body: call.body };
         for (name, values) in call.header {
             for value in values.iter().map(|value| value.trim()) {
                 if HeaderName::try_from(name).is_err() || HeaderValue::try_from(value).is_err() {
@@ -125,6 +128,7 @@ impl<'a> Request<'a> {
                 "Authorization",
                 self.url.credentials().map(|plain| format!("Basic {}", STANDARD.encode(plain))),
             ),
+            ("Referer", self.referer.clone()),
             ("Content-Length", has_length.then(|| self.body.len().to_string())),
         ];
         for (name, value) in defaults {
@@ -155,6 +159,7 @@ impl<'a> Request<'a> {
                 self.method = Method::GET;
             }
         }
+        self.referer = (next.is_https() || !self.url.is_https()).then(|| self.url.to_string());
         self.url = next;
         Ok(())
     }

@@ -28,7 +28,7 @@ pub(super) async fn tcp(
 
 /// Sends an empty datagram. As in Consul, both a response and silence are a success: only an ICMP error fails the check.
 pub(super) async fn udp(address: &str, deadline: Instant) -> Result<String, Problem> {
-    let (host, port) = target("udp", address)?;
+    let (host, port) = target("udp", address).await?;
     let mut problems = Vec::new();
     for peer in resolve("udp", host, port, deadline).await? {
         // Once an address has failed, silence proves nothing about the next one unless there is time to wait for its error.

@@ -416,7 +416,13 @@ async fn a_redirect_changes_the_request_as_in_go() {
         run_json(&format!(r#""HTTP": "http://{address}/a", "Method": "POST", "Header": {header}"#)).await;
     assert_eq!(health, Health::Passing, "{output}");
     let again = requests.await.unwrap().remove(1);
-    for part in ["POST /b ", "\nHost: shop\r", "\nAuthorization: Bearer t\r", "\nContent-Length: 0\r"] {
+    for part in [
+        "POST /b ",
+        "\nHost: shop\r",
+        "\nReferer: http://127.0.0.1:",
+        "\nAuthorization: Bearer t\r",
+        "\nContent-Length: 0\r",
+    ] {
         assert!(again.contains(part), "{part:?} is missing: {again}");
     }
     let last = elsewhere.await.unwrap().remove(0);
@@ -538,5 +544,5 @@ async fn a_self_signed_certificate_must_itself_be_trusted() {
     let probes = Probes { tls: Arc::new(tls::Tls::trusting(EXPIRED.into())), ..Probes::new() };
     let keys = format!(r#""HTTP": "https://{address}/", "TLSServerName": "shop.example""#);
     let (health, output) = result(&probes, &spec(&keys)).await;
-    assert!(health == Health::Critical && output.contains("invalid peer certificate"), "{output}");
+    assert!(health == Health::Critical && output.contains("UnknownIssuer"), "{output}");
 }

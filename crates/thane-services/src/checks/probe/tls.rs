@@ -1,5 +1,7 @@
 //! TLS for checks. It accepts the same certificates as Go's `crypto/tls` in the cases that internal services commonly have.
 
+mod p521;
+
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -105,7 +107,9 @@ fn config(verifier: Verifier) -> Result<ClientConfig, Problem> {
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
+    let mut provider = aws_lc_rs::default_provider();
+    provider.kx_groups.push(&p521::P521);
+    Arc::new(provider)
 }
 
 #[derive(Debug)]
@@ -128,7 +132,10 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Self::Trust { chains, trusted } = self else { return Ok(ServerCertVerified::assertion()) };
         match chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            Err(error) if is_about_the_chain(&error) && trusted.contains(end_entity) => {
+            Err(error) if is_about_the_chain(&error) => {
+                if !trusted.contains(end_entity) {
+                    return Err(CertificateError::UnknownIssuer.into());
+                }
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
                 Ok(ServerCertVerified::assertion())
             }

@@ -11,8 +11,10 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 
 use crate::checks::output::OUTPUT_BYTES_MAX;
 
-/// Maximum number of bytes read from one response, which in practice limits its headers.
-const RESPONSE_BYTES_MAX: u64 = 1 << 20;
+/// Maximum number of bytes read from one response, which in practice limits its headers. Go has the same limit.
+const RESPONSE_BYTES_MAX: u64 = 10 << 20;
+/// Maximum number of bytes kept of one line. The rest is discarded.
+const LINE_BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of characters of a malformed status line that an error quotes.
 const QUOTED_CHARS_MAX: usize = 80;
 
@@ -113,12 +115,15 @@ fn parse_status_line(line: &str) -> Option<Response> {
 /// Reads a line that ends in LF or CRLF, and returns it without that ending.
 async fn read_line(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
-    reader.read_until(b'\n', &mut line).await?;
-    match line.pop() {
-        Some(b'\n') => _ = line.pop_if(|byte| *byte == b'\r'),
-        Some(_) => return Err(io::Error::other("unexpected EOF")),
-        None => return Err(io::Error::other("EOF")),
+    while !line.ends_with(b"\n") {
+        line.truncate(LINE_BYTES_MAX as usize);
+        if reader.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
+            return Err(io::Error::other(if line.is_empty() { "EOF" } else { "unexpected EOF" }));
+        }
     }
+    line.pop();
+    line.pop_if(|byte| *byte == b'\r');
+    line.truncate(LINE_BYTES_MAX as usize);
     Ok(line)
 }
 
@@ -182,6 +187,7 @@ mod tests {
             "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\nHTTP/1.1 200 OK\r\n\r\nfine",
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n1;x\r\nf\r\n3\r\nine\r\n0\r\n\r\n",
             &format!("HTTP/1.1 200 OK\r\n{}\r\nfine", "X-Many: 1\r\n".repeat(1000)),
+            &format!("HTTP/1.1 200 OK\r\nX-Long: {}\r\n\r\nfine", "x".repeat(200_000)),
         ] {
             assert_eq!(parse(response.as_bytes()), "200 OK: fine", "{response:?}");
         }
@@ -195,8 +201,8 @@ mod tests {
             ("HTTP/1.1 2000 OK\r\n\r\n", "malformed HTTP response \"HTTP/1.1 2000 OK\""),
             ("SSH-2.0 200 OK\r\n\r\n", "malformed HTTP response \"SSH-2.0 200 OK\""),
             (
-                &format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(1 << 20)),
-                "response headers exceed 1048576 bytes",
+                &format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(10 << 20)),
+                "response headers exceed 10485760 bytes",
             ),
         ] {
             assert_eq!(parse(response.as_bytes()), error);

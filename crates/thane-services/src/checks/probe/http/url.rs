@@ -128,8 +128,8 @@ impl Url {
 /// Omits the credentials.
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}{}", if self.is_https { "https" } else { "http" }, self.authority, self.path)?;
-        self.query.iter().try_for_each(|query| write!(f, "?{query}"))
+        let target = if self.path.is_empty() && self.query.is_none() { String::new() } else { self.target() };
+        write!(f, "{}://{}{target}", if self.is_https { "https" } else { "http" }, self.authority)
     }
 }
 
@@ -252,7 +252,7 @@ mod tests {
         #[test]
         fn no_location_can_add_to_a_request(location in "(http:|//|[a.:/?#@ \r\n\\[\\]ä%]){0,12}") {
             if let Ok(url) = Url::parse("http://a/b").unwrap().join(&location) {
-                let sent = url.target() + &url.host_header();
+                let sent = url.target() + &url.host_header() + &url.to_string();
                 prop_assert!(sent.starts_with('/') && !sent.contains([' ', '\r', '\n']), "{sent:?}");
             }
         }
