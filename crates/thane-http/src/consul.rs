@@ -24,6 +24,7 @@ pub(crate) mod openapi;
 mod payload;
 mod reads;
 mod records;
+mod relays;
 mod selection;
 mod snapshot;
 
@@ -46,6 +47,7 @@ use crate::{Api, KeysFrom};
 #[derive(Debug)]
 pub(crate) struct Shared {
     answers: reads::Answers,
+    relays: relays::Relays,
     keys: kv::Keys,
     events: events::Recent,
 }
@@ -54,13 +56,22 @@ impl Shared {
     /// Creates the state, and starts to record the node's events.
     pub(crate) fn new(node: &thane::Node) -> Self {
         let events = events::Recent::follow(node);
-        Self { answers: reads::Answers::default(), keys: kv::Keys::default(), events }
+        Self {
+            answers: reads::Answers::default(),
+            relays: relays::Relays::default(),
+            keys: kv::Keys::default(),
+            events,
+        }
     }
 }
 
 impl Api {
     fn answers(&self) -> &reads::Answers {
         &self.0.consul.answers
+    }
+
+    fn relays(&self) -> &relays::Relays {
+        &self.0.consul.relays
     }
 
     fn keys(&self) -> &kv::Keys {

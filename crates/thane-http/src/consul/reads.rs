@@ -8,14 +8,13 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
 use thane::Freshness;
-use thane::kv::LOADING_WAIT_MAX;
 use thane::services::{Catalog, Index, Subject};
-use tokio::sync::watch;
 
 use super::blocking::{self, Answer, Changes};
 use super::cache::Cache;
 use super::filter::Filter;
 use super::filter::fields::Kind;
+use super::payload::LAST_CONTACT;
 use crate::server::size;
 use crate::{Api, ApiError, Params};
 
@@ -120,7 +119,7 @@ impl Read {
         let services = api.node().services();
         services.loaded().await.map_err(ApiError::internal)?;
         let catalog = services.catalog();
-        let watched = blocking::waits(&self.params)?.then(|| Watched::new(catalog, subjects));
+        let watched = blocking::waits(&self.params)?.then(|| api.relays().watch(catalog, subjects));
         let evaluate = || {
             // A member that started alone is loading again when it meets other members.
             let index = catalog.read_loaded().map_err(ApiError::internal)?;
@@ -147,34 +146,9 @@ impl Read {
 /// instances that it can still reach in a partition.
 pub(crate) fn with_age(mut response: Response, catalog: &Catalog) -> Response {
     if let Freshness::Stale { age } = catalog.freshness() {
-        response.headers_mut().insert("x-consul-lastcontact", (age.as_millis() as u64).into());
+        response.headers_mut().insert(LAST_CONTACT, (age.as_millis() as u64).into());
     }
     response
-}
-
-/// Notifications for up to three subjects.
-#[derive(Debug, Default)]
-struct Watched([Option<watch::Receiver<u64>>; 3], Catalog);
-
-impl Watched {
-    fn new(catalog: &Catalog, subjects: &[Subject]) -> Self {
-        assert!(subjects.len() <= 3, "{} subjects for one answer", subjects.len());
-        let mut subjects = subjects.iter().map(|it| catalog.watch(it.clone()));
-        Self(std::array::from_fn(|_| subjects.next()), catalog.clone())
-    }
-}
-
-impl Changes for Watched {
-    async fn changed(&mut self) {
-        let [first, second, third] = &mut self.0;
-        tokio::select! {
-            () = Changes::changed(first) => {}
-            () = Changes::changed(second) => {}
-            () = Changes::changed(third) => {}
-        }
-        // If loading takes longer, the query reports the error.
-        _ = self.1.loaded_within(LOADING_WAIT_MAX).await;
-    }
 }
 
 /// `None`: nothing is watched.
