@@ -1,4 +1,4 @@
-//! Reads of the catalog. Clients that ask the same share one answer, until what it is about changes.
+//! Reads of the catalog. Clients with the same request share one response until its subjects change.
 
 use std::convert::Infallible;
 
@@ -18,7 +18,7 @@ use super::payload::LAST_CONTACT;
 use crate::server::size;
 use crate::{Api, ApiError, Params};
 
-/// Parameters that do not change what an answer has.
+/// Parameters that do not affect the response body.
 const WITHOUT_EFFECT: [&str; 10] =
     ["index", "wait", "stale", "consistent", "cached", "pretty", "token", "dc", "ns", "partition"];
 
@@ -26,7 +26,7 @@ const WITHOUT_EFFECT: [&str; 10] =
 #[derive(Debug)]
 pub(crate) struct Read {
     pub(crate) params: Params,
-    /// The same for all requests that have the same answer. `None`: nobody else has it.
+    /// Equal for all requests with the same response, or `None` if the response cannot be shared.
     key: Option<String>,
 }
 
@@ -47,21 +47,21 @@ impl<S: Sync> FromRequestParts<S> for Read {
     }
 }
 
-/// The contents of an answer.
+/// The body of a response.
 #[derive(Debug)]
 pub(crate) struct Found {
     body: Bytes,
-    /// Independent of the order, which is no change.
+    /// Independent of the order of the elements, so that reordering wakes no client.
     hash: u64,
 }
 
 impl Found {
-    /// One value, with a hash of what it says.
+    /// Encodes a single value.
     pub(crate) fn one(value: &impl Serialize, hash: u64) -> Result<Self, ApiError> {
         Ok(Self { body: size::json(value)?, hash })
     }
 
-    /// A list. Each element comes with a hash of what it says.
+    /// Encodes the elements that match the filter. Each comes with a hash of its contents.
     pub(crate) fn list<T: Serialize>(
         elements: impl Iterator<Item = (u64, T)>,
         filter: Option<&Filter>,
@@ -89,7 +89,7 @@ pub(crate) fn filter(params: &Params, fields: &'static Kind) -> Result<Option<Fi
     if params.has("filter") { Filter::read(params, fields).map(Some) } else { Ok(None) }
 }
 
-/// Whether an element is in the answer.
+/// Returns whether an element matches the filter.
 pub(crate) fn fits(filter: Option<&Filter>, element: &impl Serialize) -> Result<bool, ApiError> {
     match filter {
         Some(filter) => Ok(filter.fits(&serde_json::to_value(element).map_err(ApiError::internal)?)),
@@ -97,19 +97,19 @@ pub(crate) fn fits(filter: Option<&Filter>, element: &impl Serialize) -> Result<
     }
 }
 
-/// The answer to questions for something that never exists. Clients wait for it all the same.
+/// Responds with a list that is always empty. Clients can still block on it.
 pub(crate) async fn nothing(State(api): State<Api>, read: Read) -> Result<Response, ApiError> {
     let nothing = |_: &Index| Found::list(std::iter::empty::<(u64, ())>(), None);
     read.respond(&api, &[Subject::Nodes], nothing).await
 }
 
 impl Read {
-    /// The answer depends on the moment, so nobody else gets the same.
+    /// Disables caching, for a response that depends on more than the catalog.
     pub(crate) fn share_with_nobody(&mut self) {
         self.key = None;
     }
 
-    /// Answers with what `find` finds, at once or when it has changed. That it can only do when one of the subjects does.
+    /// Responds with the result of `find`, immediately or after a change. That result must depend only on `subjects`.
     pub(crate) async fn respond(
         self,
         api: &Api,
@@ -161,7 +161,7 @@ impl<C: Changes> Changes for Option<C> {
     }
 }
 
-/// Answers stay the same while these times do.
+/// A cached response is valid as long as these times do not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version {
     changed: u64,

@@ -1,7 +1,7 @@
 //! The byte stream between a client and hyper. It adds lenient request targets, a write timeout and support for half-closed connections.
 //!
 //! `nc` and `socat` shut down their sending side after the request, and still expect the response. A client that abandons a blocking query
-//! closes its socket. The server reads the same end of file in both cases, and only a write can tell them apart: a closed socket answers
+//! closes its socket. The server reads the same end of file in both cases, and only a write can tell them apart: a closed socket responds
 //! with a reset. So if a response takes long, its first byte is sent early as a probe. That byte is always the `H` of `HTTP/1.1`.
 
 use std::io::{self, IoSlice};

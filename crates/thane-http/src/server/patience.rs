@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Minimum average rate of a transfer. Without it, one byte now and then would hold a connection forever.
+/// Minimum average rate of a transfer. Without it, an occasional byte would hold a connection forever.
 const BYTES_PER_SECOND_MIN: u32 = 1024;
 
 /// A budget of time to wait for a client. Waiting spends it, and transferred bytes refill it.

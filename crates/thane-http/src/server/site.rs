@@ -26,7 +26,7 @@ const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "PATCH"];
 pub struct Site(Arc<(Api, Router)>, Option<Arc<dyn Observer>>);
 
 impl Api {
-    /// Puts routes behind the guard: those of [`Api::router`] and the application's own.
+    /// Puts routes behind the guard, typically [`Api::router`] merged with the application's routes.
     pub fn guard(&self, routes: Router) -> Site {
         Site(Arc::new((self.clone(), routes)), None)
     }

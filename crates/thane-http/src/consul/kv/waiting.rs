@@ -1,4 +1,4 @@
-//! Who waits for which keys. All share one watch of the store, which allows fewer than there may be clients.
+//! The blocking queries on each prefix. They share one watch, because the store allows fewer watches than there may be clients.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -68,7 +68,7 @@ impl Waiting {
     }
 }
 
-/// Tells of changes until the node stops, or nobody can ask any more.
+/// Forwards changes until the node stops or the API is dropped.
 async fn follow(waiting: Weak<Waiting>, mut changes: Watch) {
     while let Some(update) = changes.next().await {
         let Some(waiting) = waiting.upgrade() else { return };
@@ -81,7 +81,7 @@ async fn follow(waiting: Weak<Waiting>, mut changes: Watch) {
     }
 }
 
-/// The place of one client that waits.
+/// The subscription of one blocking query.
 #[derive(Debug)]
 pub(super) struct Place {
     changes: watch::Receiver<u64>,
