@@ -19,6 +19,7 @@ mod external;
 mod filter;
 mod fingerprint;
 mod health;
+mod index;
 mod kv;
 pub(crate) mod openapi;
 mod payload;

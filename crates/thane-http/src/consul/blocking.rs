@@ -14,6 +14,8 @@ use serde::Serialize;
 use thane_config::duration;
 use tokio::time::Instant;
 
+pub(crate) use super::index::index;
+use super::index::{CLOCKS_DIFFER_MAX, has_hash, index_after, is_possible, time_of};
 use super::payload::Payload;
 pub(crate) use super::payload::add_index;
 use crate::server::size;
@@ -25,18 +27,11 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// A wait is longer by a part that differs, up to this fraction, so that clients do not all return at once.
 const SPREAD: u32 = 16;
-/// Bits of an index that are a hash of the answer.
-const HASH_BITS: u32 = 12;
-const HASH: u64 = (1 << HASH_BITS) - 1;
 /// Minimum time between two changes that a client is woken for. An isolated change is delivered immediately, but a rollout is combined into
 /// few responses, because clients often do expensive work after each one.
 const RESPONSE_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause after a notification that did not change the response, which bounds the work of checking.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// Indexes count milliseconds from here on, in milliseconds since 1970 (2020-01-01). They stay below 2^53 until 2089.
-const BEGIN: u64 = 1_577_836_800_000;
-/// Members learn of a change at slightly different times, and their clocks differ. In milliseconds.
-const CLOCKS_DIFFER_MAX: u64 = 10_000;
 /// Delay of an answer that probably says nothing new: the client has a later one of another member, or the same with another time. Without it,
 /// a client that goes from one member to the other would ask without end as long as they differ.
 const CATCH_UP: Duration = Duration::from_millis(500);
@@ -84,36 +79,20 @@ impl Answer {
 
     /// The index for a client that has a former one, maybe from a member whose clock is ahead: an index never falls.
     fn index_after(&self, known: u64) -> u64 {
-        let next = known & !HASH | self.hash & HASH;
-        self.index().max(if next > known { next } else { next.saturating_add(1 << HASH_BITS) })
+        index_after(known, self.changed, self.hash)
     }
 
     /// Whether the client has probably learned this answer, or a later one, from another member.
     fn is_old_for(&self, index: u64) -> bool {
-        index & HASH == self.index() & HASH || time_of(index) >= self.changed
+        has_hash(index, self.hash) || time_of(index) >= self.changed
     }
 
     /// Whether a client that has this index knows the answer already.
     fn is_known_by(&self, index: u64, now: u64) -> bool {
-        index & HASH == self.index() & HASH
+        has_hash(index, self.hash)
             && time_of(index).saturating_add(CLOCKS_DIFFER_MAX) >= self.changed
             && is_possible(index, now.max(self.changed))
     }
-}
-
-/// The index of something that has changed at this time, in milliseconds since 1970.
-pub(crate) fn index(changed: u64, hash: u64) -> u64 {
-    (changed.saturating_sub(BEGIN) << HASH_BITS | hash & HASH).max(1)
-}
-
-/// When a member learned of the change that has this index.
-fn time_of(index: u64) -> u64 {
-    (index >> HASH_BITS) + BEGIN
-}
-
-/// Whether any member can have given this index yet.
-fn is_possible(index: u64, now: u64) -> bool {
-    time_of(index) <= now.saturating_add(CLOCKS_DIFFER_MAX)
 }
 
 /// A source of notifications that an answer may have changed.
