@@ -165,9 +165,11 @@ impl ConsistentStore {
         self.epochs.includes(position, self.revision)
     }
 
-    /// Returns whether this history jumps over the revision. A client that has seen such a revision read it before the voters were restored.
+    /// Returns whether this history jumps over the revision, or will never reach it. A client that has seen such a revision read it before
+    /// the voters were restored, or before the cluster was rebuilt with shorter revisions.
     pub fn skips(&self, revision: u64) -> bool {
         self.epochs.skips(revision)
+            || self.revision < limits::LONG_REVISION_MIN && revision >= limits::LONG_REVISION_MIN
     }
 
     /// The value of a key, and who holds it as a lock.

@@ -10,13 +10,14 @@ use thane_wire::wire;
 use crate::disk::{File, Store as _, Write};
 use crate::forms::encode;
 use crate::log::{PURGED, VOTE};
+use crate::recovery::RECOVERED_TERM_MIN;
 use crate::sequencer::Sequencer;
 use crate::service::{has_members, identity};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
 use crate::types::{SnapshotMeta, StoredMembership};
 
 /// The first term of the new log. The last one of the lost log is unknown, but lower.
-const TERM: u64 = 1 << 20;
+const TERM: u64 = RECOVERED_TERM_MIN;
 
 /// Starts a new log with the voter of this folder as the only one, after all voters have lost their disks. Its member must not run.
 ///

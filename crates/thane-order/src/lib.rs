@@ -52,6 +52,7 @@ mod predecessor;
 mod raft_group;
 mod recovery;
 mod restore;
+mod revisions;
 mod sequencer;
 mod service;
 #[cfg(test)]

@@ -119,11 +119,13 @@ impl Log {
         (cached.entries.len(), cached.bytes)
     }
 
-    /// Whether the log still has entries of a restore, which earlier releases cannot read.
-    pub(crate) fn has_restore(&self) -> bool {
-        self.cached().entries.values().any(|entry| {
-            matches!(&entry.payload, EntryPayload::Normal(command) if matches!(**command, LogCommand::Restore { .. }))
-        })
+    /// The first [`LOG_VERSION`](crate::types::LOG_VERSION) that can read all entries that are still in the log.
+    pub(crate) fn version(&self) -> u32 {
+        let version = |entry: &Entry| match &entry.payload {
+            EntryPayload::Normal(command) => command.version(),
+            _ => 0,
+        };
+        self.cached().entries.values().map(version).max().unwrap_or_default()
     }
 
     /// Reports that the snapshot up to this entry is on the disk, or that the disk has failed.

@@ -12,6 +12,7 @@ mod proposals;
 mod requests;
 mod restores;
 mod sessions;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -33,6 +34,7 @@ pub(crate) use self::access_control::is_voter_elsewhere;
 use self::confirmation::Confirmations;
 use self::consistent_keys::KeysState;
 use self::followers::Snapshots;
+use self::versions::Admission;
 use crate::disk::{Content, Disk};
 use crate::log::Log;
 use crate::member::{IncomingCall, Member};
@@ -88,6 +90,7 @@ pub(crate) struct RaftGroup<M> {
     keys: KeysState,
     confirmations: Confirmations,
     snapshots: Snapshots,
+    admission: Admission,
     /// The state of a snapshot of which some parts have arrived, with its id.
     incoming_snapshot: Mutex<(String, BytesMut)>,
     /// Raft allows one change of the membership at a time.
@@ -157,6 +160,7 @@ impl<M: Member> RaftGroup<M> {
             keys: KeysState::default(),
             confirmations: Confirmations::default(),
             snapshots: Snapshots::default(),
+            admission: Admission::default(),
             incoming_snapshot: Mutex::default(),
             membership_lock: tokio::sync::Mutex::default(),
             given_up: watch::Sender::default(),

@@ -16,8 +16,8 @@ use crate::service::{SETUP, identity, identity_row};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
 use crate::types::{ANY_DISK, DiskId, Entry, SnapshotMeta};
 
-/// How many terms are skipped, so that the new term is above any that a lost voter may have started.
-const AHEAD: u64 = 1 << 20;
+/// Minimum term of a recovered log. A recovery skips this many terms, to be above any that a lost voter may have started.
+pub(crate) const RECOVERED_TERM_MIN: u64 = 1 << 20;
 
 /// What a recovered voter has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,7 +123,7 @@ fn sole_voter(
         Some(row) => decode::<Vote<DiskId>>(row)?.leader_id.term,
         None => 0,
     };
-    let term = vote.max(last.leader_id.term) + AHEAD;
+    let term = vote.max(last.leader_id.term) + RECOVERED_TERM_MIN;
     let nodes: BTreeMap<_, _> = [(own, BasicNode::new(name))].into();
     let members = Membership::new(vec![[own].into()], nodes);
     let index = last.index + 1;

@@ -63,7 +63,9 @@ impl Upload {
                     return Some(Committed { id: *id, above: *above, parts: std::mem::take(self).parts });
                 }
             }
-            LogCommand::Order { time, .. } | LogCommand::Decide { time, .. } => {
+            LogCommand::Order { time, .. }
+            | LogCommand::Decide { time, .. }
+            | LogCommand::DecideLarge { time, .. } => {
                 if time.abs_diff(self.time) > ABANDONED_AFTER_MS {
                     *self = Self::default();
                 }

@@ -81,6 +81,11 @@ impl Sequencer {
         self.topics.is_empty() && self.reserved == 0
     }
 
+    /// The highest number that may have been issued before a disaster.
+    pub(crate) const fn reserved(&self) -> u64 {
+        self.reserved
+    }
+
     pub(crate) fn next_number(&self, topic: u64) -> u64 {
         self.topics.get(&topic).map_or(self.reserved + 1, |(next, _)| *next)
     }
@@ -107,7 +112,9 @@ impl Sequencer {
                 return (Vec::new(), Vec::new());
             }
             LogCommand::Restore { .. } => return (Vec::new(), Vec::new()),
-            LogCommand::Order { time, .. } => self.time = self.time.max(*time),
+            LogCommand::Order { time, .. } | LogCommand::DecideLarge { time, .. } => {
+                self.time = self.time.max(*time)
+            }
             LogCommand::Decide { time, own, above, .. } => {
                 self.time = self.time.max(*time);
                 if !own.is_empty() {

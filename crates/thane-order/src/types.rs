@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::{BasicNode, Vote};
-use thane::consistent::RestoreStep;
+use thane::consistent::{Command, RestoreStep};
 use thane::topics::Sender;
 use thane::topics::authority::{Item, KEYS_TOPIC};
 use thane_wire::DecodeError;
@@ -60,13 +60,39 @@ pub(crate) enum LogCommand {
     },
     /// A step in restoring the consistent keys from a backup. Voters before [`LOG_VERSION`] 2 cannot read it.
     Restore { time: u64, step: RestoreStep },
+    /// Like [`LogCommand::Decide`], but with a large transaction. Voters before [`LOG_VERSION`] 3 cannot read it: they would refuse the
+    /// transaction, and so diverge from the others.
+    DecideLarge { time: u64, proposals: Vec<Proposal> },
 }
 
 impl LogCommand {
+    /// Returns the entry for these proposals that the earliest releases can read.
+    pub(crate) fn of_proposals(time: u64, proposals: Vec<Proposal>) -> Self {
+        if proposals.iter().flat_map(Proposal::commands).any(|command| Command::is_admitted(command)) {
+            Self::DecideLarge { time, proposals }
+        } else if proposals.iter().any(Proposal::has_commands) {
+            Self::Decide { time, proposals, own: Vec::new(), above: 0 }
+        } else {
+            Self::Order { time, proposals }
+        }
+    }
+
+    /// The first [`LOG_VERSION`] that can read it.
+    pub(crate) const fn version(&self) -> u32 {
+        match self {
+            Self::Order { .. } | Self::Key { .. } => 0,
+            Self::Decide { .. } => COMMANDS,
+            Self::Restore { .. } => RESTORES,
+            Self::DecideLarge { .. } => LARGE_TRANSACTIONS,
+        }
+    }
+
     /// The proposals of members.
     pub(crate) fn proposals(&self) -> &[Proposal] {
         match self {
-            Self::Order { proposals, .. } | Self::Decide { proposals, .. } => proposals,
+            Self::Order { proposals, .. }
+            | Self::Decide { proposals, .. }
+            | Self::DecideLarge { proposals, .. } => proposals,
             Self::Key { .. } | Self::Restore { .. } => &[],
         }
     }
@@ -86,6 +112,15 @@ impl Proposal {
     /// Whether it has commands for the consistent keys.
     pub(crate) fn has_commands(&self) -> bool {
         self.items.iter().any(|it| it.topic == KEYS_TOPIC)
+    }
+
+    /// The encoded commands for the consistent keys.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &Bytes> {
+        self.items.iter().filter(|item| item.topic == KEYS_TOPIC).flat_map(|item| &item.payloads)
+    }
+
+    pub(crate) fn commands_mut(&mut self) -> impl Iterator<Item = &mut Bytes> {
+        self.items.iter_mut().filter(|item| item.topic == KEYS_TOPIC).flat_map(|item| &mut item.payloads)
     }
 
     pub(crate) fn messages(&self) -> usize {
@@ -163,10 +198,14 @@ pub(crate) struct Setup {
     pub(crate) groups: u32,
 }
 
-/// The version of the log entries that this release can apply. Version 2 added restores. All voters must know the entries that are used.
-pub(crate) const LOG_VERSION: u32 = 2;
-/// The first [`LOG_VERSION`] with [commands](thane::consistent::Command) for consistent keys.
+/// The version of the log entries that this release can apply. All voters must know the entries that are used.
+pub(crate) const LOG_VERSION: u32 = 3;
+/// The first [`LOG_VERSION`] with [commands](Command) for consistent keys.
 pub(crate) const COMMANDS: u32 = 1;
+/// The first [`LOG_VERSION`] with restores.
+pub(crate) const RESTORES: u32 = 2;
+/// The first [`LOG_VERSION`] with [large transactions](Command::admit).
+pub(crate) const LARGE_TRANSACTIONS: u32 = 3;
 
 /// Addresses a voter by its name alone. Other requests name the disk, so that a new disk does not answer for the old one.
 pub(crate) const ANY_DISK: DiskId = 0;
@@ -176,7 +215,8 @@ wire! {
         2 Order { time, proposals: Unbounded },
         3 Key { seed, made },
         4 Decide { time, above, own: Unbounded, proposals: Unbounded },
-        5 Restore { time, step }
+        5 Restore { time, step },
+        6 DecideLarge { time, proposals: Unbounded }
     }
     struct Proposal { sender: Unchecked, number, is_again, items: Unbounded }
     enum VoterRequest {

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use members::{Folder, Member, PATIENCE, three};
 use thane::Node;
 use thane::consistent::{
-    ConsistentError, Election, Lock, LockOptions, OnEnd, Session, Step, Why, limits, lock_key, waiters,
+    ConsistentError, ConsistentStore, Election, Lock, LockOptions, OnEnd, Position, Session, Step, Why,
+    limits, lock_key, waiters,
 };
 use thane::topics::authority::{Answer, Change, KEYS, Question};
 use thane_order::{Order, recover};
@@ -251,6 +252,53 @@ async fn a_session_ends_with_its_member_and_its_locks_rest_for_a_while() {
     until("the end of the delay", || kv.read(|store| !store.is_delayed("key"))).await;
     kv.transact(vec![acquire(of_a)]).await.unwrap();
     assert!(kv.read(|store| store.session(of_a).is_some()));
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_transaction_reaches_every_replica_and_an_earlier_release_gets_a_snapshot() {
+    let (folder, settings) = (Folder::new("large"), Order::voters(["a", "b", "c"]));
+    let members = three(&folder, &settings).await;
+    let d = other("d", &members[0].node).await;
+    let kv = d.consistent_kv().await.unwrap();
+    kv.put("before", "").await.unwrap();
+    // Like an earlier release, `ask_authority` does not announce that it can apply large transactions.
+    let poll =
+        async |position| d.ask_authority(0, &Question::Follow { position, wait_ms: 1000 }).await.unwrap();
+    // The voter now has a snapshot from before the transaction, which it must not reuse.
+    assert!(matches!(poll(Position { epoch: 1, revision: 1 }).await, Answer::Snapshot { .. }));
+    let before = kv.read(ConsistentStore::position);
+
+    let put =
+        |key| Step::Put { key: format!("large/{key}").into(), value: "".into(), flags: 0, expects: None };
+    let written = kv.transact((0..limits::LARGE_STEPS_MAX).map(put).collect()).await.unwrap();
+    for member in &members {
+        let kv = member.node.consistent_kv().await.unwrap();
+        kv.catch_up().await.unwrap();
+        assert_eq!(kv.list("large/").len(), limits::LARGE_STEPS_MAX);
+    }
+    let response = poll(before).await;
+    assert!(
+        matches!(response, Answer::Snapshot { revision, .. } if revision >= written[0].modified),
+        "{response:?}"
+    );
+    for member in members {
+        member.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fencing_tokens_have_14_digits_until_a_backup_with_longer_ones_is_restored() {
+    let (folder, settings) = (Folder::new("digits"), Order::voters(["a"]));
+    let a = Member::start(&folder, "a", &settings, None).await;
+    let first = Lock::acquire(&a.node, "first").await.unwrap().fence();
+    assert!(first < 10_u64.pow(14), "{first}");
+    // The cluster of an earlier release could issue tokens up to its clock in microseconds after the backup.
+    let lost = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000_000;
+    let kv = a.node.consistent_kv().await.unwrap();
+    kv.restore(&kv.backup(), lost - 86_400_000_000, drop).await.unwrap();
+    let second = Lock::acquire(&a.node, "second").await.unwrap().fence();
+    assert!(second > lost, "{second} after {lost}");
     a.stop().await;
 }
 

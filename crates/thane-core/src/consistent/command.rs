@@ -4,11 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::wire::{self, Most, wire};
+use thane_wire::wire::{self, Form as _, Most, Reader, wire};
 
-use super::limits::STEPS_MAX;
+use super::limits::{LARGE_STEPS_MAX, STEPS_MAX};
 use super::pair::{Copied, Pair};
 use super::session::{Session, SessionId};
+
+/// The first byte of an encoded [`Command::Transact`], before and after it is [admitted](Command::admit).
+const TRANSACT: u8 = 7;
+const ADMITTED: u8 = 8;
 
 /// A command of the replicated state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -199,8 +203,33 @@ impl Command {
     /// Decodes a command.
     ///
     /// # Errors
-    /// If the bytes are no command that this version knows.
+    /// If the bytes are not a command that this version knows, or a large transaction that has not been [admitted](Command::admit).
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        wire::decode(bytes)
+        if !Self::is_admitted(bytes) {
+            return wire::decode(bytes);
+        }
+        let steps = bytes.slice(1..);
+        <Most<LARGE_STEPS_MAX>>::read(&mut Reader::of(&steps), "steps").map(Self::Transact)
+    }
+
+    /// Returns whether an encoded command is a transaction with more than [`STEPS_MAX`] steps that has not been admitted yet.
+    pub fn needs_admission(encoded: &[u8]) -> bool {
+        let Some((&TRANSACT, steps)) = encoded.split_first() else { return false };
+        matches!(Reader::new(steps).array("steps"), Ok(Some(count)) if count > STEPS_MAX)
+    }
+
+    /// Marks an encoded large transaction as safe to apply, and leaves other commands unchanged.
+    ///
+    /// Earlier releases refuse a large transaction, and all replicas must agree on its outcome. So this release refuses it too, unless it
+    /// has this mark. Only a leader adds the mark, and it keeps marked commands away from replicas of earlier releases.
+    pub fn admit(encoded: &mut Bytes) {
+        if Self::needs_admission(encoded) {
+            *encoded = [&[ADMITTED], &encoded[1..]].concat().into();
+        }
+    }
+
+    /// Returns whether an encoded command has the mark of [`Command::admit`].
+    pub fn is_admitted(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&ADMITTED)
     }
 }

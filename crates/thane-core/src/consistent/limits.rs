@@ -8,8 +8,13 @@ pub const PAIR_COST: usize = 128;
 pub const KEY_BYTES_MAX: usize = 1024;
 /// Bytes of a value, as in Consul.
 pub const VALUE_BYTES_MAX: usize = 512 << 10;
-/// Steps of a transaction, as in Consul.
+/// Maximum number of steps in a transaction that every release can apply.
 pub const STEPS_MAX: usize = 64;
+/// Maximum number of steps in a large transaction, as in Consul. Those with more than [`STEPS_MAX`] are refused as invalid while a voter runs
+/// an earlier release.
+pub const LARGE_STEPS_MAX: usize = 128;
+/// Revisions from here on count microseconds since 1970, as in earlier releases. Those of a new cluster stay far below it.
+pub const LONG_REVISION_MIN: u64 = 1_000_000_000_000_000;
 /// Sessions at one time.
 pub const SESSIONS_MAX: usize = 1 << 14;
 /// Bytes of a session's name, of its member's name and of each of its checks.

@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::limits::{BYTES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
+use super::limits::{BYTES_MAX, LARGE_STEPS_MAX, STEPS_MAX, VALUE_BYTES_MAX};
 use super::*;
 
 const A: SessionId = id(1);
@@ -152,7 +152,7 @@ fn what_exceeds_a_limit_is_refused_and_locks_can_still_be_given_up() {
         assert_eq!(replica.step(put(&key, "", None)), Err(Why::Invalid));
     }
     assert_eq!(replica.step(put("a", &format!("{long}x"), None)), Err(Why::Invalid));
-    let many = vec![Step::GetTree("".into()); STEPS_MAX + 1];
+    let many = vec![Step::GetTree("".into()); LARGE_STEPS_MAX + 1];
     assert!(matches!(replica.run(&Command::Transact(many)).outcome, Outcome::Refused(_)));
     let filled = (0..1000).take_while(|it| replica.step(put(&it.to_string(), &long, None)).is_ok()).count();
     assert_eq!(filled, BYTES_MAX / (VALUE_BYTES_MAX + limits::PAIR_COST + 3));
@@ -160,6 +160,42 @@ fn what_exceeds_a_limit_is_refused_and_locks_can_still_be_given_up() {
     assert!(replica.step(release("lock", A)).is_ok());
     replica.step(Step::DeleteTree("".into())).unwrap();
     assert_eq!((replica.0.len(), replica.0.bytes()), (0, 0));
+}
+
+#[test]
+fn a_large_transaction_is_applied_only_after_a_leader_has_admitted_it() {
+    for (steps, is_admitted, keys) in [
+        (STEPS_MAX, false, STEPS_MAX),
+        (STEPS_MAX + 1, false, 0),
+        (STEPS_MAX + 1, true, STEPS_MAX + 1),
+        (LARGE_STEPS_MAX, true, LARGE_STEPS_MAX),
+        (LARGE_STEPS_MAX + 1, true, 0),
+    ] {
+        let mut command =
+            Command::Transact((0..steps).map(|key| put(&key.to_string(), "", None)).collect()).encode();
+        assert_eq!(Command::needs_admission(&command), steps > STEPS_MAX);
+        if is_admitted {
+            Command::admit(&mut command);
+        }
+        let mut store = ConsistentStore::default();
+        store.apply_encoded(1, 0, &command);
+        assert_eq!(store.len(), keys, "{steps} steps, admitted: {is_admitted}");
+    }
+}
+
+#[test]
+fn the_first_encoding_of_an_admitted_transaction_is_still_read() {
+    let encoded = [&b"\x08\xdc\x00\x41"[..], &b"\x06\xa1k".repeat(65)].concat().into();
+    assert_eq!(Command::decode(&encoded), Ok(Command::Transact(vec![Step::Get("k".into()); 65])));
+}
+
+#[test]
+fn a_cluster_with_short_revisions_never_reaches_a_long_one() {
+    let mut store = ConsistentStore::default();
+    store.apply(1, 0, &Command::Lead { epoch: 1 });
+    assert!(store.skips(limits::LONG_REVISION_MIN + 5) && !store.skips(5));
+    store.apply(limits::LONG_REVISION_MIN, 0, &Command::Lead { epoch: 2 });
+    assert!(!store.skips(limits::LONG_REVISION_MIN + 5));
 }
 
 fn any_step() -> impl Strategy<Value = Step> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::limits::{BYTES_MAX, KEY_BYTES_MAX, PAIR_COST, STEPS_MAX, VALUE_BYTES_MAX};
+use super::limits::{BYTES_MAX, KEY_BYTES_MAX, LARGE_STEPS_MAX, PAIR_COST, VALUE_BYTES_MAX};
 use super::{Applied, Check, ConsistentStore, Holder, Outcome, Pair, Refusal, SessionId, Step, Why};
 
 /// A transaction under way.
@@ -18,8 +18,25 @@ struct Transaction<'a> {
 }
 
 impl ConsistentStore {
+    /// Evaluates the condition of a [`Step::Check`].
+    ///
+    /// # Errors
+    /// The reason why the condition does not hold.
+    pub fn check(&self, key: &str, is: Check) -> Result<(), Why> {
+        match (is, self.pairs.get(key)) {
+            (Check::Missing, None) => Ok(()),
+            (Check::Missing, Some(_)) => Err(Why::Exists),
+            (_, None) => Err(Why::Missing),
+            (Check::Modified(revision), Some(pair)) if pair.modified == revision => Ok(()),
+            (Check::Modified(_), Some(_)) => Err(Why::Changed),
+            (Check::HeldBy(session), Some(pair)) => {
+                pair.holder.filter(|holder| holder.session == session).map(drop).ok_or(Why::NotHeld)
+            }
+        }
+    }
+
     pub(super) fn transact(&mut self, revision: u64, time: u64, steps: &[Step]) -> Applied {
-        if steps.len() > STEPS_MAX {
+        if steps.len() > LARGE_STEPS_MAX {
             return Applied::refused(Why::Invalid);
         }
         let mut transaction =
@@ -109,23 +126,7 @@ impl Transaction<'_> {
                 self.results.extend(self.store.list(prefix, None).cloned());
                 Ok(())
             }
-            Step::Check { key, is } => {
-                let found = self.store.pairs.get(key);
-                match is {
-                    Check::Missing if found.is_some() => Err(Why::Exists),
-                    Check::Missing => Ok(()),
-                    Check::Modified(revision) => match found {
-                        Some(found) if found.modified == *revision => Ok(()),
-                        Some(_) => Err(Why::Changed),
-                        None => Err(Why::Missing),
-                    },
-                    Check::HeldBy(session) => match found {
-                        Some(found) if found.holder.is_some_and(|it| it.session == *session) => Ok(()),
-                        Some(_) => Err(Why::NotHeld),
-                        None => Err(Why::Missing),
-                    },
-                }
-            }
+            Step::Check { key, is } => self.store.check(key, *is),
         }
     }
 

@@ -10,11 +10,11 @@ use tokio::time::{Instant, timeout};
 
 use super::{RPC_TIMEOUT, RaftGroup};
 use crate::member::{Member, PlantedBug};
+use crate::recovery::RECOVERED_TERM_MIN;
+use crate::revisions::{GAP_MAX, History, epoch_floor};
 use crate::sequencer::REVISION_JUMP_MAX;
 use crate::types::{COMMANDS, LogCommand, VoterRequest, VoterResponse};
 
-/// How far an epoch starts above the last known revision when the clock is no help. It covers commands that nobody remembers.
-const REVISION_GAP: u64 = 1 << 27;
 /// How long a leader waits after its own start before it starts an epoch. If it was restored, members report higher revisions meanwhile.
 const REPORTS_DUE: Duration = Duration::from_secs(2);
 /// Maximum time for applying the entries of earlier terms.
@@ -38,20 +38,11 @@ pub(super) fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
     it.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the revision above which an epoch starts, so that fencing tokens rise even if the voters were restored from a backup.
-///
-/// The clock in microseconds rises faster than revisions do, so it is normally above everything that was lost. That no longer holds once a
-/// leader's clock has been ahead.
-fn epoch_floor(clock_ms: u64, known_revision: u64) -> u64 {
-    let clock = clock_ms.saturating_mul(1000);
-    if known_revision < clock { clock } else { known_revision.saturating_add(REVISION_GAP) }
-}
-
 impl<M: Member> RaftGroup<M> {
     /// Records the highest revision that a member has seen.
     pub(super) fn note_reported(&self, revision: u64) {
         // No epoch could start above a higher one, so the leader would never stop trying.
-        if revision < REVISION_JUMP_MAX - REVISION_GAP && !self.member.has_bug(PlantedBug::FencesFall) {
+        if revision < REVISION_JUMP_MAX - GAP_MAX && !self.member.has_bug(PlantedBug::FencesFall) {
             self.keys.reported.fetch_max(revision, Ordering::Relaxed);
         }
     }
@@ -95,14 +86,18 @@ impl<M: Member> RaftGroup<M> {
             *lock(&self.keys.problem) = Some((problem, Instant::now()));
             return;
         }
-        if is_used {
+        let history = if term >= RECOVERED_TERM_MIN { History::Recovered } else { History::Original };
+        if is_used || history == History::Recovered {
             tokio::time::sleep_until(self.since + REPORTS_DUE).await;
         }
         let clock = self.member.clock();
         let id = [self.own, term, clock].map(u64::to_be_bytes).concat();
         let lead = Command::Lead { epoch: thane_wire::gossip::digest(&id) };
         let has_bug = self.member.has_bug(PlantedBug::FencesFall);
-        let above = if has_bug { 0 } else { epoch_floor(clock, self.highest_revision()) };
+        // Once there are revisions, they are above the numbers that an operator has reserved.
+        let reserved = if is_used { 0 } else { self.shared.sequencer().reserved() };
+        let above =
+            if has_bug { 0 } else { epoch_floor(clock, self.highest_revision().max(reserved), history) };
         if self.decide(vec![lead], above).await {
             self.keys.term.store(term, Ordering::Relaxed);
         }

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane::consistent::Position;
-use thane::topics::authority::{Answer, Assurance};
+use thane::consistent::{Command, Position};
+use thane::topics::authority::{Answer, Assurance, Hints};
 use tokio::time::{Instant, timeout};
 
 use super::RaftGroup;
@@ -71,13 +71,14 @@ impl<M: Member> RaftGroup<M> {
         self: &Arc<Self>,
         position: Position,
         wait: Duration,
+        hints: &Hints,
     ) -> Result<Bytes, Answer> {
         let replica = &self.shared.replica;
         if !self.can_continue(position) {
             // The member may just be ahead of this voter, and a snapshot would then take it back in time.
             let confirmation = self.confirm().await?;
             if !self.can_continue(position) {
-                return Ok(confirmation.assurance().after(&self.first_part()));
+                return Ok(confirmation.assurance().after(&self.first_part(0)));
             }
         }
         self.confirmed_within(CONFIRMATION_AGE_MAX).await?;
@@ -90,7 +91,14 @@ impl<M: Member> RaftGroup<M> {
         }
         // If a snapshot has replaced the commands meanwhile, the next poll gets it.
         let commands = replica.commands_after(position, POLL_BYTES).unwrap_or_default();
-        Ok(confirmation.assurance().after(&Answer::Commands(commands)))
+        // An earlier release would refuse a large transaction that the voters have applied, so it loads the result instead.
+        let unreadable =
+            commands.iter().rfind(|decided| !hints.applies_large && Command::is_admitted(&decided.command));
+        let answer = match unreadable {
+            Some(decided) => self.first_part(decided.revision),
+            None => Answer::Commands(commands),
+        };
+        Ok(confirmation.assurance().after(&answer))
     }
 
     /// Responds to a member that asks for the last committed revision. `position` is that of its replica.
@@ -109,13 +117,17 @@ impl<M: Member> RaftGroup<M> {
             |it: &&mut Snapshot| it.position.revision == revision && offset < it.bytes.len() as u64;
         let part = snapshots.iter_mut().find(is_wanted).map(|it| it.part(offset as usize, PART_BYTES));
         drop(snapshots);
-        part.unwrap_or_else(|| self.first_part())
+        part.unwrap_or_else(|| self.first_part(0))
     }
 
-    /// Starts a download. Members share the last snapshot for as long as this voter has the commands that follow it.
-    fn first_part(&self) -> Answer {
+    /// Starts the download of a snapshot that includes `revision_min`. Members share the last snapshot for as long as this voter has the
+    /// commands that follow it.
+    fn first_part(&self, revision_min: u64) -> Answer {
         let mut snapshots = lock(&self.snapshots.0);
-        if let Some(snapshot) = snapshots.back_mut().filter(|it| self.can_continue(it.position)) {
+        if let Some(snapshot) = snapshots.back_mut()
+            && snapshot.position.revision >= revision_min
+            && self.can_continue(snapshot.position)
+        {
             return snapshot.part(0, POLL_BYTES);
         }
         if snapshots.len() == SNAPSHOTS_MAX {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{DISK_TIMEOUT, ELECTION_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
 use crate::member::{Member, PlantedBug};
-use crate::types::{ANY_DISK, COMMANDS, DiskId, LOG_VERSION, LogCommand, VoterRequest, VoterResponse};
+use crate::types::{ANY_DISK, COMMANDS, DiskId, LogCommand, VoterRequest, VoterResponse};
 
 /// How long a learner may take to catch up, until the operator hears that it takes longer.
 const CATCH_UP: Duration = Duration::from_secs(25);
@@ -121,9 +121,9 @@ impl<M: Member> RaftGroup<M> {
                         "{name} runs a version of thane without locks and consistent keys, which are in use; upgrade it"
                     )));
                 }
-                Ok(VoterResponse::Hello { commands: ..LOG_VERSION, .. }) if self.log.has_restore() => {
+                Ok(VoterResponse::Hello { commands, .. }) if commands < self.log.version() => {
                     return Err(Error::conflict(format!(
-                        "{name} runs a release that cannot read the log of a restored backup; upgrade it"
+                        "{name} runs a release that cannot read the log of a restored backup or a large transaction; upgrade it"
                     )));
                 }
                 Ok(VoterResponse::Hello { disk, .. }) => return Ok(disk),

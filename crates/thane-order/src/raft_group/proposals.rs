@@ -154,12 +154,7 @@ impl<M: Member> RaftGroup<M> {
 
     async fn propose(self: Arc<Self>, proposals: Vec<Proposal>, _open: OwnedSemaphorePermit) {
         let keys: Vec<(Sender, u64)> = proposals.iter().map(|it| (it.sender.clone(), it.number)).collect();
-        let time = self.member.clock();
-        let command = if proposals.iter().any(Proposal::has_commands) {
-            LogCommand::Decide { time, proposals, own: Vec::new(), above: 0 }
-        } else {
-            LogCommand::Order { time, proposals }
-        };
+        let command = LogCommand::of_proposals(self.member.clock(), proposals);
         let was_leader = self.leads(&self.raft.metrics().borrow());
         let written = self.write(command).await;
         let asked: Vec<Vec<Respond>> = {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane::consistent::Command;
 use thane::topics::authority::{Answer, Hints, KEYS_TOPIC, Question, relay, relayed, service};
 use thane_wire::wire;
 use tokio::task::JoinSet;
@@ -52,7 +53,12 @@ impl<M: Member> RaftGroup<M> {
                     self.offer(Proposal { sender, number, is_again, items }, IsFor::Topics, answer);
                 }
                 Question::Decide { sender, number, is_again, items } => {
-                    self.offer(Proposal { sender, number, is_again, items }, IsFor::Keys, answer);
+                    let proposal = Proposal { sender, number, is_again, items };
+                    if proposal.commands().any(|command| Command::needs_admission(command)) {
+                        tasks.spawn(Arc::clone(&self).offer_large(proposal, answer));
+                    } else {
+                        self.offer(proposal, IsFor::Keys, answer);
+                    }
                 }
                 question => {
                     let raft_group = Arc::clone(&self);
@@ -98,7 +104,7 @@ impl<M: Member> RaftGroup<M> {
         Ok(match question {
             Question::Status => Answer::Status(Box::new(self.status())).encode(),
             Question::Follow { position, wait_ms } => {
-                self.follow(position, Duration::from_millis(wait_ms)).await?
+                self.follow(position, Duration::from_millis(wait_ms), hints).await?
             }
             Question::Snapshot { revision, offset } => self.snapshot_part(revision, offset).encode(),
             Question::Ends(topics) if topics == [KEYS_TOPIC] => {

@@ -1,21 +1,20 @@
 //! The leader's side of a restore: checks each step, and appends it to the log.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use thane::Error;
 use thane::consistent::{RestoreReply, RestoreStep, Why, limits};
 use thane::topics::authority::Answer;
 use thane_wire::wire;
 
+use super::versions::Support;
 use super::{RaftGroup, Respond};
 use crate::member::Member;
-use crate::types::{LOG_VERSION, LogCommand, VoterRequest, VoterResponse};
+use crate::revisions::restore_floor;
+use crate::types::{LogCommand, RESTORES};
 
 /// Maximum revision that a restore can skip to. It leaves room below 2^53, where JavaScript loses precision.
 const REVISION_MAX: u64 = 9_000_000_000_000_000;
-/// How long a voter may take to report its version.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<M: Member> RaftGroup<M> {
     /// Executes a step of a restore, and responds once it is committed.
@@ -24,7 +23,7 @@ impl<M: Member> RaftGroup<M> {
         respond(wire::encode(&reply).into());
     }
 
-    async fn restore(self: &Arc<Self>, step: RestoreStep) -> Result<RestoreReply, Error> {
+    async fn restore(self: &Arc<Self>, mut step: RestoreStep) -> Result<RestoreReply, Error> {
         match self.cannot_lead().or_else(|| self.cannot_decide()) {
             Some(Answer::Refused(reason)) => return Err(Error::unavailable(reason)),
             Some(answer) => return Ok(RestoreReply::General(answer)),
@@ -34,6 +33,9 @@ impl<M: Member> RaftGroup<M> {
             return Err(Error::invalid(format!(
                 "revisions cannot continue above {above}: the number must be below {REVISION_MAX}"
             )));
+        }
+        if let RestoreStep::Commit { above, .. } = &mut step {
+            *above = restore_floor(self.member.clock(), self.shared.replica.revision(), *above);
         }
         if matches!(step, RestoreStep::Part { offset: 0, .. }) && !self.all_voters_can_restore().await? {
             return Ok(RestoreReply::General(Answer::Busy));
@@ -57,23 +59,15 @@ impl<M: Member> RaftGroup<M> {
 
     /// Fails if a voter runs a release that cannot read a restore's log entries. Returns false if a live voter has not responded.
     ///
-    /// A voter that is down does not prevent a restore, which is most needed when things are broken. If it returns with an earlier release,
-    /// it rejects those entries and falls behind until it is upgraded. It cannot apply them differently.
+    /// A voter that is down does not prevent a restore, which is most needed when things are broken.
     async fn all_voters_can_restore(&self) -> Result<bool, Error> {
-        let hello = VoterRequest::Hello { joins: false, groups: self.setup.groups };
-        let mut all_responded = true;
-        for (disk, name) in self.others(&self.metrics()) {
-            match self.network.call(&name, disk, &hello, HELLO_TIMEOUT).await {
-                Ok(VoterResponse::Hello { commands: LOG_VERSION.., .. }) => {}
-                Ok(VoterResponse::Hello { .. }) => {
-                    return Err(Error::conflict(format!(
-                        "voter {name} runs a release that cannot restore backups; upgrade all voters first"
-                    )));
-                }
-                _ => all_responded &= !self.network.last_contact.is_reached(disk, HELLO_TIMEOUT),
-            }
+        match self.support_for(RESTORES).await {
+            Support::Complete => Ok(true),
+            Support::Unknown => Ok(false),
+            Support::MissingOn(name) => Err(Error::conflict(format!(
+                "voter {name} runs a release that cannot restore backups; upgrade all voters first"
+            ))),
         }
-        Ok(all_responded)
     }
 }
 

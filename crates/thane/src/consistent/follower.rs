@@ -339,7 +339,7 @@ impl Follower {
 
     fn hints(&self) -> Hints {
         let replica = Some(self.replica.read(ConsistentStore::position));
-        Hints { replica, highest_revision: self.highest_revision, unreachable: None }
+        Hints { replica, highest_revision: self.highest_revision, unreachable: None, applies_large: true }
     }
 
     fn start_poll(&mut self, now: Instant) -> Bytes {

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use thane_core::consistent::Position;
 use thane_wire::DecodeError;
-use thane_wire::wire::{self, Reader, Wire, Writer, wire};
+use thane_wire::wire::{self, Last, Reader, Wire, Writer, wire};
 
 use super::{Answer, Question};
 
@@ -22,6 +22,8 @@ pub struct Hints {
     pub highest_revision: u64,
     /// A voter that the member cannot reach. If that voter is the leader, the receiver relays the question.
     pub unreachable: Option<String>,
+    /// Whether the member's replica can apply [large transactions](crate::consistent::Command::admit). If not, it gets a snapshot instead.
+    pub applies_large: bool,
 }
 
 /// A voter's evidence that its replica is current.
@@ -38,7 +40,7 @@ pub struct Assurance {
 }
 
 wire! {
-    struct Hints { replica, highest_revision, unreachable }
+    struct Hints { replica, highest_revision, unreachable, applies_large: Last }
     struct Assurance { leader, revision, age_ms, is_diverged }
 }
 
@@ -102,12 +104,19 @@ mod tests {
     #[test]
     fn a_decoder_without_trailers_reads_the_plain_message() {
         let position = Position { epoch: 3, revision: 9 };
-        let hints = Hints { replica: Some(position), highest_revision: 12, unreachable: Some("a".into()) };
+        let hints = Hints {
+            replica: Some(position),
+            highest_revision: 12,
+            unreachable: Some("a".into()),
+            applies_large: false,
+        };
         let question = Question::Follow { position, wait_ms: 5 };
         let bytes = hints.after(&question);
         assert_eq!(bytes[..], [8, 3, 9, 5, 3, 9, 12, 0xa1, b'a']);
         assert_eq!(Question::decode(&bytes).as_ref(), Ok(&question));
-        assert_eq!(Hints::split(&bytes), Ok((question.clone(), hints)));
+        assert_eq!(Hints::split(&bytes), Ok((question.clone(), hints.clone())));
+        let hints = Hints { applies_large: true, ..hints };
+        assert_eq!(Hints::split(&hints.after(&question)), Ok((question.clone(), hints)));
         assert_eq!(Hints::split(&question.encode()), Ok((question, Hints::default())));
         assert_eq!(relayed(&relay(&bytes)).as_ref(), Some(&bytes));
         assert_eq!(relayed(&bytes), None);

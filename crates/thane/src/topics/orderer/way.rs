@@ -71,9 +71,9 @@ impl Way {
     ) -> Result<Answer, Failed> {
         let voter = self.choose(&card.voters, Instant::now());
         let hints = Hints {
-            replica: None,
             highest_revision: node.inner.replicas.highest_revision(),
             unreachable: self.unreachable.as_ref().map(|(name, _)| name.clone()),
+            ..Hints::default()
         };
         let answer = match node.call(&voter, service(self.group), hints.after(question), patience).await {
             Ok(answer) => answer,

@@ -1,0 +1,71 @@
+//! Log entries that voters of earlier releases cannot read, and the check that precedes them.
+//!
+//! A voter that is down does not fail the check. If it returns with an earlier release, it rejects those entries and falls behind until it is
+//! upgraded. It cannot apply them differently.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use thane::consistent::Command;
+use thane::topics::authority::Answer;
+use tokio::time::Instant;
+
+use super::consistent_keys::lock;
+use super::proposals::IsFor;
+use super::{RaftGroup, Respond};
+use crate::member::Member;
+use crate::types::{LARGE_TRANSACTIONS, Proposal, VoterRequest, VoterResponse};
+
+/// How long a voter may take to report its version.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a leader admits large transactions before it checks the voters again.
+const ADMISSION_KEPT: Duration = Duration::from_secs(30);
+
+/// Whether the other voters can read a version of the log.
+#[derive(Debug)]
+pub(super) enum Support {
+    /// All that are running can.
+    Complete,
+    /// This voter cannot.
+    MissingOn(String),
+    /// A live voter has not responded.
+    Unknown,
+}
+
+/// When the voters last turned out to support large transactions.
+#[derive(Debug, Default)]
+pub(super) struct Admission(Mutex<Option<Instant>>);
+
+impl<M: Member> RaftGroup<M> {
+    pub(super) async fn support_for(&self, version: u32) -> Support {
+        let hello = VoterRequest::Hello { joins: false, groups: self.setup.groups };
+        let mut support = Support::Complete;
+        for (disk, name) in self.others(&self.metrics()) {
+            match self.network.call(&name, disk, &hello, HELLO_TIMEOUT).await {
+                Ok(VoterResponse::Hello { commands, .. }) if commands >= version => {}
+                Ok(VoterResponse::Hello { .. }) => return Support::MissingOn(name),
+                _ if self.network.last_contact.is_reached(disk, HELLO_TIMEOUT) => support = Support::Unknown,
+                _ => {}
+            }
+        }
+        support
+    }
+
+    /// Offers a proposal that has a large transaction. Unless it is [admitted](Command::admit) here, every replica refuses it.
+    pub(super) async fn offer_large(self: Arc<Self>, mut proposal: Proposal, respond: Respond) {
+        if let Some(answer) = self.cannot_lead() {
+            return respond(answer.encode());
+        }
+        if lock(&self.admission.0).is_none_or(|checked| checked.elapsed() >= ADMISSION_KEPT) {
+            match self.support_for(LARGE_TRANSACTIONS).await {
+                Support::Complete => *lock(&self.admission.0) = Some(Instant::now()),
+                Support::MissingOn(_) => return self.offer(proposal, IsFor::Keys, respond),
+                Support::Unknown => return respond(Answer::Busy.encode()),
+            }
+        }
+        for command in proposal.commands_mut() {
+            Command::admit(command);
+        }
+        self.offer(proposal, IsFor::Keys, respond);
+    }
+}
