@@ -4,6 +4,7 @@
 
 #[allow(dead_code, unreachable_pub, reason = "tests share it")]
 mod replay;
+mod transactions;
 
 use replay::{replay, replay_ordered};
 

@@ -147,6 +147,8 @@ pub(crate) struct Shared {
     pub(crate) rescheduled: Notify,
     /// Whether a program has registered something.
     has_programs: watch::Sender<bool>,
+    /// The number of changes that have been applied.
+    applied: watch::Sender<u64>,
 }
 
 /// Everything that is registered. Only an applied [`Draft`] changes `entries` and `checks`.
@@ -183,6 +185,7 @@ impl Registry {
             state: Mutex::default(),
             rescheduled: Notify::new(),
             has_programs: watch::Sender::new(false),
+            applied: watch::Sender::new(0),
         });
         let mut restored = BTreeMap::new();
         for write in node.services().own() {
@@ -230,6 +233,11 @@ impl Registry {
     pub fn counters(&self) -> Counters {
         let state = self.0.shared.state();
         Counters { probes_not_run: state.probes_not_run.total(), outputs_cut: state.outputs_cut.total() }
+    }
+
+    /// Follows this member's services and checks. The value changes once the methods above return the new state.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.0.shared.applied.subscribe()
     }
 
     /// Follows the failures of this member's checks. The value changes whenever a check turns critical, or is removed while it is not critical.
@@ -497,6 +505,7 @@ impl Shared {
         let now = self.now();
         let has_programs = changed.values().flatten().any(Entry::is_by_program);
         self.state().apply(changed, now);
+        self.applied.send_modify(|count| *count += 1);
         self.has_programs.send_if_modified(|had| has_programs && !std::mem::replace(had, true));
     }
 }

@@ -311,6 +311,7 @@ fn cluster(client: &mut Client, agent: &Served) {
                     200 GET /openapi.json
                     200 GET /metrics
                     200 GET /v1/agent/self
+                    200 GET /v1/agent/version
                     200 GET /v1/agent/members
                     200 GET /v1/agent/metrics
                     307 GET /v1/agent/metrics?format=prometheus

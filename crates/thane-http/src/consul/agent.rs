@@ -22,6 +22,7 @@ use crate::{Api, ApiError, KeysFrom, Params};
 pub(crate) fn routes() -> Router<Api> {
     Router::new()
         .route("/v1/agent/self", get(itself))
+        .route("/v1/agent/version", get(version))
         .route("/v1/agent/members", get(members))
         .route("/v1/agent/metrics", get(metrics))
         .route("/v1/agent/join/{*address}", put(join))
@@ -130,6 +131,14 @@ async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
             },
         },
     }))
+}
+
+async fn version(State(api): State<Api>) -> Result<Response, ApiError> {
+    // A Consul that was built without a date reports this one.
+    let date = "1970-01-01T00:00:01Z";
+    blocking::json(
+        &json!({ "SHA": "", "BuildDate": date, "HumanVersion": api.settings().consul_version, "FIPS": "" }),
+    )
 }
 
 async fn members(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {

@@ -1,9 +1,12 @@
-//! `/v1/event/…`: user events of the cluster, those of `thane event` too.
+//! `/v1/event/…`: the cluster's user events, including those sent with `thane event`.
 
+mod id;
 mod recent;
 mod target;
 #[cfg(test)]
 mod tests;
+
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -12,13 +15,20 @@ use axum::response::Response;
 use axum::routing::{get, put};
 use serde::Serialize;
 use thane::{Coalesce, CommandError};
+use tokio::time::{Instant, timeout_at};
 
+use self::id::EventId;
+use self::recent::Progress;
 pub(crate) use self::recent::Recent;
 pub use self::target::event_for;
 use self::target::{Target, fired};
-use super::blocking::{self, Answer};
+use super::blocking::{self, Changes};
 use crate::params::{Content, Name};
 use crate::{Api, ApiError, Params};
+
+/// How long a query waits for the event that its index refers to, if that has not reached this member. The delay also keeps a client that
+/// alternates between members from spinning.
+const CATCH_UP: Duration = Duration::from_secs(1);
 
 pub(crate) fn routes() -> Router<Api> {
     Router::new()
@@ -32,7 +42,7 @@ pub(crate) fn routes() -> Router<Api> {
 #[serde(rename_all = "PascalCase")]
 struct Fired {
     #[serde(rename = "ID")]
-    id: String,
+    id: EventId,
     name: String,
     payload: Option<String>,
     #[serde(flatten)]
@@ -63,13 +73,26 @@ async fn fire(
     blocking::json(&fired(&sent_name, &sent, ltime))
 }
 
+/// Unlike other indexes, that of an event is fixed by its [ID](id), so this query does not use [`blocking::respond`].
 async fn list(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
     let name = params.get("name").unwrap_or_default();
-    let recent = api.events();
-    blocking::respond(&params, recent.watch(), || {
-        let found = recent.read(name);
-        // Only a new event is a change, and not that an old one has made room for another.
-        Answer::json(&found.events, found.last, found.changed)
-    })
-    .await
+    let known = params.get("index").filter(|text| !text.is_empty()).map_or(Ok(0), str::parse);
+    let known = known.map_err(|_malformed| ApiError::bad_request("Invalid index"))?;
+    let (start, wait) = (Instant::now(), blocking::wait(&params)?);
+    let mut changes = api.events().watch();
+    loop {
+        let listing = api.events().list(name, known);
+        let deadline = match listing.progress {
+            Progress::Advanced => start,
+            Progress::Unchanged => start + wait,
+            Progress::Unknown => start + wait.min(CATCH_UP),
+        };
+        if Instant::now() >= deadline {
+            let mut response = blocking::json(&listing.events)?;
+            blocking::add_index(response.headers_mut(), listing.index);
+            return Ok(response);
+        }
+        drop(listing);
+        _ = timeout_at(deadline, Changes::changed(&mut changes)).await;
+    }
 }

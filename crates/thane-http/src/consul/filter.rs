@@ -7,8 +7,8 @@ mod parser;
 #[cfg(test)]
 mod tests;
 
-use regex::Regex;
 use serde_json::Value;
+use thane::Pattern;
 
 use self::fields::Kind;
 use crate::{ApiError, Params};
@@ -55,7 +55,7 @@ enum Test {
     /// A part of a text, an element of a list, or a key of an object.
     Contains(String),
     IsEmpty,
-    Matches(Regex),
+    Matches(Pattern),
 }
 
 impl Filter {
@@ -127,7 +127,7 @@ impl Test {
             Self::IsText(text) => value.as_str().unwrap_or_default() == text,
             Self::IsNumber(number) => value.as_i64().unwrap_or_default() == *number,
             Self::IsFlag(flag) => value.as_bool().unwrap_or_default() == *flag,
-            Self::Matches(pattern) => pattern.is_match(value.as_str().unwrap_or_default()),
+            Self::Matches(pattern) => pattern.is_match(value.as_str().unwrap_or_default().as_bytes()),
             Self::Contains(part) => match value {
                 Value::String(text) => text.contains(part),
                 Value::Array(elements) => elements.iter().any(|it| it.as_str() == Some(part)),

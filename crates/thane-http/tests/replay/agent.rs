@@ -65,6 +65,13 @@ impl Agent {
         agent.voter = Some((Order::voters([name]).folder(&folder).start(&agent.node).unwrap(), folder));
         agent
     }
+
+    /// Stops the voter, which leaves the agent without a leader.
+    pub async fn stop_voter(&mut self) {
+        let (order, folder) = self.voter.take().unwrap();
+        order.stop().await;
+        _ = std::fs::remove_dir_all(folder);
+    }
 }
 
 /// What an agent does around its node.

@@ -1,6 +1,6 @@
 //! The services of this agent.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use axum::Router;
 use axum::extract::State;
@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use serde::Serialize;
-use thane::services::{Health, Service, Subject};
+use thane::services::{Health, Service};
 use thane_services::definition::request;
 use thane_services::{ExistingChecks, OwnCheck, Source};
 use tokio::time::Instant;
@@ -87,11 +87,11 @@ struct Hashed<'a> {
 async fn service(State(api): State<Api>, Name(id): Name, params: Params) -> Result<Response, ApiError> {
     let known = params.get("hash").filter(|it| !it.is_empty());
     let until = Instant::now() + blocking::wait(&params)?;
-    let services = api.node().services();
-    let mut changes = services.catalog().watch(Subject::Node(api.node().name().into()));
+    // The catalog reports a change before the registry has it.
+    let mut changes = api.registry().changes();
     let mut has_time = true;
     loop {
-        let found = api.registry().services().into_iter().find(|it| it.id == id);
+        let found = api.registry().service(&id);
         let service = found.ok_or_else(|| ApiError::not_found(format!("unknown service ID: {id}")))?;
         let entry = ServiceEntry::own(&service);
         let text = serde_json::to_string(&entry).map_err(ApiError::internal)?;
@@ -106,6 +106,28 @@ async fn service(State(api): State<Api>, Name(id): Name, params: Params) -> Resu
     }
 }
 
+/// This agent's checks by the ID of their service. Those of the node have no ID.
+#[derive(Debug)]
+struct ChecksByService<'a>(BTreeMap<Option<&'a str>, Vec<&'a OwnCheck>>);
+
+impl<'a> ChecksByService<'a> {
+    fn new(checks: &'a [OwnCheck]) -> Self {
+        let mut grouped = BTreeMap::<_, Vec<_>>::new();
+        for own in checks {
+            grouped.entry(own.service.as_ref().map(|service| &*service.id)).or_default().push(own);
+        }
+        Self(grouped)
+    }
+
+    /// The checks of a service and of its node, ordered by ID.
+    fn affecting(&self, service_id: &'a str) -> Vec<&'a OwnCheck> {
+        let groups = [None, Some(service_id)].into_iter().filter_map(|id| self.0.get(&id));
+        let mut checks: Vec<_> = groups.flatten().copied().collect();
+        checks.sort_by_key(|own| &own.check.id);
+        checks
+    }
+}
+
 /// A service of this agent, and how healthy it is.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -116,9 +138,8 @@ struct HealthOfService<'a> {
 }
 
 impl<'a> HealthOfService<'a> {
-    fn new(service: &'a Service, checks: &'a [OwnCheck], node: &'a str) -> (Health, Self) {
-        let concerns = |it: &&OwnCheck| it.service.as_ref().is_none_or(|of| of.id == service.id);
-        let checks: Vec<_> = checks.iter().filter(concerns).collect();
+    fn new(service: &'a Service, checks: &ChecksByService<'a>, node: &'a str) -> (Health, Self) {
+        let checks = checks.affecting(&service.id);
         let health = Health::worst(checks.iter().map(|it| &it.check));
         let entry = |it: &&'a OwnCheck| CheckEntry::new(&it.check, node, it.service.as_deref(), 0, 0);
         let checks = checks.iter().map(entry).collect();
@@ -155,12 +176,13 @@ async fn health_by_id(
     params: Params,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (services, checks) = (api.registry().services(), api.registry().checks());
-    let service: Option<&Arc<Service>> = services.iter().find(|it| it.id == id);
-    let (health, json) = match service.map(|it| HealthOfService::new(it, &checks, api.node().name())) {
-        Some((health, json)) => (Some(health), json),
-        None => (None, HealthOfService { aggregated_status: "critical", service: None, checks: None }),
-    };
+    let (service, checks) = (api.registry().service(&id), api.registry().checks());
+    let checks = ChecksByService::new(&checks);
+    let (health, json) =
+        match service.as_ref().map(|service| HealthOfService::new(service, &checks, api.node().name())) {
+            Some((health, json)) => (Some(health), json),
+            None => (None, HealthOfService { aggregated_status: "critical", service: None, checks: None }),
+        };
     health_response(health, wants_text(&params, &headers), format!("ServiceId {id} not found"), &json)
 }
 
@@ -171,9 +193,35 @@ async fn health_by_name(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let (services, checks) = (api.registry().services(), api.registry().checks());
-    let services = services.iter().filter(|it| it.name == name);
+    let checks = ChecksByService::new(&checks);
+    let services = services.iter().filter(|service| service.name == name);
     let (health, json): (Vec<_>, Vec<_>) =
-        services.map(|it| HealthOfService::new(it, &checks, api.node().name())).unzip();
+        services.map(|service| HealthOfService::new(service, &checks, api.node().name())).unzip();
     let not_found = format!("ServiceName {name} Not Found");
     health_response(health.into_iter().max(), wants_text(&params, &headers), not_found, &json)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Agent;
+
+    #[tokio::test]
+    async fn a_hash_watch_returns_when_its_service_changes_or_is_removed() {
+        let agent = Agent::start().await;
+        let put = async |target, body| assert_eq!(agent.put(target, body).await.status, 200);
+        let watch = async || {
+            let service = agent.get("/v1/agent/service/web").await.json();
+            format!("/v1/agent/service/web?hash={}&wait=1m", service["ContentHash"].as_str().unwrap())
+        };
+        put("/v1/agent/service/register", r#"{"Name": "web", "Port": 80}"#).await;
+        let change = async {
+            put("/v1/agent/service/register", r#"{"Name": "db", "Port": 81}"#).await;
+            put("/v1/agent/service/register", r#"{"Name": "web", "Port": 82}"#).await;
+        };
+        assert_eq!(agent.get_after(&watch().await, change).await.json()["Port"], 82);
+        assert_eq!(
+            agent.get_after(&watch().await, put("/v1/agent/service/deregister/web", "")).await.status,
+            404
+        );
+    }
 }

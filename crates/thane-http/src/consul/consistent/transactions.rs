@@ -1,178 +1,243 @@
-//! `/v1/txn`: several steps on keys, of which all are done or none.
+//! `/v1/txn`: several operations on keys, of which either all or none take effect.
+//!
+//! A transaction that only reads is evaluated on this member's replica, like any other read. The others go through the Raft log.
+
+mod operation;
+mod plan;
+
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::StatusCode;
+use axum::response::Response;
 use axum::routing::put;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::{Value, json};
-use thane::consistent::{Check, ConsistentError, IdenticalCas, Refusal, SessionId, Step, Why, limits};
+use serde::{Serialize, Serializer};
+use thane::consistent::{
+    ConsistentError, ConsistentKv, ConsistentStore, IdenticalCas, Pair, Refusal, Step, Why, limits,
+};
 
+use self::operation::{Failure, KeyRequest, Operation, Request, empty_pair, without_value};
+use self::plan::Plan;
 use super::keys::PairDocument;
-use super::{keys_of, undecided};
+use super::{Mode, add_freshness, keys_of, undecided};
 use crate::consul::blocking;
+use crate::consul::kv::ANSWER_BYTES_MAX;
 use crate::params::Content;
-use crate::{Api, ApiError};
+use crate::{Api, ApiError, Params};
 
-/// Bytes of a request, as in Consul.
+/// Maximum size of a request, as in Consul.
 const BODY_BYTES_MAX: usize = 512 << 10;
+/// Maximum number of attempts while other clients keep creating and deleting the keys of a `get-or-empty`.
+const ATTEMPTS_MAX: usize = 16;
 
 pub(super) fn routes() -> Router<Api> {
     Router::new().route("/v1/txn", put(transact))
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Operation {
-    #[serde(rename = "KV", alias = "kv")]
-    kv: Option<KeyOperation>,
-    node: Option<Value>,
-    service: Option<Value>,
-    check: Option<Value>,
-}
+/// The results of a transaction, or the reasons why it was rolled back.
+type Outcome = Result<Vec<Pair>, Vec<Failure>>;
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct KeyOperation {
-    verb: String,
-    #[serde(default)]
-    key: String,
-    value: Option<String>,
-    #[serde(default)]
-    flags: u64,
-    #[serde(default)]
-    index: u64,
-    session: Option<String>,
-}
-
-impl KeyOperation {
-    fn is_read(&self) -> bool {
-        !["set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"].contains(&&*self.verb)
-    }
-
-    /// The step, or what is wrong with it.
-    fn step(&self) -> Result<Step, String> {
-        let key = self.key.as_str().into();
-        let value = || {
-            let value = STANDARD.decode(self.value.as_deref().unwrap_or_default());
-            value
-                .map(Bytes::from)
-                .map_err(|error| format!("the value of {:?} is not base64: {error}", self.key))
-        };
-        let session = || {
-            let id = self.session.as_deref().unwrap_or_default();
-            id.parse::<SessionId>().map_err(|_malformed| format!("invalid session {id:?}"))
-        };
-        let (flags, index) = (self.flags, self.index);
-        Ok(match self.verb.as_str() {
-            "set" => Step::Put { key, value: value()?, flags, expects: None },
-            "cas" => Step::Put { key, value: value()?, flags, expects: Some(index) },
-            "lock" => Step::Acquire { key, value: value()?, flags, session: session()? },
-            "unlock" => Step::Release { key, value: value()?, flags, session: session()? },
-            "get" => Step::Get(key),
-            "get-tree" => Step::GetTree(key),
-            "check-index" => Step::Check { key, is: Check::Modified(index) },
-            "check-session" => Step::Check { key, is: Check::HeldBy(session()?) },
-            "check-not-exists" => Step::Check { key, is: Check::Missing },
-            "delete" => Step::Delete { key, expects: None },
-            "delete-cas" => Step::Delete { key, expects: Some(index) },
-            "delete-tree" => Step::DeleteTree(key),
-            verb => return Err(format!("unknown KV verb {verb:?}")),
-        })
-    }
-
-    /// The reason of a refusal, as clients of Consul show it.
-    fn complaint(&self, why: Why) -> String {
-        let key = &self.key;
-        match (self.verb.as_str(), why) {
-            (_, Why::Missing) => format!("key {key:?} doesn't exist"),
-            (_, Why::Exists) => format!("key {key:?} exists"),
-            ("delete-cas", Why::Changed) => format!("failed to delete key {key:?}, index is stale"),
-            ("check-index", Why::Changed) => format!("failed index check for key {key:?}, it has changed"),
-            (_, Why::Changed) => format!("failed to set key {key:?}, index is stale"),
-            (_, Why::Held) => format!("failed to lock key {key:?}, lock is already held"),
-            (_, Why::Delayed) => format!("failed to lock key {key:?} due to lock delay"),
-            ("check-session", Why::NotHeld) => {
-                format!("failed session check for key {key:?}, another session holds it, or none")
-            }
-            (_, Why::NotHeld) => {
-                format!("failed to unlock key {key:?}, lock isn't held, or is held by another session")
-            }
-            (_, Why::NoSession(id)) => format!("failed to lock key {key:?}, invalid session \"{id}\""),
-            (_, why) => format!("{key:?}: {why}"),
+async fn transact(
+    State(api): State<Api>,
+    params: Params,
+    Content(body): Content,
+) -> Result<Response, ApiError> {
+    let requests = parse(&body)?;
+    let is_read = requests.iter().all(KeyRequest::is_read);
+    let (mut operations, mut failures) = (Vec::new(), Vec::new());
+    for (op_index, request) in requests.iter().enumerate() {
+        match request.parse() {
+            Ok(operation) => operations.push(operation),
+            Err(what) => failures.push(Failure { op_index, what }),
         }
     }
+    if !failures.is_empty() {
+        return respond(&Err(failures), is_read.then(ReadMeta::default));
+    }
+    let kv = keys_of(&api).await?;
+    if !is_read {
+        return respond(&write(&kv, &operations).await?, None);
+    }
+    let last_contact = Mode::read(&params)?.accepts(&kv);
+    if last_contact.is_none() {
+        kv.catch_up().await.map_err(undecided)?;
+    }
+    let outcome =
+        kv.read(|store| ensure_fits(reads(&operations, store), 0).map(|()| read(store, &operations)))?;
+    let meta = last_contact.map_or_else(ReadMeta::default, |age| ReadMeta::stale(&kv, age));
+    let mut response = respond(&outcome, Some(meta))?;
+    add_freshness(response.headers_mut(), &kv, last_contact, params.has("consistent"));
+    Ok(response)
 }
 
-async fn transact(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {
+fn parse(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {
     if body.len() > BODY_BYTES_MAX {
         let text = format!("Request body({} bytes) too large, max size: {BODY_BYTES_MAX} bytes", body.len());
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
-    let operations: Vec<Operation> = serde_json::from_slice(&body)
+    let requests: Vec<Request> = serde_json::from_slice(body)
         .map_err(|error| ApiError::bad_request(format!("Failed to parse body: {error}")))?;
-    if operations.len() > limits::STEPS_MAX {
-        let text = format!(
-            "Transaction contains too many operations ({} > {})",
-            operations.len(),
-            limits::STEPS_MAX
-        );
-        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+    if requests.len() > limits::LARGE_STEPS_MAX {
+        return Err(too_many_operations(requests.len(), limits::LARGE_STEPS_MAX, ""));
     }
-    let (mut steps, mut asked, mut errors) = (Vec::new(), Vec::new(), Vec::new());
-    for (at, operation) in operations.into_iter().enumerate() {
-        let Operation { kv: Some(kv), node: None, service: None, check: None } = operation else {
-            return Err(ApiError::bad_request("A transaction has steps on keys (KV) alone"));
-        };
-        match kv.step() {
-            Ok(step) => steps.push(step),
-            Err(what) => errors.push(json!({ "OpIndex": at, "What": what })),
-        }
-        asked.push(kv);
+    requests.into_iter().map(Request::on_key).collect()
+}
+
+fn too_many_operations(count: usize, limit: usize, advice: &str) -> ApiError {
+    let text = format!("Transaction contains too many operations ({count} > {limit}){advice}");
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+}
+
+fn reads<'a>(operations: &'a [Operation], store: &'a ConsistentStore) -> impl Iterator<Item = &'a Pair> {
+    operations.iter().flat_map(move |operation| operation.reads(store))
+}
+
+/// Fails as soon as the pairs, on top of `bytes`, exceed the size of a response.
+fn ensure_fits<'a>(pairs: impl IntoIterator<Item = &'a Pair>, mut bytes: usize) -> Result<(), ApiError> {
+    let mut pairs = pairs.into_iter();
+    while bytes <= ANSWER_BYTES_MAX {
+        let Some(pair) = pairs.next() else { return Ok(()) };
+        bytes += pair.key.len() + pair.value.len() + limits::PAIR_COST;
     }
-    let is_read = asked.iter().all(KeyOperation::is_read);
-    if !errors.is_empty() {
-        return refused(errors, is_read);
+    let text = format!(
+        "The results exceed the maximum of {} MiB; read fewer keys per transaction",
+        ANSWER_BYTES_MAX >> 20
+    );
+    Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text))
+}
+
+/// Evaluates a transaction that only reads.
+fn read(store: &ConsistentStore, operations: &[Operation]) -> Outcome {
+    let (mut results, mut failures) = (Vec::new(), Vec::new());
+    for (at, operation) in operations.iter().enumerate() {
+        results.extend(operation.reads(store).cloned());
+        match operation {
+            Operation::GetOrEmpty(key) if store.get(key).is_none() => results.push(empty_pair(key)),
+            Operation::Step(Step::Get(key)) if store.get(key).is_none() => {
+                failures.push(operation.failure(at, Why::Missing));
+            }
+            Operation::Step(Step::Check { key, is }) => match store.check(key, *is) {
+                Ok(()) => results.extend(store.get(key).cloned().map(without_value)),
+                Err(why) => failures.push(operation.failure(at, why)),
+            },
+            _ => {}
+        }
     }
-    match keys_of(&api).await?.transact_with(steps, IdenticalCas::IsSkipped).await {
-        Ok(pairs) => {
-            let results: Vec<_> = pairs.iter().map(|it| json!({ "KV": PairDocument::of(it) })).collect();
-            blocking::json(&document(results.into(), Value::Null, is_read))
+    if failures.is_empty() { Ok(results) } else { Err(failures) }
+}
+
+/// Submits a transaction to the voters.
+async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, ApiError> {
+    // Every replica collects the results, so their size is checked in advance. Only a tree can be much larger than a stale replica suggests.
+    if operations.iter().any(|operation| matches!(operation, Operation::Step(Step::GetTree(_)))) {
+        kv.catch_up().await.map_err(undecided)?;
+    }
+    let mut plan = kv.read(|store| {
+        let plan = Plan::new(operations, store);
+        ensure_fits(reads(operations, store), plan.bytes_read_back()).map(|()| plan)
+    })?;
+    for _ in 0..ATTEMPTS_MAX {
+        match kv.transact_with(plan.steps(), IdenticalCas::IsSkipped).await {
+            Ok(pairs) => {
+                let results = plan.results(pairs);
+                let grown =
+                    "The transaction was applied, but concurrent writes made its results too large to return";
+                let read = results.iter().filter(|pair| !pair.value.is_empty());
+                return ensure_fits(read, 0)
+                    .map_err(|_too_large| ApiError::internal(grown))
+                    .map(|()| Ok(results));
+            }
+            Err(ConsistentError::Refused(refusals)) if was_not_admitted(operations, &refusals) => {
+                return Err(too_many_operations(
+                    operations.len(),
+                    limits::STEPS_MAX,
+                    "; upgrade all voters to raise the limit",
+                ));
+            }
+            Err(ConsistentError::Refused(refusals)) => {
+                let failures = plan.revise(&refusals);
+                if !failures.is_empty() {
+                    return Ok(Err(failures));
+                }
+            }
+            Err(error) => return Err(undecided(error)),
         }
-        Err(ConsistentError::Refused(refusals)) => {
-            let error = |Refusal { step, why }: &Refusal| {
-                let what = asked.get(*step).map_or_else(|| why.to_string(), |it| it.complaint(*why));
-                json!({ "OpIndex": step, "What": what })
-            };
-            refused(refusals.iter().map(error).collect(), is_read)
+    }
+    Err(ApiError::internal(
+        "The transaction was not applied, because the keys of its get-or-empty operations keep changing; try again",
+    ))
+}
+
+/// Whether a large transaction was refused as a whole, which replicas report as an invalid first step.
+fn was_not_admitted(operations: &[Operation], refusals: &[Refusal]) -> bool {
+    let is_first_invalid = matches!(
+        operations.first(),
+        Some(Operation::Step(Step::Put { key, .. } | Step::Acquire { key, .. }))
+            if !(1..=limits::KEY_BYTES_MAX).contains(&key.len())
+    );
+    operations.len() > limits::STEPS_MAX
+        && refusals == [Refusal { step: 0, why: Why::Invalid }]
+        && !is_first_invalid
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Document<'a> {
+    results: Option<Results<'a>>,
+    errors: Option<&'a [Failure]>,
+    #[serde(flatten)]
+    meta: Option<ReadMeta>,
+}
+
+/// Serializes one pair at a time, so that only the response holds all encoded values.
+#[derive(Debug)]
+struct Results<'a>(&'a [Pair]);
+
+impl Serialize for Results<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct Entry<'a> {
+            #[serde(rename = "KV")]
+            kv: PairDocument<'a>,
         }
-        Err(error) => Err(undecided(error)),
+
+        serializer.collect_seq(self.0.iter().map(|pair| Entry { kv: PairDocument::of(pair) }))
     }
 }
 
-fn refused(errors: Vec<Value>, is_read: bool) -> Result<Response, ApiError> {
-    let body =
-        serde_json::to_vec(&document(Value::Null, errors.into(), is_read)).map_err(ApiError::internal)?;
-    let kind = [(header::CONTENT_TYPE, HeaderValue::from_static(crate::JSON))];
-    let mut response = (StatusCode::CONFLICT, kind, body).into_response();
+/// The fields that Consul adds for a transaction that only reads.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ReadMeta {
+    index: u64,
+    /// In nanoseconds.
+    last_contact: u64,
+    known_leader: bool,
+    consistency_level: &'static str,
+}
+
+impl Default for ReadMeta {
+    fn default() -> Self {
+        Self { index: 0, last_contact: 0, known_leader: true, consistency_level: "" }
+    }
+}
+
+impl ReadMeta {
+    fn stale(kv: &ConsistentKv, age: Duration) -> Self {
+        Self { last_contact: age.as_nanos() as u64, known_leader: kv.leader().is_some(), ..Self::default() }
+    }
+}
+
+fn respond(outcome: &Outcome, meta: Option<ReadMeta>) -> Result<Response, ApiError> {
+    let is_read = meta.is_some();
+    let (results, errors) = (outcome.as_deref().ok().map(Results), outcome.as_ref().err().map(Vec::as_slice));
+    let mut response = blocking::json(&Document { results, errors, meta })?;
+    if errors.is_some() {
+        *response.status_mut() = StatusCode::CONFLICT;
+    }
     if is_read {
         blocking::add_index(response.headers_mut(), 1);
     }
     Ok(response)
-}
-
-/// Consul answers a transaction that only reads with some more fields.
-fn document(results: Value, errors: Value, is_read: bool) -> Value {
-    let mut document = Value::from_iter([("Results", results), ("Errors", errors)]);
-    if is_read {
-        document["Index"] = 0.into();
-        document["LastContact"] = 0.into();
-        document["KnownLeader"] = true.into();
-        document["ConsistencyLevel"] = "".into();
-    }
-    document
 }

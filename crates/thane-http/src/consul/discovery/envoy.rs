@@ -1,7 +1,7 @@
 //! Envoy's endpoint discovery over REST: each cluster of type `EDS` has the instances of the service with its
 //! name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use axum::extract::State;
@@ -77,7 +77,7 @@ struct Address {
     socket_address: SocketAddress,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct SocketAddress {
     address: IpAddr,
     port_value: u16,
@@ -104,14 +104,21 @@ pub(super) async fn endpoints(State(api): State<Api>, Content(body): Content) ->
     Ok(reads::with_age(response, services.catalog()))
 }
 
-/// A service that is not there has no endpoints. Envoy would wait for one that is left out.
+/// Lists the instances that may receive traffic. An unknown service has none, because Envoy would wait for a cluster that is left out.
+///
+/// Critical instances are omitted rather than marked as unhealthy. If they were the majority, Envoy would panic and send traffic to them.
 fn assignment(index: &Index, cluster_name: String) -> Assignment {
+    let mut usable: Vec<_> =
+        index.service(&cluster_name).filter(|instance| instance.health() != Health::Critical).collect();
+    // Envoy keeps only one entry for an address, which must be the healthiest.
+    usable.sort_by_key(|instance| instance.health());
+    let mut addresses = BTreeSet::new();
     let mut localities: BTreeMap<Locality, Vec<LbEndpoint>> = BTreeMap::new();
-    for instance in index.service(&cluster_name) {
-        if let Some(endpoint) = endpoint(instance) {
+    for instance in usable {
+        if let Some(address) = address(instance).filter(|address| addresses.insert(*address)) {
             let tag = |name: &str| instance.node.meta.get(name).cloned().unwrap_or_default();
             let locality = Locality { region: tag(REGION), zone: tag(ZONE) };
-            localities.entry(locality).or_default().push(endpoint);
+            localities.entry(locality).or_default().push(endpoint(instance, address));
         }
     }
     let endpoints = localities.into_iter();
@@ -119,20 +126,23 @@ fn assignment(index: &Index, cluster_name: String) -> Assignment {
     Assignment { kind: ASSIGNMENT, cluster_name, endpoints: endpoints.collect() }
 }
 
-/// `None`: it has a host name, or no port. Envoy would refuse the whole answer for it.
-fn endpoint(instance: &Instance) -> Option<LbEndpoint> {
-    let address = instance.address().parse().ok()?;
-    let port_value = u16::try_from(instance.service.port).ok().filter(|it| *it > 0)?;
+/// Returns `None` if the instance has a hostname or no port, for which Envoy would reject the whole response.
+fn address(instance: &Instance) -> Option<SocketAddress> {
+    let port_value = u16::try_from(instance.service.port).ok().filter(|port| *port > 0)?;
+    Some(SocketAddress { address: instance.address().parse().ok()?, port_value })
+}
+
+fn endpoint(instance: &Instance, socket_address: SocketAddress) -> LbEndpoint {
     let weights = instance.service.weights;
-    let (health_status, weight) = match instance.health() {
-        Health::Passing => ("HEALTHY", weights.passing),
-        Health::Warning => ("DEGRADED", weights.warning),
-        Health::Critical => ("UNHEALTHY", 1),
+    let (health_status, weight) = if instance.health() == Health::Passing {
+        ("HEALTHY", weights.passing)
+    } else {
+        ("DEGRADED", weights.warning)
     };
-    Some(LbEndpoint {
-        endpoint: Endpoint { address: Address { socket_address: SocketAddress { address, port_value } } },
+    LbEndpoint {
+        endpoint: Endpoint { address: Address { socket_address } },
         health_status,
-        // Envoy knows no weight of 0.
+        // Envoy rejects a weight of 0.
         load_balancing_weight: u32::try_from(weight.max(1)).unwrap_or(u32::MAX),
-    })
+    }
 }

@@ -103,3 +103,24 @@ async fn envoy_gets_weights_health_and_zones() {
     );
     assert_eq!(ask(&json!("web")).await.status, 400);
 }
+
+#[tokio::test]
+async fn envoy_gets_each_address_once_and_no_critical_instance() {
+    let agent = Agent::start().await;
+    let endpoints = async || -> Vec<String> {
+        let response =
+            agent.ask("POST", "/v3/discovery:endpoints", r#"{"resource_names": ["web"]}"#).await.json();
+        let endpoints =
+            response["resources"][0]["endpoints"][0]["lb_endpoints"].as_array().into_iter().flatten();
+        let text = |value: &Value| value.as_str().unwrap().to_owned();
+        let address = |entry: &Value| text(&entry["endpoint"]["address"]["socket_address"]["address"]);
+        endpoints.map(|entry| format!("{} {}", address(entry), text(&entry["health_status"]))).collect()
+    };
+    agent.register(service("a", "10.0.0.1", Health::Critical)).await;
+    agent.register(service("b", "10.0.0.2", Health::Critical)).await;
+    assert_eq!(endpoints().await, [""; 0]);
+    agent.register(service("c", "10.0.0.1", Health::Warning)).await;
+    assert_eq!(endpoints().await, ["10.0.0.1 DEGRADED"]);
+    agent.register(service("d", "10.0.0.1", Health::Passing)).await;
+    assert_eq!(endpoints().await, ["10.0.0.1 HEALTHY"]);
+}

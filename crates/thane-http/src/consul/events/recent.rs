@@ -1,4 +1,4 @@
-//! The last events, as long as there is room for them.
+//! The most recent events, and which of them are new to a client.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,58 +7,100 @@ use thane::{Event, UserEvent};
 use tokio::sync::watch;
 
 use super::Fired;
+use super::id::ltime_of;
 use super::target::{event_for, fired};
-use crate::consul::blocking;
-use crate::consul::fingerprint::Fingerprint;
 
-/// Events that are kept, as in Consul.
+/// Maximum number of events that are kept, as in Consul.
 const EVENTS_MAX: usize = 256;
-/// Their bytes.
+/// Maximum size of their names and payloads.
 const BYTES_MAX: usize = 1 << 20;
+/// The index of an empty list. It is not 0, with which a client would not block.
+const EMPTY: u64 = 1;
 
-/// The last events that this member has seen. Clones are cheap.
-#[derive(Debug, Clone)]
+/// The last events that this member has received. Clones are cheap.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Recent(Arc<Shared>);
 
-#[derive(Debug)]
-struct Shared {
-    seen: Mutex<Seen>,
-    /// When the last one came.
-    changed: watch::Sender<u64>,
-    begun: u64,
-}
-
 #[derive(Debug, Default)]
-struct Seen {
-    /// Each with the time at which it came, in milliseconds since 1970 and strictly rising. The oldest is the
-    /// first.
-    events: VecDeque<(u64, Fired)>,
-    bytes: usize,
+struct Shared {
+    log: Mutex<Log>,
+    /// The index of the last event.
+    changed: watch::Sender<u64>,
 }
 
-/// The events with a name.
+/// Events in the order of their arrival.
+#[derive(Debug, Default)]
+struct Log {
+    events: VecDeque<Logged>,
+    bytes: usize,
+    /// The highest index so far.
+    last: u64,
+}
+
 #[derive(Debug)]
-pub(super) struct Found {
+struct Logged {
+    /// The index of the event's ID, unless gossip delivered the event out of order. Then it is just above that of the previous event.
+    index: u64,
+    event: Fired,
+}
+
+/// How a list compares with the index that a client has sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// The list has events that are new to the client, or the client has sent no index.
+    Advanced,
+    Unchanged,
+    /// The index is from an event that has not reached this member, from before a restart, or from an earlier release.
+    Unknown,
+}
+
+/// The response to a request for the list.
+#[derive(Debug)]
+pub(super) struct Listing {
     pub(super) events: Vec<Fired>,
-    /// A hash of the last one.
-    pub(super) last: u64,
-    /// When it came.
-    pub(super) changed: u64,
+    pub(super) index: u64,
+    pub(super) progress: Progress,
 }
 
 fn size(event: &Fired) -> usize {
     event.name.len() + event.payload.as_ref().map_or(0, String::len)
 }
 
-impl Recent {
-    fn new() -> Self {
-        let begun = blocking::now();
-        Self(Arc::new(Shared { seen: Mutex::default(), changed: watch::Sender::new(begun), begun }))
+impl Log {
+    /// Appends an event, and returns its index.
+    fn add(&mut self, event: Fired) -> u64 {
+        self.last = event.id.index().max(self.last.max(EMPTY) + 1);
+        self.bytes += size(&event);
+        self.events.push_back(Logged { index: self.last, event });
+        while self.events.len() > EVENTS_MAX || self.bytes > BYTES_MAX {
+            let Some(oldest) = self.events.pop_front() else { break };
+            self.bytes -= size(&oldest.event);
+        }
+        self.last
     }
 
-    /// Keeps the events of a node from now on, until it stops.
+    fn list(&self, name: &str, known: u64) -> Listing {
+        let named = || self.events.iter().filter(|logged| name.is_empty() || logged.event.name == name);
+        let last = named().next_back().map_or(EMPTY, |logged| logged.index);
+        let (progress, index) = if ltime_of(known) > ltime_of(self.last) {
+            (Progress::Unknown, last)
+        } else if last > known {
+            (Progress::Advanced, last)
+        } else {
+            (Progress::Unchanged, known)
+        };
+        // A client skips the events that it has handled only if it finds its index among the IDs. Otherwise they have to be left out here.
+        let omits_handled =
+            progress == Progress::Advanced && named().all(|logged| logged.event.id.index() != known);
+        let events = named().filter(|logged| !omits_handled || logged.index > known);
+        Listing { events: events.map(|logged| logged.event.clone()).collect(), index, progress }
+    }
+}
+
+impl Recent {
+    /// Records the events of a node from now on, until it stops.
     pub(crate) fn follow(node: &thane::Node) -> Self {
-        let recent = Self::new();
+        let recent = Self::default();
         let mut events = node.events();
         let (name, catalog) = (node.name().to_owned(), node.services().catalog().clone());
         let shared = Arc::downgrade(&recent.0);
@@ -75,33 +117,19 @@ impl Recent {
         recent
     }
 
-    fn lock(&self) -> MutexGuard<'_, Seen> {
-        self.0.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn log(&self) -> MutexGuard<'_, Log> {
+        self.0.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn add(&self, UserEvent { name, payload, ltime, .. }: &UserEvent) {
         let Some(event) = fired(name, payload, *ltime) else { return };
-        let mut seen = self.lock();
-        let now = blocking::now().max(*self.0.changed.borrow() + 1);
-        seen.bytes += size(&event);
-        seen.events.push_back((now, event));
-        while seen.events.len() > EVENTS_MAX || seen.bytes > BYTES_MAX {
-            let Some((_, oldest)) = seen.events.pop_front() else { break };
-            seen.bytes -= size(&oldest);
-        }
-        drop(seen);
-        self.0.changed.send_replace(now);
+        let index = self.log().add(event);
+        self.0.changed.send_replace(index);
     }
 
-    /// The events with this name; empty: all.
-    pub(super) fn read(&self, name: &str) -> Found {
-        let seen = self.lock();
-        let found: Vec<_> = seen.events.iter().filter(|(_, it)| name.is_empty() || it.name == name).collect();
-        let (changed, last) = match found.last() {
-            Some((at, event)) => (*at, Fingerprint::new().text(&event.id).finish()),
-            None => (self.0.begun, 0),
-        };
-        Found { events: found.into_iter().map(|(_, it)| it.clone()).collect(), last, changed }
+    /// Lists the events with this name, or all if it is empty, for a client that has the index `known`.
+    pub(super) fn list(&self, name: &str, known: u64) -> Listing {
+        self.log().list(name, known)
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<u64> {
@@ -111,23 +139,75 @@ impl Recent {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
-    #[test]
-    fn old_events_make_room_for_new_ones() {
-        let recent = Recent::new();
-        let add = |name: &str, bytes: usize, ltime: u64| {
-            let payload = vec![0; bytes].into();
-            recent.add(&UserEvent { ltime, name: name.into(), payload, coalesce: false });
+    fn event(name: &str, payload: impl Into<Vec<u8>>, ltime: u64) -> Fired {
+        fired(name, &payload.into().into(), ltime).unwrap()
+    }
+
+    /// Polls as `consul watch` does, and returns the events that its handler gets.
+    fn poll(log: &Log, known: &mut u64) -> Vec<Fired> {
+        let Listing { mut events, index, .. } = log.list("deploy", *known);
+        let folded = |event: &Fired| {
+            let id = u128::from_str_radix(&event.id.to_string().replace('-', ""), 16).unwrap();
+            (id >> 64) as u64 ^ id as u64
         };
-        add("deploy", 0, 0);
-        let before = recent.read("deploy");
-        (1..=EVENTS_MAX as u64).for_each(|ltime| add("other", 1, ltime));
-        assert_eq!((before.events.len(), recent.read("deploy").events.len()), (1, 0));
-        let all = recent.read("").events;
-        assert_eq!((all.len(), all[0].ltime, all[EVENTS_MAX - 1].ltime), (EVENTS_MAX, 1, EVENTS_MAX as u64));
-        (1000..1004).for_each(|ltime| add("large", BYTES_MAX / 4, ltime));
-        assert!((1..4).contains(&recent.read("large").events.len()), "the limit of bytes");
-        assert!(recent.lock().bytes <= BYTES_MAX);
+        if let Some(handled) = events.iter().position(|event| folded(event) == *known) {
+            events.drain(..=handled);
+        }
+        assert!((*known..10_u64.pow(14)).contains(&index), "{index} after {known}");
+        if std::mem::replace(known, index) == index { Vec::new() } else { events }
+    }
+
+    proptest! {
+        #[test]
+        fn a_watch_gets_each_event_once_in_any_order_of_arrival(
+            arrivals in proptest::collection::vec((1..6_u64, any::<bool>(), any::<bool>()), 1..20),
+        ) {
+            let (mut log, mut known) = (Log::default(), 0);
+            let (mut expected, mut handled) = (Vec::new(), poll(&log, &mut known));
+            for (number, (ltime, is_deploy, polls)) in arrivals.into_iter().enumerate() {
+                let event = event(if is_deploy { "deploy" } else { "other" }, number.to_string(), ltime);
+                expected.extend(is_deploy.then_some(event.id));
+                log.add(event);
+                if polls {
+                    handled.extend(poll(&log, &mut known));
+                }
+            }
+            handled.extend(poll(&log, &mut known));
+            prop_assert_eq!(handled.iter().map(|event| event.id).collect::<Vec<_>>(), expected);
+        }
+    }
+
+    #[test]
+    fn a_client_can_block_at_members_that_received_concurrent_events_in_different_orders() {
+        let (mut a, mut b) = (Log::default(), Log::default());
+        for (at_a, at_b) in [("x", "y"), ("y", "x")] {
+            a.add(event("deploy", at_a, 7));
+            b.add(event("deploy", at_b, 7));
+        }
+        let known = a.last.max(b.last);
+        assert_eq!([&a, &b].map(|log| log.list("", known).progress), [Progress::Unchanged; 2]);
+        let ahead = event("deploy", "z", 8).id.index();
+        assert_eq!(a.list("", ahead).progress, Progress::Unknown);
+    }
+
+    #[test]
+    fn old_events_are_evicted_without_waking_their_watchers() {
+        let mut log = Log::default();
+        let known = log.add(event("deploy", "", 1));
+        for ltime in 2..EVENTS_MAX as u64 + 2 {
+            log.add(event("other", "x", ltime));
+        }
+        let after = log.list("deploy", known);
+        assert_eq!((after.events.len(), after.index, after.progress), (0, known, Progress::Unchanged));
+        let all = log.list("", 0).events;
+        assert_eq!((all.len(), all[0].ltime), (EVENTS_MAX, 2));
+        for ltime in 1000..1004 {
+            log.add(event("large", vec![0; BYTES_MAX / 4], ltime));
+        }
+        assert!((1..4).contains(&log.list("large", 0).events.len()) && log.bytes <= BYTES_MAX);
     }
 }

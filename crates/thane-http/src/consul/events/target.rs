@@ -4,24 +4,19 @@
 //! knows, with the rest in its payload. Members without this API then do nothing, instead of what was not
 //! meant for them.
 
-use std::fmt::Write as _;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use regex::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
-use thane::UserEvent;
 use thane::services::Catalog;
+use thane::{Pattern, UserEvent};
 
 use super::Fired;
-use crate::consul::fingerprint::Fingerprint;
+use super::id::EventId;
 use crate::{ApiError, Params};
 
 /// The name under which events with a target travel.
 const ENCLOSED: &str = "consul-event-for-some";
-/// Memory for a pattern.
-const PATTERN_BYTES_MAX: usize = 64 << 10;
 
 /// For whom an event is: patterns for the names of nodes, services and tags. Empty ones mean all.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -44,16 +39,12 @@ struct Envelope<'a> {
     target: Target,
 }
 
-fn pattern(text: &str) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX).build()
-}
-
 impl Target {
     pub(super) fn read(params: &Params) -> Result<Self, ApiError> {
         let text = |name: &str| {
             let text = params.get(name).unwrap_or_default();
-            pattern(text)
-                .map_err(|_why| ApiError::bad_request(format!("Invalid pattern in ?{name}: {text}")))?;
+            Pattern::new(text)
+                .map_err(|error| ApiError::bad_request(format!("Invalid pattern in ?{name}: {error}")))?;
             Ok::<_, ApiError>(text.to_owned())
         };
         let target = Self { node: text("node")?, service: text("service")?, tag: text("tag")? };
@@ -87,9 +78,9 @@ impl Target {
 
     /// Whether this member is meant. A pattern that cannot be read means nobody.
     fn has(&self, member: &str, catalog: &Catalog) -> bool {
-        let patterns = [&self.node, &self.service, &self.tag].map(|it| pattern(it));
+        let patterns = [&self.node, &self.service, &self.tag].map(|text| Pattern::new(text));
         let [Ok(node), Ok(service), Ok(tag)] = patterns else { return false };
-        if !node.is_match(member) {
+        if !node.is_match(member.as_bytes()) {
             return false;
         }
         if self.service.is_empty() {
@@ -97,8 +88,9 @@ impl Target {
         }
         let index = catalog.read();
         let own = index.node(member).into_iter().flat_map(|it| index.on_node(it));
-        let mut own = own.map(|it| &it.service).filter(|it| service.is_match(&it.name));
-        own.any(|it| self.tag.is_empty() || it.tags.iter().any(|it| tag.is_match(it)))
+        let mut own =
+            own.map(|instance| &instance.service).filter(|own| service.is_match(own.name.as_bytes()));
+        own.any(|own| self.tag.is_empty() || own.tags.iter().any(|text| tag.is_match(text.as_bytes())))
     }
 }
 
@@ -114,16 +106,8 @@ pub fn event_for(member: &str, catalog: &Catalog, event: UserEvent) -> Option<Us
 
 /// An event as clients see it, from what has travelled. `None`: it is malformed.
 pub(super) fn fired(name: &str, payload: &Bytes, ltime: u64) -> Option<Fired> {
-    let digest = |seed: u64| Fingerprint::new().number(seed).number(ltime).text(name).bytes(payload).finish();
-    // A UUID of the contents, so that all members tell the same one. Version 8 of RFC 9562 is for that.
-    let id = u128::from(digest(0)) << 64 | u128::from(digest(1));
-    let id = id & !(0xf << 76) & !(0x3 << 62) | 0x8 << 76 | 0x2 << 62;
-    let mut text = String::with_capacity(36);
-    for (part, (from, bits)) in [(96, 32), (80, 16), (64, 16), (48, 16), (0, 48)].into_iter().enumerate() {
-        let (dash, digits) = (if part == 0 { "" } else { "-" }, bits / 4);
-        _ = write!(text, "{dash}{:0digits$x}", id >> from & ((1 << bits) - 1));
-    }
+    let id = EventId::new(name, payload, ltime);
     let (target, name, payload) = Target::open(name, payload)?;
     let payload = (!payload.is_empty()).then(|| STANDARD.encode(&payload));
-    Some(Fired { id: text, name, payload, target, version: 1, ltime })
+    Some(Fired { id, name, payload, target, version: 1, ltime })
 }

@@ -57,6 +57,16 @@ async fn a_client_waits_for_events_with_a_name() {
 }
 
 #[tokio::test]
+async fn an_index_of_an_earlier_release_does_not_block_for_long() {
+    let agent = Agent::start().await;
+    agent.put("/v1/event/fire/deploy", "v1").await;
+    listed(&agent, 1).await;
+    let list = agent.get_after("/v1/event/list?index=902735711485454&wait=1m", async {}).await;
+    assert_eq!(list.json()[0]["Name"], "deploy");
+    assert_eq!(list.index(), agent.get("/v1/event/list").await.index());
+}
+
+#[tokio::test]
 async fn only_members_that_are_meant_see_an_event() {
     let agent = Agent::start().await;
     let tags = vec!["v1".to_owned()];
@@ -64,6 +74,7 @@ async fn only_members_that_are_meant_see_an_event() {
     let cases = [
         ("node=b", false),
         ("node=^a$", true),
+        ("node=^%5Cw%7B3,20%7D$", false),
         ("service=db", false),
         ("service=web&tag=v2", false),
         ("node=a&service=web&tag=v1", true),

@@ -1,6 +1,6 @@
 //! Reads a filter, and finds its fields.
 
-use regex::RegexBuilder;
+use thane::Pattern;
 
 use super::fields::Kind;
 use super::{Expression, Match, Step, Test};
@@ -10,9 +10,8 @@ use crate::ApiError;
 const BYTES_MAX: usize = 8 * 1024;
 /// How deep brackets and `not` may be nested.
 const DEPTH_MAX: usize = 64;
-/// How many patterns a filter may have, and the memory for each.
+/// Maximum number of patterns in a filter.
 const PATTERNS_MAX: usize = 16;
-const PATTERN_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Token<'a> {
@@ -227,13 +226,8 @@ impl Parser<'_> {
         if self.patterns > PATTERNS_MAX {
             return Err(self.wrong_at(at, &format!("a filter can have {PATTERNS_MAX} patterns at most")));
         }
-        let mut builder = RegexBuilder::new(&pattern);
-        builder.size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX);
-        let pattern = builder.build().map_err(|error| {
-            let error = error.to_string();
-            let reason = error.lines().next_back().unwrap_or_default().trim_start_matches("error: ");
-            self.wrong_at(at, &format!("the pattern cannot be used: {reason}"))
-        })?;
+        let pattern = Pattern::new(&pattern)
+            .map_err(|error| self.wrong_at(at, &format!("the pattern cannot be used: {error}")))?;
         Ok(Match { path, test: Test::Matches(pattern), is_negated })
     }
 

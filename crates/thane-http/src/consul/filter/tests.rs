@@ -41,6 +41,8 @@ fn conditions_are_read_as_consul_reads_them() {
         ("Service.Port == 80 and Service.TaggedAddresses.wan.Port == 8080", true),
         ("Service.TaggedAddresses[\"wan\"].Address == \"1.2.3.4\"", true),
         ("Service.EnableTagOverride == false", true),
+        (r"Service.Service matches `^\w{3,20}$` and Service.Service not matches `^\w{4,200}$`", true),
+        (r"Service.Service matches `^\Qweb\E$` and Service.Service not matches `^web{,1}$`", true),
         ("Service.Service matches `^w\\w+$` and Service.Service not matches \"^\\\\d\"", true),
         // One element is enough, also for what is negated.
         ("Checks.Status == warning", true),
@@ -75,7 +77,7 @@ fn a_wrong_filter_says_where_and_what() {
         ("Port is empty", "Port is never empty"),
         ("1 in Port", "Port contains no texts"),
         ("Tags matches x", "Tags is no text"),
-        ("ID matches \"(\"", "unclosed group"),
+        ("ID matches \"(\"", "never closed"),
         ("ID matches `(x{1000}){1000}`", "the pattern cannot be used"),
         ("ID = web", "character 4: compare with =="),
         ("ID web", "character 4: expected ==, !=, in"),

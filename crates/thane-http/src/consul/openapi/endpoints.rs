@@ -65,6 +65,8 @@ fn agent(api: &mut Document) {
         .returns_as(TEXT, string())
         .status(307, "A client that accepts `text/html` is redirected to the web UI.");
     api.get("/v1/agent/self", "Get the agent's configuration and statistics").returns(named("AgentSelf"));
+    api.get("/v1/agent/version", "Get the Consul version that the agent implements")
+        .returns(named("AgentVersion"));
     api.get("/v1/agent/members", "List cluster members").params("wan").returns(list(named("AgentMember")));
     api.get("/v1/agent/metrics", "Get the metrics of the last completed interval")
         .query("format", one_of("prometheus"), "Redirect to the metrics in Prometheus format.")
@@ -262,7 +264,7 @@ fn keys(api: &mut Document) {
         .returns(boolean());
 
     api.group("txn", "Transactions on keys. Requires `-http-kv=order`.", forwarded);
-    api.put("/v1/txn", "Apply up to 64 key operations atomically")
+    api.put("/v1/txn", "Apply up to 128 key operations atomically")
         .takes(list(named("TxnOperation")))
         .with(required_body)
         .returns(named("TxnResult"))

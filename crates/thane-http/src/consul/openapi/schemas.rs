@@ -172,6 +172,7 @@ fn agent(api: &mut Document) {
     let versions = "ProtocolMin ProtocolMax ProtocolCur DelegateMin DelegateMax DelegateCur";
     api.schema("AgentMember", with_all(member, versions, integer));
 
+    api.schema("AgentVersion", with_all(object(), "SHA BuildDate HumanVersion FIPS", string));
     let config = object().field("Server", boolean(), "Always false.");
     let config = with_all(config, "Datacenter PrimaryDatacenter NodeName NodeID Revision Version", string);
     api.schema(
@@ -229,7 +230,7 @@ fn keys(api: &mut Document) {
             .field("LockIndex", integer(), "The number of times the lock has been acquired.")
             .optional("Session", string(), "The session that holds the lock."),
     );
-    let verbs = "set cas lock unlock get get-tree check-index check-session check-not-exists delete delete-cas delete-tree";
+    let verbs = "set cas lock unlock get get-or-empty get-tree check-index check-session check-not-exists delete delete-cas delete-tree";
     let operation = object()
         .field("Verb", one_of(verbs), "")
         .optional("Key", string(), "")

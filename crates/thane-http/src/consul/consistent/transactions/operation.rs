@@ -1,0 +1,172 @@
+//! The operations of a transaction, as Consul's clients write them.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use thane::consistent::{Check, ConsistentStore, Pair, SessionId, Step, Why};
+
+use crate::ApiError;
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Request {
+    #[serde(rename = "KV", alias = "kv")]
+    kv: Option<KeyRequest>,
+    node: Option<IgnoredAny>,
+    service: Option<IgnoredAny>,
+    check: Option<IgnoredAny>,
+}
+
+impl Request {
+    pub(super) fn on_key(self) -> Result<KeyRequest, ApiError> {
+        match self {
+            Self { kv: Some(kv), node: None, service: None, check: None } => Ok(kv),
+            _ => Err(ApiError::bad_request("A transaction supports only operations on keys (KV)")),
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct KeyRequest {
+    verb: String,
+    #[serde(default)]
+    key: String,
+    value: Option<String>,
+    #[serde(default)]
+    flags: u64,
+    #[serde(default)]
+    index: u64,
+    session: Option<String>,
+}
+
+/// Why an operation has failed.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Failure {
+    pub(super) op_index: usize,
+    pub(super) what: String,
+}
+
+/// A valid operation.
+#[derive(Debug, Clone)]
+pub(super) enum Operation {
+    Step(Step),
+    /// Like [`Step::Get`], but a missing key yields an [`empty_pair`].
+    GetOrEmpty(Arc<str>),
+}
+
+impl KeyRequest {
+    pub(super) fn is_read(&self) -> bool {
+        !["set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"].contains(&&*self.verb)
+    }
+
+    /// Returns the operation, or the reason why it is invalid.
+    pub(super) fn parse(&self) -> Result<Operation, String> {
+        let key = self.key.as_str().into();
+        let value = || {
+            let value = STANDARD.decode(self.value.as_deref().unwrap_or_default());
+            value
+                .map(Bytes::from)
+                .map_err(|error| format!("the value of {:?} is not base64: {error}", self.key))
+        };
+        let session = || {
+            let id = self.session.as_deref().unwrap_or_default();
+            id.parse::<SessionId>().map_err(|_malformed| format!("invalid session {id:?}"))
+        };
+        let (flags, index) = (self.flags, self.index);
+        Ok(Operation::Step(match self.verb.as_str() {
+            "set" => Step::Put { key, value: value()?, flags, expects: None },
+            "cas" => Step::Put { key, value: value()?, flags, expects: Some(index) },
+            "lock" => Step::Acquire { key, value: value()?, flags, session: session()? },
+            "unlock" => Step::Release { key, value: value()?, flags, session: session()? },
+            "get" => Step::Get(key),
+            "get-or-empty" => return Ok(Operation::GetOrEmpty(key)),
+            "get-tree" => Step::GetTree(key),
+            "check-index" => Step::Check { key, is: Check::Modified(index) },
+            "check-session" => Step::Check { key, is: Check::HeldBy(session()?) },
+            "check-not-exists" => Step::Check { key, is: Check::Missing },
+            "delete" => Step::Delete { key, expects: None },
+            "delete-cas" => Step::Delete { key, expects: Some(index) },
+            "delete-tree" => Step::DeleteTree(key),
+            verb => return Err(format!("unknown KV verb {verb:?}")),
+        }))
+    }
+}
+
+impl Operation {
+    /// The pairs of a store that this operation reads.
+    pub(super) fn reads<'a>(&'a self, store: &'a ConsistentStore) -> impl Iterator<Item = &'a Pair> {
+        let (pair, tree) = match self {
+            Self::GetOrEmpty(key) | Self::Step(Step::Get(key)) => (store.get(key), None),
+            Self::Step(Step::GetTree(prefix)) => (None, Some(store.list(prefix, None))),
+            Self::Step(_) => (None, None),
+        };
+        pair.into_iter().chain(tree.into_iter().flatten())
+    }
+
+    /// The key of a `check-index` or `check-session`, for which Consul returns the pair without its value.
+    pub(super) const fn checked_key(&self) -> Option<&Arc<str>> {
+        match self {
+            Self::Step(Step::Check { key, is: Check::Modified(_) | Check::HeldBy(_) }) => Some(key),
+            _ => None,
+        }
+    }
+
+    /// Describes a refusal in Consul's words.
+    pub(super) fn failure(&self, op_index: usize, why: Why) -> Failure {
+        let (Self::GetOrEmpty(key)
+        | Self::Step(
+            Step::Put { key, .. }
+            | Step::Acquire { key, .. }
+            | Step::Release { key, .. }
+            | Step::Delete { key, .. }
+            | Step::DeleteTree(key)
+            | Step::Get(key)
+            | Step::GetTree(key)
+            | Step::Check { key, .. },
+        )) = self;
+        let is_check = self.checked_key().is_some();
+        let what = match why {
+            Why::Missing => format!("key {key:?} doesn't exist"),
+            Why::Exists => format!("key {key:?} exists"),
+            Why::Changed if is_check => format!("failed index check for key {key:?}, it has changed"),
+            Why::Changed if matches!(self, Self::Step(Step::Delete { .. })) => {
+                format!("failed to delete key {key:?}, index is stale")
+            }
+            Why::Changed => format!("failed to set key {key:?}, index is stale"),
+            Why::Held => format!("failed to lock key {key:?}, lock is already held"),
+            Why::Delayed => format!("failed to lock key {key:?} due to lock delay"),
+            Why::NotHeld if is_check => {
+                format!("failed session check for key {key:?}, another session holds it, or none")
+            }
+            Why::NotHeld => {
+                format!("failed to unlock key {key:?}, lock isn't held, or is held by another session")
+            }
+            Why::NoSession(id) => format!("failed to lock key {key:?}, invalid session \"{id}\""),
+            why => format!("{key:?}: {why}"),
+        };
+        Failure { op_index, what }
+    }
+}
+
+/// The result of `get-or-empty` for a missing key.
+pub(super) fn empty_pair(key: &Arc<str>) -> Pair {
+    Pair {
+        key: Arc::clone(key),
+        value: Bytes::new(),
+        flags: 0,
+        created: 0,
+        modified: 0,
+        lock_index: 0,
+        holder: None,
+    }
+}
+
+pub(super) fn without_value(pair: Pair) -> Pair {
+    Pair { value: Bytes::new(), ..pair }
+}
