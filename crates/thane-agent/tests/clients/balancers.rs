@@ -3,15 +3,9 @@
 use std::process::{Command, Stdio};
 
 use crate::installed;
-use crate::served::{Agent, Folder, PAGE, Site, get, wait_for_answers};
-use crate::support::Reaped;
-use crate::support::manual::{blocks, own_host};
-
-/// The block of the page that has this text.
-pub(crate) fn block(language: &str, text: &str) -> String {
-    let blocks = blocks(PAGE, language).into_iter().find(|block| block.contains(text));
-    blocks.unwrap_or_else(|| panic!("no block has {text:?}"))
-}
+use crate::served::{Agent, Folder, PAGE, Site, block, get, wait_for_answers};
+use crate::support::manual::own_host;
+use crate::support::{Reaped, thane};
 
 #[test]
 fn traefik_routes_to_healthy_instances() {
@@ -19,7 +13,7 @@ fn traefik_routes_to_healthy_instances() {
     let agent = Agent::start(11, &["-node=a"]);
     let (one, two) = (Site::start(12, "one"), Site::start(13, "two"));
     agent.register_web("web-1", &one);
-    let line = block("sh", "traefik ").replace("127.0.0.1:8500", &agent.http());
+    let line = block(PAGE, "sh", "traefik ").replace("127.0.0.1:8500", &agent.http());
     let balancer = format!("{}:8000", own_host(14));
     let mut traefik = Command::new(folder.join("bin/traefik"));
     traefik.args(line.split_whitespace().skip(1)).arg(format!("--entrypoints.web.address={balancer}"));
@@ -45,7 +39,7 @@ fn haproxy_goes_on_when_an_instance_dies() {
     agent.register_web("web-2", &two);
     let folder = Folder::new("haproxy");
     let balancer = format!("{}:8000", own_host(24));
-    let settings = block("haproxy", "resolvers thane").replace("127.0.0.1:8600", &agent.dns());
+    let settings = block(PAGE, "haproxy", "resolvers thane").replace("127.0.0.1:8600", &agent.dns());
     let around = "defaults\n  mode http\n  timeout connect 1s\n  timeout client 5s\n  timeout server 5s\n";
     let text = format!("{around}{settings}frontend all\n  bind {balancer}\n  default_backend web\n");
     let file = folder.write("haproxy.cfg", &text);
@@ -92,4 +86,36 @@ fn caddy_finds_its_servers_through_coredns() {
     wait_for_answers(&balancer, &[(200, "one"), (200, "two")]);
     drop(one);
     wait_for_answers(&balancer, &[(200, "two")]);
+}
+
+#[test]
+#[ignore = "`cargo xtask clients --all` runs it"]
+fn envoy_reaches_only_healthy_instances() {
+    let Some(package) = installed("envoy") else { return };
+    let agent = Agent::start(151, &["-node=a"]);
+    let (one, two) = (Site::start(152, "one"), Site::start(153, "two"));
+    // These accept requests, but their checks have never passed. They are the majority, and one shares its address with `web-1`.
+    let failing = [154, 155, 156].map(|last| Site::start(last, "failing"));
+    for (number, site) in failing.iter().chain([&one]).enumerate() {
+        let instance = format!("-id=failing-{number} -address={} -port={}", site.host, site.port);
+        let command = format!("services register -name=web -check-ttl=1h {instance}");
+        assert_eq!(thane(&command.split(' ').collect::<Vec<_>>(), &agent.env()).exit_code, Some(0));
+    }
+    agent.register_web("web-1", &one);
+    let (folder, host) = (Folder::new("envoy"), own_host(157));
+    folder.write(
+        "envoy.yaml",
+        &block(PAGE, "yaml", "static_resources").replace("127.0.0.1", &agent.host).replace("0.0.0.0", &host),
+    );
+    let mut envoy = Command::new(package.join("envoy/_bin/envoy"));
+    envoy.args(block(PAGE, "sh", "envoy -c").split_whitespace().skip(1)).current_dir(folder.path());
+    let _envoy = Reaped(envoy.args(["--disable-hot-restart", "--log-level", "error"]).spawn().unwrap());
+    let balancer = format!("{host}:8000");
+    wait_for_answers(&balancer, &[(200, "one")]);
+    agent.register_web("web-2", &two);
+    wait_for_answers(&balancer, &[(200, "one"), (200, "two")]);
+    drop(one);
+    wait_for_answers(&balancer, &[(200, "two")]);
+    drop(two);
+    wait_for_answers(&balancer, &[(503, "no healthy upstream")]);
 }

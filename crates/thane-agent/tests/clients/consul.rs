@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use crate::installed;
 use crate::served::{Agent, Folder, get};
-use crate::support::{Reaped, wait_for};
+use crate::support::{Reaped, thane, wait_for};
 
 /// The page that lists the commands that work.
 const PAGE: &str = include_str!("../../../../docs/operations/migrate-from-consul.md");
@@ -92,7 +92,7 @@ fn the_commands_of_consul_work_that_the_manual_lists() {
     consul.says("reload", "Configuration reload triggered");
     consul.says("catalog services", "new web");
 
-    keys(&consul, &folder);
+    keys(&consul, &a, &folder);
     watches(&consul, &folder);
     snapshots(&consul, &folder);
 
@@ -139,7 +139,7 @@ fn snapshots(consul: &Consul, folder: &Folder) {
     consul.fails(&format!("snapshot restore {}", folder.write("other.snap", "text")), "not a backup");
 }
 
-fn keys(consul: &Consul, folder: &Folder) {
+fn keys(consul: &Consul, agent: &Agent, folder: &Folder) {
     consul.says("kv put a/b 1", "Success! Data written to: a/b");
     consul.says("kv put -flags=42 a/c two", "Success");
     consul.says("kv get a/b", "1");
@@ -154,6 +154,9 @@ fn keys(consul: &Consul, folder: &Folder) {
     consul.says("kv delete -recurse a", "Success! Deleted keys with prefix: a");
     consul.fails("kv get a/c", "No key exists");
     consul.says(&format!("kv import @{file}"), "Imported: a/b Imported: a/c");
+    assert_eq!(consul.run(&["kv", "export", "a"]), exported);
+    consul.run(&["kv", "delete", "-recurse", "a"]);
+    assert_eq!(thane(&["kv", "import", &file], &agent.env()).exit_code, Some(0));
     assert_eq!(consul.run(&["kv", "export", "a"]), exported);
 }
 
@@ -175,11 +178,11 @@ impl Watch {
         Self { file, _process: process }
     }
 
-    fn gives(&self, wanted: &str) {
+    fn gives(&self, wanted: &str) -> String {
         wait_for("a watch", || {
             let text = std::fs::read_to_string(&self.file).unwrap_or_default();
-            if text.contains(wanted) { Ok(()) } else { Err(format!("{wanted:?} is not in {text:?}")) }
-        });
+            if text.contains(wanted) { Ok(text) } else { Err(format!("{wanted:?} is not in {text:?}")) }
+        })
     }
 }
 
@@ -212,7 +215,8 @@ fn watches(consul: &Consul, folder: &Folder) {
     checks.gives(r#""CheckID":"service:web""#);
     key.gives(r#""Value":"Mg==""#);
     prefix.gives(r#""Value":"Mg==""#);
-    event.gives(r#""Payload":"djQy""#);
+    let new = event.gives(r#""Payload":"djQy""#);
+    assert!(!new.contains("djQx"), "the handler got the first event again: {new}");
 }
 
 /// An agent whose keys its voter decides, so that clients can lock them.

@@ -29,15 +29,11 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Starts the agents if the calling test is inside its namespace.
-    ///
-    /// Otherwise, runs that test again in a new namespace, fails if it fails there, and returns `None`.
+    /// Starts the agents if the calling test is [inside its namespace](enter_namespace).
     pub(crate) fn start(non_voters: usize) -> Option<Self> {
-        if std::env::var_os(INSIDE).is_none() {
-            run_again_in_namespace();
+        if !enter_namespace() {
             return None;
         }
-        run(Command::new("ip").args(["link", "set", "lo", "up"]));
         let folder = Folder::new("firewall");
         let start = |agent: usize| {
             let flags = [
@@ -96,6 +92,17 @@ impl Network {
             if status.matches("follows").count() == VOTERS - 1 { Ok(()) } else { Err(status) }
         });
     }
+}
+
+/// Returns true if the calling test is inside a private network namespace. Otherwise, runs that test again in one, and fails if it fails there.
+pub(crate) fn enter_namespace() -> bool {
+    let is_inside = std::env::var_os(INSIDE).is_some();
+    if is_inside {
+        run(Command::new("ip").args(["link", "set", "lo", "up"]));
+    } else {
+        run_again_in_namespace();
+    }
+    is_inside
 }
 
 fn run_again_in_namespace() {

@@ -17,7 +17,9 @@ mod nomad;
 mod page;
 mod patroni;
 mod prometheus;
+mod resolvers;
 mod served;
+mod systemd;
 mod vault;
 
 use std::collections::BTreeMap;

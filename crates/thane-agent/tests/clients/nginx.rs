@@ -1,12 +1,12 @@
-//! nginx follows a service through `thane template`, with the template and the command in `docs/how-to/load-balancers.md`.
+//! nginx follows a service through `thane template`, and members through a handler, as printed in `docs/how-to/load-balancers.md`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::balancers::block;
 use crate::installed;
-use crate::served::{Agent, Folder, Site, wait_for_answers};
+use crate::served::{Agent, Folder, PAGE, Site, block, wait_for_answers};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, program, thane, wait_for};
 
@@ -24,6 +24,28 @@ impl Drop for Nginx {
     }
 }
 
+fn write_script(folder: &Folder, name: &str, script: &str) -> String {
+    let path = folder.write(name, script);
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    path
+}
+
+/// Makes the directory take the place of /etc/nginx, and adds `thane` and an `nginx` that uses the configuration there. Returns the latter.
+fn configure(programs: &Path, folder: &Folder, balancer: &str, upstream: &str) -> String {
+    let temporary =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;"));
+    let server = format!("server {{ listen {balancer}; {} }}", block(PAGE, "nginx", "proxy_pass"));
+    let http = format!("http {{ access_log off; {} {upstream} {server} }}", temporary.concat());
+    folder.write("nginx.conf", &format!("daemon off; pid nginx.pid; events {{}} {http}"));
+    symlink(program().get_program(), folder.path().join("thane")).unwrap();
+    let (real, root) = (programs.join("bin/nginx"), folder.path().display());
+    write_script(
+        folder,
+        "nginx",
+        &format!("#!/bin/sh\nexec {} -e stderr -p {root} -c nginx.conf \"$@\"\n", real.display()),
+    )
+}
+
 #[test]
 fn nginx_follows_a_service() {
     let Some(programs) = installed("nginx") else { return };
@@ -33,26 +55,16 @@ fn nginx_follows_a_service() {
     let run = |args: &[&str]| assert_eq!(thane(args, &agent.env()).exit_code, Some(0), "{args:?}");
     run(&["services", "register", "-name=web", "-id=without-port"]);
 
-    // The directory takes the place of /etc/nginx, and its `nginx` uses the configuration there.
     let folder = Folder::new("nginx");
     let (root, balancer) = (folder.path().display(), format!("{}:8000", own_host(34)));
     fs::create_dir(folder.path().join("conf.d")).unwrap();
-    folder.write("web.j2", &block("jinja", "upstream web"));
-    let temporary =
-        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;"));
-    let server = format!("server {{ listen {balancer}; {} }}", block("nginx", "proxy_pass"));
-    let http = format!("http {{ access_log off; {} include conf.d/*.conf; {server} }}", temporary.concat());
-    folder.write("nginx.conf", &format!("daemon off; pid nginx.pid; events {{}} {http}"));
-    let real = programs.join("bin/nginx");
-    let script = format!("#!/bin/sh\nexec {} -e stderr -p {root} -c nginx.conf \"$@\"\n", real.display());
-    let nginx = folder.write("nginx", &script);
-    fs::set_permissions(&nginx, fs::Permissions::from_mode(0o755)).unwrap();
-    symlink(program().get_program(), folder.path().join("thane")).unwrap();
+    folder.write("web.j2", &block(PAGE, "jinja", "upstream web"));
+    let nginx = configure(&programs, &folder, &balancer, "include conf.d/*.conf;");
 
     run(&["template", "-once", &format!("{root}/web.j2:{root}/conf.d/web.conf")]);
     let _nginx = Nginx(Reaped(Command::new("/bin/sh").arg(&nginx).spawn().unwrap()));
     wait_for_answers(&balancer, &[(200, "one")]);
-    let line = block("sh", "conf.d/web.conf").replace("/etc/nginx", &root.to_string());
+    let line = block(PAGE, "sh", "conf.d/web.conf").replace("/etc/nginx", &root.to_string());
     let mut follow = Command::new("/bin/sh");
     follow.args(["-c", &format!("exec {line}")]).current_dir(folder.path()).envs(agent.env());
     follow.env("PATH", format!("{root}:/usr/bin:/bin"));
@@ -77,4 +89,42 @@ fn nginx_follows_a_service() {
     run(&["services", "deregister", "web-2"]);
     wait_for_text("log", "not replaced");
     assert!(Command::new("/bin/sh").args([&nginx, "-t"]).status().unwrap().success());
+}
+
+#[test]
+#[ignore = "`cargo xtask clients --all` runs it"]
+fn nginx_follows_the_members_with_a_tag() {
+    let Some(programs) = installed("nginx") else { return };
+    let folder = Folder::new("nginx-members");
+    let (root, balancer) = (folder.path().display().to_string(), format!("{}:8000", own_host(35)));
+    let here = |text: &str| text.replace("/etc/nginx/upstreams", &root).replace("/usr/local/bin", &root);
+    let upstream = PAGE.split('`').find(|code| code.starts_with("upstream web { include")).unwrap();
+    let nginx = configure(&programs, &folder, &balancer, &here(upstream));
+    folder.write("web.conf", "server 127.0.0.1:1 down;");
+    let _nginx = Nginx(Reaped(Command::new("/bin/sh").arg(nginx).spawn().unwrap()));
+    wait_for_answers(&balancer, &[(502, "")]);
+
+    let script = here(&block(PAGE, "sh", "web.new"));
+    write_script(&folder, "backends", &script);
+    let handler =
+        script.lines().find_map(|line| line.strip_prefix("# thane agent ")).unwrap().replace('\'', "");
+    let mut command = program();
+    command
+        .env("PATH", format!("{root}:/usr/bin:/bin"))
+        .env("SERF_RPC_ADDR", format!("{}:7373", own_host(36)));
+    let edge = Agent::start_from(command, 36, &["-node=edge", &handler], "");
+    let web = |last, name| {
+        let site = Site::start_at(last, 8080, name);
+        (
+            site,
+            Agent::start(
+                last,
+                &[&format!("-node={name}"), "-tag=role=web", &format!("-retry-join={}", edge.host)],
+            ),
+        )
+    };
+    let (_one, (_site, two)) = (web(37, "one"), web(38, "two"));
+    wait_for_answers(&balancer, &[(200, "one"), (200, "two")]);
+    drop(two);
+    wait_for_answers(&balancer, &[(200, "one")]);
 }

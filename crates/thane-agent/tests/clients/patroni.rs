@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use crate::consul::agent_with_locks;
 use crate::firewall::{Network, is_root};
 use crate::installed;
-use crate::served::{Folder, get};
+use crate::served::{Folder, block, get, wait_for_address};
 use crate::support::manual::own_host;
-use crate::support::{Reaped, wait_for};
+use crate::support::{Reaped, program, wait_for};
 
 /// The lifetime of the primary's lock. It is the shortest that Patroni accepts.
 const TTL: Duration = Duration::from_secs(20);
@@ -36,7 +36,8 @@ impl Programs {
     fn start_patroni(&self, settings: &Path) -> Reaped {
         let mut command = unprivileged(Path::new("python3"));
         command.args(["-B", "-m", "patroni"]).arg(settings).env("PYTHONPATH", &self.patroni);
-        Reaped(command.stdout(Stdio::null()).spawn().unwrap())
+        // By default, Patroni writes a password file into its home directory.
+        Reaped(command.env("HOME", settings.parent().unwrap()).stdout(Stdio::null()).spawn().unwrap())
     }
 
     fn patronictl(&self, settings: &Path, subcommand: &str) -> String {
@@ -366,4 +367,56 @@ fn another_server_takes_over_when_the_voter_of_the_primary_is_cut_from_the_other
 
     network.heal();
     wait_for_all_roles(&cluster.hosts);
+}
+
+#[test]
+#[ignore = "`cargo xtask clients --all` runs it"]
+fn the_setup_of_the_manual_elects_a_primary_that_dns_finds() {
+    const PAGE: &str = include_str!("../../../../docs/how-to/patroni.md");
+
+    let Some(programs) = Programs::installed() else { return };
+    let (names, hosts) = (["pg1", "pg2", "pg3"], [161, 162, 163].map(own_host));
+    let folders = names.map(Folder::new);
+    // Adapts the text for `pg1` to one of the machines. Because they share a host, each needs its own paths and PostgreSQL port.
+    let adapt = |text: String, at: usize| {
+        let (name, host, directory) = (names[at], &hosts[at], folders[at].path().display());
+        let mut text = text
+            .replace("-node=pg1", &format!("-node={name}"))
+            .replace("name: pg1", &format!("name: {name}"))
+            .replace("127.0.0.1", host)
+            .replace("10.0.0.0/24", "127.0.0.0/8")
+            .replace("/var/lib", &directory.to_string())
+            .replace("/usr/lib/postgresql/17/bin", programs.postgresql.to_str().unwrap())
+            .replace(":5432", &format!(":{}", 15432 + at));
+        for (number, seed) in (1..).zip(&hosts) {
+            text = text.replace(&format!("-retry-join=10.0.0.{number}"), &format!("-retry-join={seed}"));
+        }
+        text.replace("10.0.0.1", host)
+    };
+    let _agents = [0, 1, 2].map(|at| {
+        let line = adapt(block(PAGE, "sh", "thane agent"), at);
+        let mut agent = program();
+        agent.args(line.split_whitespace().skip(1).filter(|word| *word != "\\"));
+        agent.args([format!("-rpc-addr={}:7373", hosts[at]), format!("-dns-addr={}:8600", hosts[at])]);
+        Reaped(agent.stdout(Stdio::null()).spawn().unwrap())
+    });
+    wait_for("a Raft leader", || match get(&format!("{}:8500", hosts[2]), "", "/v1/kv/none") {
+        Some((404, _)) => Ok(()),
+        response => Err(format!("{response:?}")),
+    });
+    let _machines = [0, 1, 2].map(|at| {
+        let file = folders[at].write("patroni.yml", &adapt(block(PAGE, "yaml", "scope: demo"), at));
+        let data = folders[at].path().join("postgresql/demo");
+        Machine {
+            name: names[at],
+            data,
+            programs: &programs,
+            patroni: programs.start_patroni(Path::new(&file)),
+        }
+    });
+    let primary = wait_for("a leader", || leader(&hosts));
+    wait_for_all_roles(&hosts);
+    let primary = names.iter().position(|name| *name == primary).unwrap();
+    wait_for_address(&format!("{}:8600", hosts[0]), "primary.demo.service.consul", &hosts[primary]);
+    assert!(programs.patronictl(&folders[0].path().join("patroni.yml"), "list").contains("Leader"));
 }

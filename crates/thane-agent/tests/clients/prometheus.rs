@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::installed;
-use crate::served::{Agent, Folder, Site, get};
+use crate::served::{Agent, Folder, PAGE, Site, block, get};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, wait_for};
 
@@ -78,13 +78,62 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
             })
         })
         .collect();
+    wait_for_targets(&address, &wanted);
+}
+
+/// Waits until Prometheus has exactly these jobs and instances.
+fn wait_for_targets(address: &str, wanted: &BTreeSet<(String, String)>) {
     wait_for("all targets", || {
-        let (_, answer) = get(&address, "", "/api/v1/targets?state=active").unwrap_or_default();
+        let (_, answer) = get(address, "", "/api/v1/targets?state=active").unwrap_or_default();
         let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
         let targets = answer["data"]["activeTargets"].as_array().cloned().unwrap_or_default();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let found: BTreeSet<_> =
-            targets.iter().map(|it| (text(&it["scrapePool"]), text(&it["labels"]["instance"]))).collect();
-        if found == wanted { Ok(()) } else { Err(format!("{found:?}")) }
+        let found: BTreeSet<_> = targets
+            .iter()
+            .map(|target| (text(&target["scrapePool"]), text(&target["labels"]["instance"])))
+            .collect();
+        if found == *wanted { Ok(()) } else { Err(format!("{found:?}")) }
     });
+}
+
+/// Starts Prometheus with this configuration, and returns its address.
+fn start(programs: &Path, last: u8, configuration: &str) -> (String, Reaped, Folder) {
+    let (folder, address) = (Folder::new(&format!("prometheus-{last}")), format!("{}:9090", own_host(last)));
+    folder.write("prometheus.yml", configuration);
+    let mut prometheus = Command::new(programs.join("bin/prometheus"));
+    prometheus.args(["--log.level=error", &format!("--web.listen-address={address}")]);
+    (address, Reaped(prometheus.current_dir(folder.path()).spawn().unwrap()), folder)
+}
+
+#[test]
+#[ignore = "`cargo xtask clients --all` runs it"]
+fn prometheus_works_with_the_configurations_of_the_manual() {
+    let Some(programs) = installed("prometheus") else { return };
+    let agent = Agent::start(181, &["-node=a"]);
+    let site = Site::start(182, "one");
+    agent.register_web("web-1", &site);
+    let by_consul = block(PAGE, "yaml", "consul_sd_configs").replace("127.0.0.1:8500", &agent.http());
+    let reference = include_str!("../../../../docs/reference/consul-api.md");
+    let by_http = block(reference, "yaml", "http_sd_configs").replace("localhost:8500", &agent.http());
+    let discovering = [start(&programs, 183, &by_consul), start(&programs, 184, &by_http)];
+
+    let hosts = [185, 186, 187];
+    let _agents = hosts.map(|last| Agent::start(last, &[&format!("-metrics-addr={}:9373", own_host(last))]));
+    let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging");
+    let monitoring = include_str!("../../../../docs/operations/monitoring.md");
+    let mut configuration = block(monitoring, "yaml", "rule_files").replace("/usr/share/thane", rules);
+    for (number, last) in (1..).zip(hosts) {
+        configuration =
+            configuration.replace(&format!("\"10.0.0.{number}:"), &format!("\"{}:", own_host(last)));
+    }
+    let (address, _prometheus, _folder) = start(&programs, 188, &configuration);
+
+    for (address, ..) in &discovering {
+        wait_for_targets(address, &[("services".to_owned(), site.address())].into());
+    }
+    wait_for_targets(
+        &address,
+        &hosts.map(|last| ("thane".to_owned(), format!("{}:9373", own_host(last)))).into(),
+    );
+    assert!(get(&address, "", "/api/v1/rules").unwrap().1.contains("ThaneNoQuorum"));
 }

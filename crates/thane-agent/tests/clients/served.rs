@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -11,11 +11,17 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 pub(crate) use crate::support::get;
-use crate::support::manual::own_host;
+use crate::support::manual::{blocks, own_host};
 use crate::support::{Reaped, program, thane, wait_for};
 
 /// The page whose examples the clients are started with.
 pub(crate) const PAGE: &str = include_str!("../../../../docs/how-to/load-balancers.md");
+
+/// Returns the code block of a page that contains this text.
+pub(crate) fn block(page: &str, language: &str, text: &str) -> String {
+    let found = blocks(page, language).into_iter().find(|block| block.contains(text));
+    found.unwrap_or_else(|| panic!("no {language} block contains {text:?}"))
+}
 
 /// A folder that is removed with the test.
 #[derive(Debug)]
@@ -106,7 +112,7 @@ impl Agent {
         let check = format!("-check-http=http://{}/", site.address());
         let id_flag = format!("-id={id}");
         let tag = "-tag=traefik.enable=true";
-        let register = ["services", "register", "-name=web", "-check-interval=1s"];
+        let register = ["services", "register", "-name=web", "-check-interval=1s", "-tag=metrics"];
         let answer = thane(&[&register[..], &[&id_flag, &address, &port, &check, tag]].concat(), &self.env());
         assert_eq!(answer.exit_code, Some(0), "{answer:?}");
         wait_for("a healthy service", || {
@@ -192,6 +198,30 @@ pub(crate) fn wait_for_answers(balancer: &str, wanted: &[(u16, &str)]) {
             Ok(())
         } else {
             Err(format!("{answers:?}"))
+        }
+    });
+}
+
+/// Queries a DNS server until it resolves a name to this IPv4 address.
+pub(crate) fn wait_for_address(server: &str, name: &str, address: &str) {
+    // The header asks one question with recursion, and the question ends with type A and class IN.
+    let mut query = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in name.split('.') {
+        query.push(label.len() as u8);
+        query.extend(label.bytes());
+    }
+    query.extend([0, 0, 1, 0, 1]);
+    let record = [&[0, 4][..], &address.parse::<Ipv4Addr>().unwrap().octets()].concat();
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+    wait_for(name, || {
+        let mut response = [0; 512];
+        let size = socket.send_to(&query, server).and_then(|_| socket.recv(&mut response));
+        let response = &response[..size.map_err(|error| error.to_string())?];
+        if response.windows(record.len()).any(|bytes| bytes == record) {
+            Ok(())
+        } else {
+            Err(format!("{response:?}"))
         }
     });
 }
