@@ -116,9 +116,7 @@ fn assignment(index: &Index, cluster_name: String) -> Assignment {
     let mut localities: BTreeMap<Locality, Vec<LbEndpoint>> = BTreeMap::new();
     for instance in usable {
         if let Some(address) = address(instance).filter(|address| addresses.insert(*address)) {
-            let tag = |name: &str| instance.node.meta.get(name).cloned().unwrap_or_default();
-            let locality = Locality { region: tag(REGION), zone: tag(ZONE) };
-            localities.entry(locality).or_default().push(endpoint(instance, address));
+            localities.entry(locality(instance)).or_default().push(endpoint(instance, address));
         }
     }
     let endpoints = localities.into_iter();
@@ -130,6 +128,14 @@ fn assignment(index: &Index, cluster_name: String) -> Assignment {
 fn address(instance: &Instance) -> Option<SocketAddress> {
     let port_value = u16::try_from(instance.service.port).ok().filter(|port| *port > 0)?;
     Some(SocketAddress { address: instance.address().parse().ok()?, port_value })
+}
+
+/// The service's own locality, or else that of its member.
+fn locality(instance: &Instance) -> Locality {
+    let tag = |name| instance.node.meta.get(name).map_or("", String::as_str);
+    let (region, zone) =
+        instance.service.locality().map_or((tag(REGION), tag(ZONE)), |own| (own.region, own.zone));
+    Locality { region: region.to_owned(), zone: zone.to_owned() }
 }
 
 fn endpoint(instance: &Instance, socket_address: SocketAddress) -> LbEndpoint {

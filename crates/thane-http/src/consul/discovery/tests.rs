@@ -1,5 +1,5 @@
 use serde_json::{Value, json};
-use thane::services::{Check, Health, Service, Weights};
+use thane::services::{Check, Health, Locality, Service, Weights};
 
 use crate::testing::Agent;
 
@@ -95,8 +95,12 @@ async fn envoy_gets_weights_health_and_zones() {
     );
     let same = ask(&json!({"resourceNames": ["web", "none"]})).await.json();
     assert_eq!(same["version_info"], answer["version_info"]);
-    agent.register(service("w1", "", Health::Critical)).await;
-    assert_ne!(ask(&request).await.json()["version_info"], answer["version_info"]);
+    let mut moved = service("w1", "", Health::Passing);
+    moved.set_locality(Locality { region: "eu", zone: "eu-1" });
+    agent.register(moved).await;
+    let changed = ask(&request).await.json();
+    assert_ne!(changed["version_info"], answer["version_info"]);
+    assert_eq!(changed["resources"][0]["endpoints"][1]["locality"], json!({"region": "eu", "zone": "eu-1"}));
     assert_eq!(
         ask(&json!({"type_url": "type.googleapis.com/envoy.config.cluster.v3.Cluster"})).await.status,
         400
