@@ -79,6 +79,7 @@ fn members_that_join_together_never_serve_a_partial_copy() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_copy_is_not_complete_while_summaries_are_outstanding() {
     // The summaries of these owners do not fit into one reply.
     const EACH: usize = 12_000;
