@@ -270,10 +270,12 @@ impl Log {
     }
 }
 
-/// Names, tags and errors come from others, so anything that would start a new line, move the cursor or hide text is escaped.
+/// Names, tags and errors come from others, so anything that would forge an entry, move the cursor or hide text is escaped.
 fn format_line(now: &jiff::Zoned, level: LogLevel, component: &str, text: &str) -> String {
     let time = now.strftime("%Y/%m/%d %H:%M:%S");
-    let text = one_line(text.trim_end_matches('\n'));
+    let text = text.trim_end_matches('\n');
+    // Serf's agent logs join errors and the output of handlers on several lines, and that format is kept.
+    let text = if component == "agent" { text.into() } else { one_line(text) };
     let mut line = format!("{time} [{level}] {component}: {}", for_terminal(&text));
     if line.len() > LINE_BYTES_MAX {
         let whole = (0..=LINE_BYTES_MAX).rev().find(|end| line.is_char_boundary(*end));

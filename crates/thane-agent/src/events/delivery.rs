@@ -9,6 +9,7 @@ use tracing::{debug, info, warn};
 
 use super::event::{self, AgentEvent};
 use super::hub::{Hub, News, Timing};
+use crate::format::one_line;
 
 /// The delays of coalescing. (Serf: `config.go` of its agent and `agent.go`, Create.)
 const HELD: CoalesceConfig = CoalesceConfig { members: Some(Periods::AGENT), user: Some(Periods::AGENT) };
@@ -123,9 +124,9 @@ impl Delivery {
             let ours = matches!(&event, CoalescedEvent::Pass(event) if is_ours(event));
             let Some(event) = AgentEvent::from_coalesced(event, &self.own_name) else { continue };
             if ours {
-                debug!(target: "agent", "Received event: {}", event.describe());
+                debug!(target: "agent", "Received event: {}", one_line(&event.describe()));
             } else {
-                info!(target: "agent", "Received event: {}", event.describe());
+                info!(target: "agent", "Received event: {}", one_line(&event.describe()));
             }
             self.hub.tell(&News::new(event), Timing::Coalesced);
         }
