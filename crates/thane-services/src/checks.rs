@@ -1,6 +1,6 @@
-//! Health checks: when they run, what they do, and what follows from their results.
+//! Health checks: their schedule, their probes and their states.
 //!
-//! [`schedule`] and [`state`] decide, without IO and with the time as an argument. [`driver`] does what they ask for.
+//! [`schedule`] and [`state`] make the decisions, without IO and with the time as an argument. [`driver`] carries them out.
 
 pub mod children;
 pub(crate) mod driver;

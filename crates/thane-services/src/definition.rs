@@ -1,4 +1,4 @@
-//! Services and checks as people define them: in files, and in requests.
+//! Definitions of services and checks, from files and from requests.
 //!
 //! Both have the same keys, from one table for a service and one for a check. Only their spelling differs.
 
@@ -45,31 +45,31 @@ pub struct CheckDefinition {
     /// The state until the first result, as text so that later versions may add some.
     #[serde(with = "health")]
     pub initial: Health,
-    /// What is done.
+    /// The probe that determines its state.
     pub probe: Probe,
     /// The time between two probes, at least a second. It means nothing to checks that probe nothing.
     pub interval: Duration,
     /// The time that a probe may take.
     pub timeout: Duration,
-    /// After the first result, so many good ones in a row make it pass; at least 1.
+    /// The number of consecutive successes before it passes again; at least 1.
     pub success_before_passing: u32,
-    /// After the first result, so many bad ones in a row make it critical; at least 1.
+    /// The number of consecutive failures before it becomes critical; at least 1.
     pub failures_before_critical: u32,
-    /// If it is critical for so long, its service is removed.
+    /// Its service is deregistered once it has been critical for this long.
     pub deregister_after: Option<Duration>,
 }
 
-/// What a check does.
+/// The way a check determines its state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Probe {
-    /// Run a program: its exit code is the result.
+    /// Run a command. Its exit status is the result.
     Script {
-        /// The program and its arguments.
+        /// The command and its arguments.
         args: Vec<String>,
     },
     /// Make an HTTP request.
     Http {
-        /// Where.
+        /// The URL.
         url: String,
         /// The method; empty: GET.
         method: String,
@@ -77,26 +77,26 @@ pub enum Probe {
         header: BTreeMap<String, Vec<String>>,
         /// The body.
         body: String,
-        /// Whether any certificate will do.
+        /// Whether to accept any certificate.
         tls_skip_verify: bool,
     },
     /// Open a TCP connection, or use the [`Protocol`] that the options of the check select.
     Tcp {
-        /// Where: a host and a port.
+        /// A host and a port.
         address: String,
     },
-    /// Ask the standard health service of gRPC.
+    /// Call gRPC's standard health service.
     Grpc {
         /// A host and a port, and the name of a service after a slash.
         target: String,
         /// Whether to use TLS.
         use_tls: bool,
-        /// Whether any certificate will do.
+        /// Whether to accept any certificate.
         tls_skip_verify: bool,
     },
-    /// Nothing: a program reports, at least this often.
+    /// Wait for reports from an application, which must arrive at least this often.
     Ttl(Duration),
-    /// Nothing: it is as healthy as another service of this member.
+    /// Mirror the health of another service of this member.
     Alias {
         /// The ID of that service.
         service_id: String,

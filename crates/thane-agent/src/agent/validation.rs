@@ -8,7 +8,7 @@ use super::start::checked_protocol;
 use super::supervise::invalid_level;
 use crate::logging::LogLevel;
 
-/// What an agent would report about its configuration files.
+/// The messages that an agent would print about its configuration files.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     /// Messages that the agent would print before it starts.

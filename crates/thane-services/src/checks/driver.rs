@@ -1,4 +1,4 @@
-//! Runs the probes that the schedule begins, and applies what follows.
+//! Runs the probes that the schedule starts, and applies their results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use super::probe::{Outcome, Probes};
 use super::schedule::Turn;
 use crate::registry::{RegistryError, Shared};
 
-/// Services whose last state is not on the disk are written again this often.
+/// The interval between attempts to save services whose latest state is not on disk.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
-/// Without anything to do, the schedule is looked at this often.
+/// How long the driver sleeps when nothing is scheduled.
 const IDLE: Duration = Duration::from_secs(3600);
-/// What the output of a check with a TTL begins with when that has ended.
+/// The prefix of a check's output once its TTL has expired.
 const EXPIRED: &str = "TTL expired";
 
 /// The result of a probe.
@@ -61,7 +61,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             () = sleep(wait) => {}
             () = shared.rescheduled.notified() => {}
             Some(ended) = running.join_next() => {
-                // Results that have come together are one change.
+                // Results that arrive together are applied as one change.
                 let mut all: Vec<_> = ended.into_iter().collect();
                 while let Some(ended) = running.try_join_next() {
                     all.extend(ended);
@@ -106,7 +106,7 @@ impl Shared {
 
     async fn expire(self: &Arc<Self>, checks: &[String]) -> Result<(), RegistryError> {
         self.change_soon(|draft| {
-            // A report may have come meanwhile.
+            // A report may have arrived in the meantime.
             for check in checks.iter().filter(|check| draft.schedule().is_expired(check)).collect::<Vec<_>>()
             {
                 let said = draft.output(check).unwrap_or_default();

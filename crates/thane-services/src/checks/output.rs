@@ -1,8 +1,8 @@
-//! The output of a check: bounded, and text.
+//! Size limits for the output of a check.
 
 use std::collections::VecDeque;
 
-/// Bytes of an output that are kept, as in Consul.
+/// Maximum size of an output, as in Consul.
 pub(super) const OUTPUT_BYTES_MAX: usize = 4 << 10;
 
 /// Cuts an output to the maximum size.
@@ -31,7 +31,7 @@ impl Tail {
         self.bytes.drain(..surplus);
     }
 
-    /// Says how much is missing, in Consul's words.
+    /// Returns the output. If it was cut, it starts with the same notice as in Consul.
     pub(super) fn text(&mut self) -> String {
         let kept = self.bytes.len();
         let text = String::from_utf8_lossy(self.bytes.make_contiguous());

@@ -15,15 +15,15 @@ use super::state::{CheckState, Due, NotRun};
 use crate::definition::{CheckSpec, Probe};
 use crate::registry::Defined;
 
-/// An interval is at least this long, as in Consul.
+/// Minimum interval of a check, as in Consul.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// A new check first runs within this time, so that a service is found soon after its registration, and after a restart of the agent.
 const SOON: Duration = Duration::from_secs(1);
 /// The delay before a probe that could not run is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// While there are checks with a TTL, the schedule is looked at this often, so that it notices when the process was stopped.
+/// Maximum time between two turns while there are TTL checks, so that a pause of the process is noticed.
 const PULSE: Duration = Duration::from_secs(1);
-/// A process that is this late was stopped, or had no processor.
+/// A turn that is this late means that the process was paused or starved of CPU time.
 const LATE: Duration = Duration::from_secs(1);
 
 /// All checks of this member that have a definition.
@@ -44,11 +44,11 @@ pub(crate) struct Schedule {
 struct Scheduled {
     spec: Arc<CheckSpec>,
     state: CheckState,
-    /// Tells results of an earlier definition apart.
+    /// Distinguishes results that belong to an earlier definition.
     generation: u64,
     /// When the next probe begins.
     probe_at: Option<Time>,
-    /// When the second probe begins: at a random moment, which sets all later ones apart from those of other checks.
+    /// When the second probe begins. The time is random, which spreads the probes of all checks over their interval.
     second_at: Option<Time>,
     probing: Option<AbortHandle>,
     /// Its place in [`Schedule::due`].
@@ -63,7 +63,7 @@ pub(super) struct Start {
     pub(super) spec: Arc<CheckSpec>,
 }
 
-/// What is due, besides the probes that begin.
+/// The events of a turn, other than the probes that it starts.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
     /// Checks with a TTL that has ended.
@@ -75,7 +75,7 @@ pub(super) struct Turn {
 }
 
 impl Schedule {
-    /// A check is there in this state. If its definition is another one, it begins anew.
+    /// Adds or updates a check. It restarts if its definition has changed.
     pub(crate) fn set(&mut self, defined: &Defined, health: Health, now: Time) {
         let definition = &defined.spec.definition;
         let Some(id) = &definition.id else { return };
@@ -104,7 +104,7 @@ impl Schedule {
         self.plan(id);
     }
 
-    /// A check is gone. Its probe ends, if one is running.
+    /// Removes a check, and cancels its running probe.
     pub(crate) fn remove(&mut self, id: &str) {
         let Some(check) = self.checks.remove(id) else { return };
         if let Some(at) = check.due_at {
@@ -116,7 +116,7 @@ impl Schedule {
         self.with_ttl -= usize::from(matches!(check.spec.definition.probe, Probe::Ttl(_)));
     }
 
-    /// A program has reported.
+    /// Records an application's report for a TTL check.
     pub(crate) fn reported(&mut self, id: &str, health: Health, now: Time) {
         let check = self.checks.get_mut(id);
         if let Some(check) = check.filter(|check| matches!(check.spec.definition.probe, Probe::Ttl(_))) {
@@ -155,7 +155,7 @@ impl Schedule {
         Some((health?, output))
     }
 
-    /// Does all that is due: begins probes with `begin`, and returns the rest.
+    /// Starts the probes that are due with `begin`, and returns the other events that are due.
     pub(super) fn turn(&mut self, now: Time, mut begin: impl FnMut(Start) -> AbortHandle) -> Turn {
         let late = self.next_turn.map_or(Duration::ZERO, |planned| now.since(planned));
         if late > LATE {
@@ -196,7 +196,7 @@ impl Schedule {
         for id in ids {
             if let Some(check) = self.checks.get_mut(&id) {
                 check.state.resumed(&check.spec.definition, stopped, now);
-                // Those that are late would all begin at once.
+                // Otherwise, all overdue probes would start together.
                 check.probe_at = check.probe_at.map(|at| if at < now { now + random_part(SOON) } else { at });
             }
             self.plan(&id);

@@ -11,7 +11,7 @@ use crate::definition::{CheckDefinition, CheckSpec, Probe};
 const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 
 /// Maximum number of consecutive probes that may fail to run without counting as failures. A brief shortage in the agent should not take
-/// every service out of rotation, but a state that nobody can confirm must not last.
+/// every service out of rotation, but an unconfirmed state must not last.
 const NOT_RUN_MAX: u32 = 2;
 
 /// An event that is caused by the passing of time.
@@ -23,7 +23,7 @@ pub(super) enum Due {
     Deregister,
 }
 
-/// What follows when a probe could not run.
+/// The consequence of a probe that could not run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NotRun {
     /// The state stays, and the probe should be retried without waiting for the interval.

@@ -1,4 +1,4 @@
-//! From a tree to fields: one table for each kind of thing, whoever writes it.
+//! Decodes a document tree into a struct, with one table of keys for both files and requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{duration, validate_address};
 use crate::document::{Entry, Format, Tree, Value, nearest};
 
-/// Most faults that are told of one document.
+/// Maximum number of faults reported for one document.
 const FAULTS_MAX: usize = 50;
 
 /// Longest part of a name or value that is shown, in characters.
@@ -15,23 +15,23 @@ const SHOWN_CHARS_MAX: usize = 60;
 /// Largest whole number of which a JSON number still has each digit.
 const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
 
-/// Who writes a definition, which decides how keys and durations are spelt.
+/// The origin of a definition, which determines how keys and durations are spelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// A file. Keys have underscores, and a duration is a text.
+    /// A file. Keys have underscores, and a duration is a string.
     File(Format),
-    /// The body of a request. Keys have capitals, and a duration may be a number, in nanoseconds.
+    /// The body of a request. Keys are in Pascal case, and a duration may be a number, in nanoseconds.
     Request,
 }
 
-/// Who may write a key as the other source does.
+/// The sources that also accept the other source's spelling of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Spelling {
-    /// Nobody.
+    /// Neither.
     Own,
     /// Requests may have underscores.
     RequestsToo,
-    /// Files may have capitals too.
+    /// Files may also use Pascal case.
     Any,
 }
 
@@ -98,7 +98,7 @@ pub(super) struct Decoder {
     /// The keys that lead to the present value.
     path: String,
     pub(super) faults: Vec<Fault>,
-    /// What is valid, but perhaps not intended.
+    /// Warnings about values that are valid, but may not be intended.
     pub(super) notes: Vec<(usize, String)>,
 }
 
@@ -173,7 +173,7 @@ impl Decoder {
         field.is_some()
     }
 
-    /// Tells of a key that is none of these.
+    /// Reports an unknown key, and suggests the closest of these names.
     fn unknown<'a>(&mut self, entry: &Entry, names: impl Iterator<Item = &'a str> + Clone) {
         let Entry { at, name, tree } = entry;
         let plain = |name: &str| name.replace(['_', '-'], "").to_lowercase();
@@ -195,7 +195,7 @@ impl Decoder {
         self.within(name, |it| it.fault(*at, problem));
     }
 
-    /// Tells that another type belongs here.
+    /// Reports a value of the wrong type.
     fn wrong(&mut self, tree: &Tree, wanted: &str) {
         let found = match &tree.value {
             Value::Null => "null",
@@ -216,7 +216,7 @@ impl Decoder {
         }
     }
 
-    /// A text that is part of names in the directory of services.
+    /// A name or an ID, which cannot contain control characters.
     pub(super) fn id(&mut self, tree: &Tree, into: &mut String) {
         self.text(tree, into);
         if into.contains(char::is_control) {

@@ -136,7 +136,7 @@ pub fn read_specs(shown_file: &str, text: &str, tree: &Tree, format: Format) -> 
     Ok(Specs { services, checks, notes })
 }
 
-/// Finds places in a file, in one pass if they are asked for in order: a file may have thousands of services.
+/// Finds places in a file, in one pass if they are requested in order: a file may have thousands of services.
 struct Places<'a> {
     file: &'a str,
     text: &'a str,
@@ -219,9 +219,9 @@ impl Specs {
     }
 }
 
-/// Looks for problems in a definition file, or in those of a folder, without an agent.
+/// Finds the problems in a definition file, or in all definition files of a directory.
 ///
-/// In a folder, files that define nothing are passed over: they may have settings of the agent.
+/// In a directory, files without definitions are skipped, because they may contain agent settings.
 pub fn validate(path: &Path) -> Vec<Problem> {
     let shown_path = path.display().to_string();
     let problem = |text: String, is_error| vec![Problem { place: shown_path.clone(), text, is_error }];
@@ -237,7 +237,7 @@ pub fn validate(path: &Path) -> Vec<Problem> {
             return problem("there is no file *.json, *.hcl or *.toml in it".to_owned(), false);
         }
         Ok(files) => files,
-        Err(error) => return problem(format!("the folder cannot be read: {error}"), true),
+        Err(error) => return problem(format!("the directory cannot be read: {error}"), true),
     };
     let (mut problems, mut found) = (Vec::new(), Vec::new());
     for file in files {

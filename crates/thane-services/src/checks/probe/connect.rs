@@ -147,7 +147,7 @@ pub(super) async fn resolve(
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
     if host.eq_ignore_ascii_case("localhost") {
-        // Most checks use this name, and RFC 6761 fixes its addresses, so it does not need a resolver thread.
+        // This name is common in checks, and RFC 6761 fixes its addresses, so it does not need a resolver thread.
         let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
         return Ok(loopback.map(|ip| SocketAddr::new(ip, port)).to_vec());
     }

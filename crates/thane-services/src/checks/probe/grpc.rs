@@ -12,7 +12,7 @@ use super::{http2, tls};
 
 /// Maximum size of a response. A valid one has 7 bytes.
 const ANSWER_BYTES_MAX: usize = 1024;
-/// `ServingStatus` in the answer.
+/// `ServingStatus` in the response.
 const SERVING: u64 = 1;
 
 pub(super) async fn run(
@@ -51,17 +51,20 @@ async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Res
         body.send_data(message(service), true).map_err(words)?;
         let response = response.await.map_err(words)?;
         if !response.status().is_success() {
-            return Err(format!("the server answers {}, so it does not speak gRPC there", response.status()));
+            return Err(format!(
+                "the server responded with {}, so it is not a gRPC server",
+                response.status()
+            ));
         }
         check_status(response.headers())?;
         let mut body = response.into_body();
         let mut answer = BytesMut::new();
         while let Some(bytes) = body.data().await {
             let bytes = bytes.map_err(words)?;
-            // The window for further bytes grows only by those that were released.
+            // The server may only send more once this capacity is released.
             body.flow_control().release_capacity(bytes.len()).map_err(words)?;
             if answer.len() + bytes.len() > ANSWER_BYTES_MAX {
-                return Err("the answer is too long for a health service".to_owned());
+                return Err("the response is too long for a health service".to_owned());
             }
             answer.extend_from_slice(&bytes);
         }
@@ -73,13 +76,13 @@ async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Res
             Some(0) => Err("the service says UNKNOWN".to_owned()),
             Some(2) => Err("the service says NOT_SERVING".to_owned()),
             Some(3) => Err("the service says SERVICE_UNKNOWN".to_owned()),
-            _ => Err("the answer is malformed".to_owned()),
+            _ => Err("the response is malformed".to_owned()),
         }
     };
     http2::drive(connection, talk).await
 }
 
-/// Errors of gRPC are in a header or a trailer.
+/// gRPC reports errors in a header or a trailer.
 fn check_status(headers: &HeaderMap) -> Result<(), String> {
     let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     match text("grpc-status") {

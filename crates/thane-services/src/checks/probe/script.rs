@@ -15,18 +15,18 @@ use super::connect::Problem;
 use crate::checks::children;
 use crate::checks::output::Tail;
 
-/// After the end of a script, its output may stay open this long. What it has written is here at once: only a process that it has left
-/// behind keeps the output open.
+/// Maximum time to wait for the output to close after a script has exited. Only a background process that the script started can keep it
+/// open.
 const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 
-/// The processes of a script, which are killed together unless it ends by itself.
+/// The processes of a script, which are all killed unless the script exits in time.
 #[derive(Debug)]
 struct Group(Option<Pid>);
 
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(id) = self.0 {
-            // It may be over already.
+            // The group may already be gone.
             _ = kill_process_group(id, Signal::KILL);
         }
     }
@@ -34,7 +34,7 @@ impl Drop for Group {
 
 pub(super) async fn run(args: &[String], limit: Duration) -> Result<(Health, String), Problem> {
     let Some((program, args)) = args.split_first() else {
-        return Err(Problem::Service("the check has no program to run".to_owned()));
+        return Err(Problem::Service("the check has no command to run".to_owned()));
     };
     let mut tail = Tail::default();
     let mut command = Command::new(program);
@@ -76,7 +76,7 @@ async fn execute(command: &mut Command, tail: &mut Tail) -> io::Result<ExitStatu
             status
         }
     };
-    // What it has left behind on purpose goes on.
+    // Background processes that it started on purpose keep running.
     group.0 = None;
     status
 }
