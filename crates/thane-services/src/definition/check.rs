@@ -80,14 +80,14 @@ const FIELDS: &[Field<Draft>] = &[
         from.bool(tree, &mut check.disable_redirects);
     })),
     either(field("tls_server_name", "TLSServerName", |check, tree, from| {
-        from.id(tree, &mut check.tls_server_name)
+        from.id(tree, &mut check.tls_server_name);
     })),
     either(field("tls_skip_verify", "TLSSkipVerify", |check, tree, from| {
         from.bool(tree, &mut check.tls_skip_verify);
     })),
     field("tcp", "TCP", |check, tree, from| from.text(tree, &mut check.tcp)),
     underscored(field("tcp_use_tls", "TCPUseTLS", |check, tree, from| {
-        from.bool(tree, &mut check.tcp_use_tls)
+        from.bool(tree, &mut check.tcp_use_tls);
     })),
     field("udp", "UDP", |check, tree, from| from.text(tree, &mut check.udp)),
     field("h2ping", "H2PING", |check, tree, from| from.text(tree, &mut check.h2ping)),
@@ -96,7 +96,7 @@ const FIELDS: &[Field<Draft>] = &[
     })),
     field("grpc", "GRPC", |check, tree, from| from.text(tree, &mut check.grpc)),
     underscored(field("grpc_use_tls", "GRPCUseTLS", |check, tree, from| {
-        from.bool(tree, &mut check.grpc_use_tls)
+        from.bool(tree, &mut check.grpc_use_tls);
     })),
     field("ttl", "TTL", |check, tree, from| from.duration(tree, &mut check.ttl)),
     field("alias_service", "AliasService", |check, tree, from| from.id(tree, &mut check.alias_service)),

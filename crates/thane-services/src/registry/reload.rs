@@ -66,7 +66,8 @@ impl Registry {
         }
         let (mut records, mut bytes) = (0, 0);
         for (id, entry) in &draft.entries {
-            let size = write(id, entry.as_ref()).and_then(|write| record_size(Outputs::Omitted.apply(write)));
+            let size =
+                write(id, entry.as_ref()).and_then(|write| record_size(&Outputs::Omitted.apply(write)));
             report(places.get(&id.service).unwrap_or(&last_place), size.map(|size| bytes += size));
             records += 1;
         }
@@ -77,7 +78,7 @@ impl Registry {
 }
 
 /// The size of a record, if the node would accept it.
-fn record_size(write: Write) -> Result<usize, RegistryError> {
+fn record_size(write: &Write) -> Result<usize, RegistryError> {
     // The name of a record has two separators.
     within("the length of the service ID", write.id.service.len(), ID_BYTES_MAX - 2)?;
     let size = write.record.as_ref().map_or(0, Record::encoded_len);

@@ -246,7 +246,7 @@ impl Record {
                 (Part::Output(text), None) => record = Some(Self::Output(text)),
                 (Part::Check(check), Some(Self::Service(service))) => service.checks.push(check),
                 (Part::Placement(entries), Some(Self::Service(service))) => {
-                    service.tagged_addresses.extend(entries)
+                    service.tagged_addresses.extend(entries);
                 }
                 (Part::Check(check), Some(Self::Node(node))) => node.checks.push(check),
                 _ => return Err(DecodeError::Malformed("a record has parts that do not belong together")),
