@@ -16,7 +16,7 @@ const ATTEMPTS_IN_PLACE: u32 = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Slots<T> {
-    slots: [RwLock<T>; 2],
+    copies: [RwLock<T>; 2],
     current: AtomicUsize,
     writing: Mutex<()>,
 }
@@ -30,13 +30,13 @@ pub(super) struct Writer<'a, T> {
 
 impl<T: Clone + Default> Slots<T> {
     pub(super) fn new(value: T) -> Self {
-        Self { slots: [RwLock::new(value), RwLock::default()], ..Self::default() }
+        Self { copies: [RwLock::new(value), RwLock::default()], ..Self::default() }
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, T> {
         loop {
             let slot = self.current.load(Ordering::Acquire);
-            let value = self.slots[slot].read().unwrap_or_else(PoisonError::into_inner);
+            let value = self.copies[slot].read().unwrap_or_else(PoisonError::into_inner);
             if self.current.load(Ordering::Acquire) == slot {
                 return value;
             }
@@ -48,7 +48,7 @@ impl<T: Clone + Default> Slots<T> {
     }
 
     fn try_write(&self, slot: usize) -> Option<RwLockWriteGuard<'_, T>> {
-        match self.slots[slot].try_write() {
+        match self.copies[slot].try_write() {
             Ok(value) => Some(value),
             Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
             Err(TryLockError::WouldBlock) => None,
@@ -97,7 +97,7 @@ mod tests {
         }
         slots.writer().change(|values| values.push(6));
         assert_eq!(*slots.read(), [1, 2, 3, 4, 5, 6]);
-        let copies = slots.slots.iter().filter(|slot| !slot.read().unwrap().is_empty());
+        let copies = slots.copies.iter().filter(|slot| !slot.read().unwrap().is_empty());
         assert_eq!(copies.count(), 1, "the outdated copy is freed");
     }
 
