@@ -59,8 +59,8 @@ impl Node {
             Input::Keys { command, relay_factor } => {
                 return Answer::Op(self.keys(now, &command, relay_factor));
             }
-            // The shared store has no input of its own, and `Layer::command` would lose the kinds of its errors.
-            Input::Layer { layer: layer @ kv::SHARED_NUMBER, command } => {
+            // These stores have no dedicated input, and `Layer::command` would lose the kinds of their errors.
+            Input::Layer { layer: layer @ (kv::SHARED_NUMBER | kv::SYSTEM_NUMBER), command } => {
                 let answer =
                     self.ask_layer(now, layer, |it, cx| execute_bytes::<KvCommand>(it, cx, &command));
                 return Answer::Layer(answer);

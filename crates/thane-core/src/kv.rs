@@ -46,6 +46,7 @@ use self::identity::Identity;
 pub(crate) use self::messages::Digests;
 use self::replica::Replica;
 pub use self::shared::DIRECTORY_PREFIX;
+use self::shared::Scope;
 use self::version_vector::VersionVector;
 pub use self::view::{Update, View, Watch};
 pub use self::write::{Dot, Kind};
@@ -60,6 +61,8 @@ use crate::replication::{PeerState, handle_expect_join};
 pub const NUMBER: u8 = 18;
 /// The number of the [shared store](Kv::shared).
 pub const SHARED_NUMBER: u8 = 20;
+/// The number of the [system store](Kv::system).
+pub const SYSTEM_NUMBER: u8 = 22;
 
 /// Timers of this layer.
 mod timer {
@@ -88,6 +91,14 @@ pub struct Kv {
 }
 
 impl Kv {
+    /// The system store: a separate instance for the records that Thane itself keeps for the whole cluster, such as
+    /// external services. A node runs it if its [capabilities](crate::Config::abilities) include this layer.
+    pub fn system() -> Self {
+        let mut kv = Self::default();
+        kv.replica.scope = Scope::System;
+        kv
+    }
+
     /// A view of the store that any thread can read.
     pub fn view(&self) -> View {
         self.view.clone()
@@ -154,7 +165,7 @@ impl Kv {
         self.replica.forget_oldest_writers(cx);
         self.replica.keep(cx, contents);
         self.replica.review_comparisons(cx);
-        self.view.freshness.set(self.replica.judge.verdict());
+        self.view.publish(contents, self.replica.judge.verdict());
         result
     }
 }
@@ -203,12 +214,12 @@ impl Layer for Kv {
             self.replica.members_joined(cx);
         }
         self.replica.judge.member_changed(cx, self.replica.judged(), event);
-        self.view.freshness.set(self.replica.judge.verdict());
+        self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
     }
 
     fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
         self.replica.judge.review(cx, self.replica.judged());
-        self.view.freshness.set(self.replica.judge.verdict());
+        self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
     }
 
     fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {

@@ -412,6 +412,12 @@ impl Node {
         known.into_iter().map(Entry::view)
     }
 
+    /// All known members in any status, in no particular order, each with the capabilities that it has announced.
+    pub fn member_capabilities(&self) -> impl Iterator<Item = (Member, crate::Capabilities)> + '_ {
+        let known = self.cx.table.iter().map(|(_, entry)| entry).filter(|entry| entry.status.is_some());
+        known.map(|entry| (entry.view(), entry.abilities))
+    }
+
     /// The member of this name.
     pub fn member(&self, name: &str) -> Option<Member> {
         let entry = &self.cx.table[self.cx.table.find(name)?];

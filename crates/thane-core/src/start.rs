@@ -46,12 +46,14 @@ fn complete(
     config: &mut Config,
 ) -> Result<Vec<Box<dyn Layer>>, Vec<ConfigError>> {
     let mut taken = Capabilities::NONE;
+    let system_store = Capabilities::layer(kv::SYSTEM_NUMBER);
     for layer in &layers {
         let number = layer.number();
         // A driver that reads the store or the directory of services passes them in.
         let is_known = APPLICATIONS.contains(&number)
             || number == kv::NUMBER && config.kv
             || number == kv::SHARED_NUMBER && config.cell.is_some()
+            || number == kv::SYSTEM_NUMBER && config.abilities.has(system_store)
             || number == services::NUMBER && config.services;
         if !is_known || taken.has(Capabilities::layer(number)) {
             let rule = "must be from 32 to 63 and differ from those of the others";
@@ -72,6 +74,10 @@ fn complete(
     if config.services && !taken.has(Capabilities::layer(services::NUMBER)) {
         layers.push(Box::new(Services::default()));
         taken = taken | Capabilities::layer(services::NUMBER);
+    }
+    // `config.services` does not imply it, because recordings of nodes without it must replay unchanged.
+    if config.abilities.has(system_store) && !taken.has(system_store) {
+        layers.push(Box::new(Kv::system()));
     }
     if let Some(cell) = &config.cell {
         if !taken.has(Capabilities::layer(kv::SHARED_NUMBER)) {

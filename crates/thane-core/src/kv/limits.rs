@@ -41,3 +41,10 @@ pub const SHARED_KEYS_MAX: usize = 1 << 16;
 pub const SHARED_BYTES_MAX: u64 = 16 << 20;
 /// As [`VALUE_BYTES_MAX`], for the store that cells share.
 pub const SHARED_VALUE_BYTES_MAX: usize = 64 << 10;
+
+/// Like [`KEYS_MAX`], but for the system store.
+pub const SYSTEM_KEYS_MAX: usize = 1 << 18;
+/// Like [`BYTES_MAX`], but for the system store.
+pub const SYSTEM_BYTES_MAX: u64 = 128 << 20;
+/// Like [`VALUE_BYTES_MAX`], but for the system store.
+pub const SYSTEM_VALUE_BYTES_MAX: usize = 256 << 10;

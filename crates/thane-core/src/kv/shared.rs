@@ -13,10 +13,11 @@ use bytes::Bytes;
 use super::command::Action;
 use super::limits::{BYTES_MAX, KEYS_MAX, VALUE_BYTES_MAX};
 use super::limits::{SHARED_BYTES_MAX, SHARED_KEYS_MAX, SHARED_VALUE_BYTES_MAX};
+use super::limits::{SYSTEM_BYTES_MAX, SYSTEM_KEYS_MAX, SYSTEM_VALUE_BYTES_MAX};
 use super::messages::{Change, Digests};
 use super::replica::Replica;
 use super::write::{Dot, Write};
-use super::{Kv, NUMBER, SHARED_NUMBER};
+use super::{Kv, NUMBER, SHARED_NUMBER, SYSTEM_NUMBER};
 use crate::layer::LayerContext;
 use crate::output::StreamId;
 use crate::replication::PeerState;
@@ -32,9 +33,11 @@ pub(super) enum Scope {
     #[default]
     Cluster,
     Fleet,
+    /// The members of one cluster, for Thane's own records.
+    System,
 }
 
-/// The differences between the two stores.
+/// The differences between the stores.
 #[derive(Debug)]
 pub(super) struct Terms {
     pub(super) layer: u8,
@@ -60,6 +63,13 @@ impl Scope {
                 keys_max: SHARED_KEYS_MAX,
                 bytes_max: SHARED_BYTES_MAX,
                 value_bytes_max: SHARED_VALUE_BYTES_MAX,
+            },
+            Self::System => Terms {
+                layer: SYSTEM_NUMBER,
+                name: "the system store",
+                keys_max: SYSTEM_KEYS_MAX,
+                bytes_max: SYSTEM_BYTES_MAX,
+                value_bytes_max: SYSTEM_VALUE_BYTES_MAX,
             },
         }
     }

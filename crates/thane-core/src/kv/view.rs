@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use super::entry::Entry;
 use super::limits::WATCHES_MAX;
 use super::watches::{Changed, Wanted};
 use crate::freshness::Freshness;
-use crate::replication::Published;
+use crate::replication::{Published, Verdict};
 use crate::time::Time;
 
 /// Entries that are read under one lock.
@@ -23,7 +24,8 @@ const AT_ONCE: usize = 256;
 #[derive(Debug, Clone, Default)]
 pub struct View {
     contents: Arc<RwLock<Contents>>,
-    pub(super) freshness: Published,
+    freshness: Published,
+    loads: Arc<AtomicU64>,
 }
 
 impl View {
@@ -38,6 +40,20 @@ impl View {
     /// Returns whether this replica is loading, current or stale. `now` is on the node's clock.
     pub fn freshness(&self, now: Time) -> Freshness {
         self.freshness.at(now)
+    }
+
+    /// Returns how often this replica has finished loading. Every [`Watch`] is woken when the number increases, so a
+    /// reader with its own copy can tell when that copy is complete.
+    pub fn loads(&self) -> u64 {
+        self.loads.load(Ordering::Acquire)
+    }
+
+    pub(super) fn publish(&self, contents: &mut Contents, verdict: Verdict) {
+        if verdict != Verdict::Loading && !self.freshness(Time::ZERO).is_loaded() {
+            self.loads.fetch_add(1, Ordering::Release);
+            contents.watches.wake_all();
+        }
+        self.freshness.set(verdict);
     }
 
     /// The value of a key.

@@ -105,6 +105,10 @@ impl Watches {
 
     pub(crate) fn end(&mut self) {
         self.are_over = true;
+        self.wake_all();
+    }
+
+    pub(crate) fn wake_all(&mut self) {
         for waker in self.all.values_mut().filter_map(|waiting| waiting.waker.take()) {
             waker.wake();
         }
