@@ -7,6 +7,7 @@ use std::fs;
 use bytes::Bytes;
 use thane::Node;
 use thane::kv::{Entry, Value};
+use thane::services::external::Part;
 use thane::services::{Check, Health, Record, RecordId, Service, Write};
 use thane::storage::{Change, Changes, Storage as _};
 use thane::topics::{Cursor, Delivery, MemberKey, Messages, PublicKey, StartAt};
@@ -34,6 +35,11 @@ const JOURNAL_BYTES: usize = 4096 + (4 << 20);
 /// The same of `thane agent -cell=eu -fleet=prod` when it first had cells, with one shared key.
 const FIRST_CELLS: [&[u8]; 2] =
     [include_bytes!("data/first-cells.redb"), include_bytes!("data/first-cells.journal")];
+
+/// Written by a release in which external services were records of the agent that had accepted them. It has the node `hosted` with the
+/// services `db-1` and `mail`, and the agent's own service `web`.
+const OWN_EXTERNAL: [&[u8]; 2] =
+    [include_bytes!("data/own-external.redb"), include_bytes!("data/own-external.journal")];
 
 /// The rows of [`first_services`] when there first were some.
 const FIRST_SERVICES: &[(&[u8], &[u8])] = &[
@@ -245,4 +251,31 @@ async fn the_first_shared_store_opens_for_its_own_fleet_alone() {
         }
         fs::remove_dir_all(&folder).unwrap();
     }
+}
+
+#[tokio::test]
+async fn external_services_of_an_earlier_release_are_imported_once() {
+    let folder = std::env::temp_dir().join(format!("thane-own-external-{}", std::process::id()));
+    let mut journal = OWN_EXTERNAL[1].to_vec();
+    journal.resize(JOURNAL_BYTES, 0);
+    fs::create_dir_all(&folder).unwrap();
+    fs::write(folder.join("thane.redb"), OWN_EXTERNAL[0]).unwrap();
+    fs::write(folder.join("thane.journal"), journal).unwrap();
+    for expected in [&["web", "db-1", "mail"][..], &["web", "db-1"]] {
+        let builder = Node::builder().name("first").bind("127.0.0.1:0").services(true);
+        let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
+        let services = node.services();
+        services.external().import().await.unwrap();
+        {
+            let index = services.catalog().read();
+            assert_eq!(index.instances().map(|found| &*found.service.id).collect::<Vec<_>>(), expected);
+            let db = index.service("db").next().unwrap();
+            assert!(db.node.is_external() && db.node.meta["rack"] == "r1" && db.node.checks[0].id == "ping");
+            assert_eq!((db.address(), db.service.port, db.health()), ("192.0.2.7", 5432, Health::Warning));
+            assert_eq!(db.service.checks[0].output, "slow,".repeat(60));
+        }
+        services.external().deregister("hosted", &Part::Service("mail".to_owned())).await.unwrap();
+        node.shutdown().await;
+    }
+    fs::remove_dir_all(&folder).unwrap();
 }

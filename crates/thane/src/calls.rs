@@ -43,6 +43,11 @@ use crate::node::{Inner, Node};
 /// Calls that wait for a service. Whoever calls then is told that it is busy.
 pub const QUEUE_MAX: usize = 256;
 
+/// The service for changes to the catalog that one agent forwards to another.
+pub const CATALOG_SERVICE: u8 = 9;
+/// The number that earlier releases use instead of [`CATALOG_SERVICE`]. It belongs to the last Raft group.
+pub const FORMER_CATALOG_SERVICE: u8 = 8;
+
 /// Bytes that are told of what another member gives as its reason.
 const REASON_BYTES_MAX: usize = 512;
 
@@ -193,7 +198,7 @@ impl Desk {
     }
 
     fn ask_service(&self, service: u8, call: Call) {
-        let service: Option<mpsc::Sender<Call>> = self.state().services.get(&service).cloned();
+        let service = self.state().services.get(&addressee(service, &call.body)).cloned();
         let refused: Result<(), (Status, Call)> = match service {
             None => Err((Status::NoService, call)),
             Some(service) => service.try_send(call).map_err(|refused| match refused {
@@ -204,6 +209,15 @@ impl Desk {
         if let Err((status, mut call)) = refused {
             call.end(status, Bytes::new());
         }
+    }
+}
+
+/// The service that a call is meant for. A catalog change is an action byte followed by a JSON object. No Raft request starts that way:
+/// those with the same first byte continue with a msgpack string or array.
+fn addressee(service: u8, body: &[u8]) -> u8 {
+    match (service, body) {
+        (FORMER_CATALOG_SERVICE, [1 | 2, b'{' | b' ' | b'\t' | b'\r' | b'\n', ..]) => CATALOG_SERVICE,
+        _ => service,
     }
 }
 
@@ -319,5 +333,30 @@ impl Desk {
         let id: u64 = state.next;
         state.waiting.insert(id, reply);
         Waits { desk: self, id }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topics::Sender;
+    use crate::topics::authority::{GROUPS_MAX, Question, service};
+
+    #[test]
+    fn the_last_raft_group_and_the_catalog_each_get_their_own_calls() {
+        let last_group = service(GROUPS_MAX - 1);
+        assert!(last_group == FORMER_CATALOG_SERVICE && last_group < CATALOG_SERVICE);
+        for change in [&b"\x01{\"Node\": \"db\"}"[..], b"\x02\n {}"] {
+            assert_eq!(addressee(last_group, change), CATALOG_SERVICE);
+            assert_eq!(addressee(service(0), change), service(0));
+        }
+        // The length of a name or a list could be mistaken for a character of JSON.
+        for length in 0..=128 {
+            let sender = Sender { member: "{".repeat(length).into(), life: 123 };
+            let publish = Question::Publish { sender, number: 123, is_again: false, items: Vec::new() };
+            for question in [publish, Question::Ends(vec![123; length]), Question::Status] {
+                assert_eq!(addressee(last_group, &question.encode()), last_group, "{question:?}");
+            }
+        }
     }
 }

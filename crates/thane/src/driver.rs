@@ -142,7 +142,7 @@ pub(crate) fn start(
     names: Names,
 ) -> Result<(Node, Events), StartError> {
     let start = Instant::now();
-    let Begun { mut core, view, shared, services, keep, storage } = begun;
+    let Begun { mut core, view, shared, system, services, keep, storage } = begun;
     let flush_max = core.config().tcp_timeout;
     let keeper = Keeper::start(keep)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
@@ -159,7 +159,10 @@ pub(crate) fn start(
     let (services_kept, services_durable) = watch::channel(OnDisk::default());
     let desk: Arc<Desk> = Arc::default();
     let (shared_kept, shared_durable) = watch::channel(OnDisk::default());
-    let catalog = Catalog::new(services.clone(), start);
+    let (system_kept, system_durable) = watch::channel(OnDisk::default());
+    let is_behind = Arc::clone(&storage.is_behind);
+    let store = |view: &View, kept| Store { view: view.clone(), kept, is_behind: Arc::clone(&is_behind) };
+    let catalog = Catalog::new(services.clone(), system.clone(), start);
     let node = Node::new(Inner {
         name: core.config().name.clone(),
         local_addr: sockets.addr,
@@ -178,15 +181,12 @@ pub(crate) fn start(
         resolver: names.resolver.clone(),
         turns: Turns::default(),
         topic_news: topic_news_out,
-        store: Store { view: view.clone(), kept: store_durable, is_behind: Arc::clone(&storage.is_behind) },
+        store: store(&view, store_durable),
         directory: Directory { view: services.clone(), catalog: catalog.clone(), kept: services_durable },
         calls: Arc::clone(&desk),
         cell: core.config().cell.clone(),
-        shared: Store {
-            view: shared.clone(),
-            kept: shared_durable,
-            is_behind: Arc::clone(&storage.is_behind),
-        },
+        shared: store(&shared, shared_durable),
+        system: store(&system, system_durable),
         switchboard: Arc::default(),
         orderer: Orderer::default(),
         replicas: Replicas::default(),
@@ -218,6 +218,8 @@ pub(crate) fn start(
         calls: desk,
         shared,
         shared_kept,
+        system,
+        system_kept,
         switchboard: Arc::clone(&node.inner.switchboard),
         handles: Arc::downgrade(&node.inner),
         names,
@@ -234,6 +236,8 @@ pub(crate) fn start(
         must_stop: None,
     });
     if driver.core.config().services {
+        // A node without seeds counts as loaded from the start, so the catalog must have the restored records by then.
+        catalog.refresh();
         tokio::spawn(catalog.follow());
     }
     tokio::spawn(supervise(driver, Ending { hub, last, stopped: stopped_in }));
@@ -362,6 +366,8 @@ struct Driver {
     calls: Arc<Desk>,
     shared: View,
     shared_kept: watch::Sender<OnDisk>,
+    system: View,
+    system_kept: watch::Sender<OnDisk>,
     switchboard: Arc<Switchboard>,
     /// The node's handle for responders. It does not keep the node running.
     handles: Weak<Inner>,
@@ -448,6 +454,7 @@ impl Driver {
         self.calls.end();
         self.view.close();
         self.shared.close();
+        self.system.close();
         self.switchboard.end();
         self.services.close();
         self.io.events_missed = self.hub.missed();
@@ -792,6 +799,9 @@ impl Driver {
             Output::Told { layer: cells::NUMBER, what } => self.switchboard.told(&what, &self.handles),
             Output::Told { layer: kv::SHARED_NUMBER, what } => {
                 _ = self.shared_kept.send_replace(OnDisk::decode(&what).unwrap_or_default());
+            }
+            Output::Told { layer: kv::SYSTEM_NUMBER, what } => {
+                _ = self.system_kept.send_replace(OnDisk::decode(&what).unwrap_or_default());
             }
             Output::Told { layer, what } => {
                 self.told += 1;

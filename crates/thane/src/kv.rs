@@ -33,11 +33,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::kv::SHARED_NUMBER;
-use thane_core::kv::View;
 pub use thane_core::kv::command::{Action, Edit, Status};
 use thane_core::kv::command::{KvAnswer, KvCommand, OnDisk};
 pub use thane_core::kv::{Entry, Kind, Update, Value, limits};
+use thane_core::kv::{SHARED_NUMBER, SYSTEM_NUMBER, View};
 use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
 use tokio::sync::watch;
@@ -100,19 +99,35 @@ impl From<WriteError> for Error {
 #[derive(Debug, Clone)]
 pub struct Kv {
     node: Node,
-    is_shared: bool,
+    which: Which,
+}
+
+/// One of a node's stores.
+#[derive(Debug, Clone, Copy)]
+enum Which {
+    Own,
+    Shared,
+    System,
 }
 
 impl Node {
     /// The key-value store. On a node without [`Builder::kv`](crate::Builder::kv) it is empty, and refuses
     /// writes.
     pub fn kv(&self) -> Kv {
-        Kv { node: self.clone(), is_shared: false }
+        Kv { node: self.clone(), which: Which::Own }
     }
 
     /// The small store that all [cells](crate::cells) of the fleet share. Without a cell it is empty, and refuses writes.
     pub fn shared(&self) -> Kv {
-        Kv { node: self.clone(), is_shared: true }
+        Kv { node: self.clone(), which: Which::Shared }
+    }
+
+    /// The records that Thane keeps for the whole cluster, such as [external services](crate::services::external).
+    /// Only nodes with [`Builder::services`](crate::Builder::services) have them.
+    ///
+    /// This handle is for backups. Each prefix belongs to one feature, which defines the format of its values.
+    pub fn system(&self) -> Kv {
+        Kv { node: self.clone(), which: Which::System }
     }
 }
 
@@ -146,7 +161,12 @@ impl Kv {
     }
 
     fn still_loading(&self) -> Error {
-        let (store, member) = (if self.is_shared { "shared store" } else { "store" }, self.node.name());
+        let member = self.node.name();
+        let store = match self.which {
+            Which::Own => "store",
+            Which::Shared => "shared store",
+            Which::System => "system store",
+        };
         Error::unavailable(format!(
             "the {store} is still loading on {member}, so its keys may be incomplete; retry shortly, or use another agent"
         ))
@@ -279,17 +299,26 @@ impl Kv {
     /// # Errors
     /// As [`Kv::put`].
     pub async fn write(&self, edits: Vec<Edit>) -> Result<Vec<i64>, WriteError> {
+        let (number, sums) = self.write_to_memory(edits).await?;
+        self.persisted(number).await?;
+        Ok(sums)
+    }
+
+    /// Like [`Kv::write`], but does not wait for the disk. Also returns the number to pass to [`Kv::persisted`].
+    pub(crate) async fn write_to_memory(&self, edits: Vec<Edit>) -> Result<(u64, Vec<i64>), WriteError> {
         let keys: Vec<String> = edits.iter().map(|edit: &Edit| edit.key.clone()).collect();
         match self.ask(KvCommand::Write { now: now(), edits }).await? {
-            KvAnswer::Written { number, sums } => {
-                wait_for_disk(self.store().kept.clone(), number).await?;
-                Ok(sums)
-            }
+            KvAnswer::Written { number, sums } => Ok((number, sums)),
             KvAnswer::Differs { edit } => {
                 Err(WriteError::Differs { key: keys.into_iter().nth(edit as usize).unwrap_or_default() })
             }
             other => Err(unexpected(&other).into()),
         }
+    }
+
+    /// Waits until the write with this number is durable.
+    pub(crate) async fn persisted(&self, number: u64) -> Result<(), WriteError> {
+        wait_for_disk(self.store().kept.clone(), number).await
     }
 
     /// The state of this replica: its size, and whether it has caught up with the others.
@@ -307,7 +336,11 @@ impl Kv {
     }
 
     fn store(&self) -> &Store {
-        if self.is_shared { &self.node.inner.shared } else { &self.node.inner.store }
+        match self.which {
+            Which::Own => &self.node.inner.store,
+            Which::Shared => &self.node.inner.shared,
+            Which::System => &self.node.inner.system,
+        }
     }
 
     async fn edit(&self, key: &str, action: Action) -> Result<Vec<i64>, WriteError> {
@@ -315,22 +348,22 @@ impl Kv {
     }
 
     async fn ask(&self, command: KvCommand) -> Result<KvAnswer, CommandError> {
-        if self.is_shared {
-            let answer =
-                self.node.command_layer(SHARED_NUMBER, command.encode()).await.map_err(|refused| {
-                    match refused {
-                        CommandError::NoLayer { .. } => self
-                            .node
-                            .layer_error(Error::disabled("this member has no cell, and so no shared keys")),
-                        other => other,
-                    }
-                })?;
-            return KvAnswer::decode(&answer).map_err(|error| CommandError::Layer(error.to_string()));
-        }
-        match self.node.tell(Input::Kv(command)).await.ok_or(CommandError::Stopped)? {
-            Told::Answer(Answer::Kv(answer)) => answer,
-            other => Err(other.unexpected()),
-        }
+        let (layer, if_missing) = match self.which {
+            Which::Shared => (SHARED_NUMBER, "this member has no cell, and so no shared keys"),
+            Which::System => (SYSTEM_NUMBER, "this member runs without services, so it has no system store"),
+            Which::Own => {
+                return match self.node.tell(Input::Kv(command)).await.ok_or(CommandError::Stopped)? {
+                    Told::Answer(Answer::Kv(answer)) => answer,
+                    other => Err(other.unexpected()),
+                };
+            }
+        };
+        let answer =
+            self.node.command_layer(layer, command.encode()).await.map_err(|refused| match refused {
+                CommandError::NoLayer { .. } => self.node.layer_error(Error::disabled(if_missing)),
+                other => other,
+            })?;
+        KvAnswer::decode(&answer).map_err(|error| CommandError::Layer(error.to_string()))
     }
 }
 

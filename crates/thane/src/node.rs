@@ -88,6 +88,7 @@ pub(crate) struct Inner {
     pub(crate) cell: Option<Cell>,
     /// The store that all cells share.
     pub(crate) shared: Store,
+    pub(crate) system: Store,
     pub(crate) switchboard: Arc<Switchboard>,
     pub(crate) directory: Directory,
     /// Calls between members: who waits, and who answers.
@@ -112,6 +113,7 @@ pub(crate) struct Turns {
     pub(crate) user_events: Mutex<()>,
     pub(crate) queries: Mutex<()>,
     pub(crate) topics: Mutex<()>,
+    pub(crate) external_services: Mutex<()>,
 }
 
 /// How long a user event or a query may wait until the members can take it.

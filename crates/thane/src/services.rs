@@ -19,13 +19,16 @@
 //! ```
 //!
 //! All members with [`Builder::services`](crate::Builder::services) have the whole [`Catalog`], and nobody but the owner of a service can
-//! change it. When a member fails, its services are critical at once. When it leaves, they go with it.
+//! change it. When a member fails, its services are critical at once. When it leaves, they go with it. Services on machines
+//! without an agent are [`external`], and belong to the whole cluster.
 
 pub mod catalog;
+pub mod external;
 mod placement;
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -115,20 +118,54 @@ impl Services {
         self.write(vec![Write { id: RecordId::service(id), record: None, private: Bytes::new() }]).await
     }
 
+    /// Announces this member's HTTP API as the service `consul`, given its URL scheme and the address at which other machines reach it.
+    /// `None` withdraws the announcement. A registered service with that ID is left alone.
+    ///
+    /// # Errors
+    /// Like [`Services::write`].
+    pub async fn announce_api(&self, api: Option<(&str, SocketAddr)>) -> Result<(), WriteError> {
+        let id = RecordId::service(Service::AGENT_API);
+        let present = self.own().into_iter().find(|write| write.id == id).and_then(|write| write.record);
+        let record = api.map(|(scheme, addr)| {
+            let is_node_address = addr.ip() == self.node.advertise_addr().ip();
+            Record::Service(Service {
+                id: Service::AGENT_API.to_owned(),
+                name: Service::AGENT_API.to_owned(),
+                meta: [(Service::SCHEME_KEY.to_owned(), scheme.to_owned())].into(),
+                address: if is_node_address { String::new() } else { addr.ip().to_string() },
+                port: addr.port().into(),
+                ..Service::default()
+            })
+        });
+        if present == record || matches!(present, Some(Record::Service(service)) if !service.is_agent_api()) {
+            return Ok(());
+        }
+        self.write(vec![Write { id, record, private: Bytes::new() }]).await
+    }
+
     /// Writes records of this member: all, or none if one is refused. Afterwards they are in the catalog, and durable if this member has a disk
     /// ([`Builder::storage`](crate::Builder::storage)). Replication does not wait for that.
     ///
     /// # Errors
     /// When a limit is exceeded, or the records are not durable.
     pub async fn write(&self, writes: Vec<Write>) -> Result<(), WriteError> {
-        let records = self.encode(writes);
+        let number = self.write_to_memory(self.encode(writes)).await?;
+        self.persisted(number).await
+    }
+
+    /// Returns the number to pass to [`Services::persisted`].
+    async fn write_to_memory(&self, records: Vec<OwnRecord>) -> Result<u64, WriteError> {
         match self.ask(ServicesCommand::Write { records }).await? {
             ServicesAnswer::Written { number } => {
                 self.catalog().refresh();
-                wait_for_disk(self.node.inner.directory.kept.clone(), number).await
+                Ok(number)
             }
             other => Err(unexpected(&other).into()),
         }
+    }
+
+    async fn persisted(&self, number: u64) -> Result<(), WriteError> {
+        wait_for_disk(self.node.inner.directory.kept.clone(), number).await
     }
 
     /// The state of the directory on this member.

@@ -12,7 +12,7 @@ use thane_core::layer::rows::changes;
 use thane_core::services::command::ServicesCommand;
 use thane_core::services::{self, Services};
 use thane_core::topics::command::TopicCommand;
-use thane_core::{Answer, Config, Input, Seed, Time, topics};
+use thane_core::{Answer, Capabilities, Config, Input, Seed, Time, topics};
 
 use crate::error::StartError;
 use crate::layer::{Keep, Layers, Record};
@@ -84,6 +84,7 @@ pub(crate) struct Begun {
     pub(crate) view: View,
     /// The same for the store that all cells share.
     pub(crate) shared: View,
+    pub(crate) system: View,
     pub(crate) services: services::View,
     /// Where the application has the records of its layers kept.
     pub(crate) keep: Option<Keep>,
@@ -92,7 +93,7 @@ pub(crate) struct Begun {
 
 /// Makes the core, and tells its layers what an earlier life has kept, before it hears of anything else.
 pub(crate) fn begin(
-    config: Config,
+    mut config: Config,
     seed: Seed,
     mut layers: Layers,
     recording: Option<Opened>,
@@ -110,8 +111,12 @@ pub(crate) fn begin(
     }
     let services = Services::default();
     let directory = services.view();
+    let system_store = Kv::system();
+    let system = system_store.view();
     if has_services {
         layers.all.push(Box::new(services));
+        layers.all.push(Box::new(system_store));
+        config.abilities = config.abilities | Capabilities::layer(kv::SYSTEM_NUMBER);
     }
     let mut core: RecordedNode = RecordedNode::new(config, seed, layers.all, recording)?;
     if layers.has_typed_errors {
@@ -146,16 +151,14 @@ pub(crate) fn begin(
             tell(ServicesCommand::Keep)?;
         }
     }
+    if has_services {
+        begin_store(&mut core, kv::SYSTEM_NUMBER, now, &mut storage)?;
+    }
     if let Some(fleet) = fleet {
-        let mut tell = |command: KvCommand| {
-            tell(&mut core, Input::Layer { layer: kv::SHARED_NUMBER, command: command.encode() })
-        };
-        tell(KvCommand::Begin { epoch: now })?;
         if let Some(storage) = &mut storage {
             claim_for(&mut **storage, &fleet).map_err(|problem| StartError::Storage { problem })?;
-            restore(&mut **storage, kv::SHARED_NUMBER, |rows| tell(KvCommand::Restore { rows }))?;
-            tell(KvCommand::Keep)?;
         }
+        begin_store(&mut core, kv::SHARED_NUMBER, now, &mut storage)?;
     }
     let has_cell = core.config().cell.is_some();
     let replicas = [(has_kv, kv::NUMBER), (has_cell, kv::SHARED_NUMBER), (has_services, services::NUMBER)];
@@ -163,7 +166,23 @@ pub(crate) fn begin(
     if let (Some(layer), Some(patience)) = (replica, layers.join_patience) {
         tell(&mut core, Input::Layer { layer, command: kv::expect_join(patience) })?;
     }
-    Ok(Begun { core, view, shared, services: directory, keep: layers.keep, storage })
+    Ok(Begun { core, view, shared, system, services: directory, keep: layers.keep, storage })
+}
+
+/// Starts the shared store or the system store, and restores its persisted rows.
+fn begin_store(
+    core: &mut RecordedNode,
+    layer: u8,
+    epoch: u64,
+    storage: &mut Option<Box<dyn Storage>>,
+) -> Result<(), StartError> {
+    let mut tell = |command: KvCommand| tell(core, Input::Layer { layer, command: command.encode() });
+    tell(KvCommand::Begin { epoch })?;
+    if let Some(storage) = storage {
+        restore(&mut **storage, layer, |rows| tell(KvCommand::Restore { rows }))?;
+        tell(KvCommand::Keep)?;
+    }
+    Ok(())
 }
 
 /// Records the fleet of a storage. A disk that is copied from test to production must not bring its shared keys along.

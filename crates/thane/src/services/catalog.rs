@@ -2,6 +2,7 @@
 //!
 //! Reads are local. Each change has a time, which only rises, and wakes those who wait for its subject.
 
+mod feed;
 mod index;
 mod slots;
 
@@ -11,9 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLockReadGuard};
 use std::time::Duration;
 
 use thane_core::services::View;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::{Instant, sleep_until};
 
+use self::feed::Feed;
 use self::index::Applied;
 pub use self::index::{Index, Instance, InstanceEvent, MEMBER_CHECK, Node};
 use self::slots::Slots;
@@ -54,6 +56,8 @@ pub struct Catalog(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     view: View,
+    system: Feed,
+    upkeep_needed: Notify,
     /// Time zero of the node's clock. `None` for a catalog without a node.
     start: Option<Instant>,
     index: Slots<Index>,
@@ -67,19 +71,26 @@ struct Shared {
 }
 
 impl Catalog {
-    pub(crate) fn new(view: View, start: Instant) -> Self {
+    pub(crate) fn new(view: View, system: thane_core::kv::View, start: Instant) -> Self {
         let index = Slots::new(Index::new(now()));
-        Self(Arc::new(Shared { view, start: Some(start), index, ..Shared::default() }))
+        Self(Arc::new(Shared {
+            view,
+            system: Feed::new(system),
+            start: Some(start),
+            index,
+            ..Shared::default()
+        }))
     }
 
     /// Returns whether the catalog is loading, current or stale, by the same rules as [`Kv::freshness`](crate::kv::Kv::freshness). This
     /// takes no lock.
     pub fn freshness(&self) -> Freshness {
-        let Shared { view, start, loads_applied, .. } = &*self.0;
+        let Shared { view, system, start, loads_applied, .. } = &*self.0;
         let freshness =
             view.freshness(Time::from_start(start.map_or(Duration::ZERO, |start| start.elapsed())));
         // The index follows the node's replica with a short delay.
-        if loads_applied.load(Ordering::Acquire) == view.loads() { freshness } else { Freshness::Loading }
+        let is_applied = loads_applied.load(Ordering::Acquire) == view.loads();
+        if is_applied && system.is_loaded() { freshness } else { Freshness::Loading }
     }
 
     /// Like [`Services::loaded`](super::Services::loaded), but does not wait.
@@ -150,16 +161,21 @@ impl Catalog {
     }
 
     /// Applies the node's changes to the index.
-    pub(super) fn refresh(&self) {
+    pub(crate) fn refresh(&self) {
         let mut writer = self.0.index.writer();
         let (is_compared, loads) = (self.0.view.is_compared(), self.0.view.loads());
         let changes = self.0.view.take_changes();
-        if changes.is_empty() {
-            self.0.loads_applied.store(loads, Ordering::Release);
-            return;
-        }
-        let Applied { subjects, events } = writer.change(|index| index.apply(changes, now()));
+        let (updates, system_loads) = self.0.system.take();
+        let has_changes = !(changes.is_empty() && updates.is_empty());
+        let records_of = |owner: &str| self.0.view.of(owner);
+        let applied =
+            has_changes.then(|| writer.change(|index| index.apply_all(changes, updates, records_of, now())));
         self.0.loads_applied.store(loads, Ordering::Release);
+        self.0.system.applied(system_loads);
+        let Some(Applied { subjects, events, needs_upkeep }) = applied else { return };
+        if needs_upkeep {
+            self.0.upkeep_needed.notify_one();
+        }
         if let Some(subscribers) = self.0.events.get() {
             for event in events {
                 // All subscribers may have gone.
@@ -186,10 +202,21 @@ impl Catalog {
         _ = tokio::time::timeout(limit, is_compared.wait_for(|it| *it)).await;
     }
 
+    /// Waits for a change that concerns the background work for external services.
+    pub(super) async fn upkeep_needed(&self) {
+        self.0.upkeep_needed.notified().await;
+    }
+
     /// Follows the node until it stops.
     pub(crate) async fn follow(self) {
-        while std::future::poll_fn(|context| self.0.view.poll_changed(context)).await.is_some() {
+        loop {
             self.refresh();
+            tokio::select! {
+                changed = std::future::poll_fn(|context| self.0.view.poll_changed(context)) => if changed.is_none() {
+                    return;
+                },
+                () = self.0.system.changed() => {}
+            }
         }
     }
 }

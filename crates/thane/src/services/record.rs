@@ -77,6 +77,18 @@ pub struct Service {
     pub checks: Vec<Check>,
 }
 
+impl Service {
+    /// The name and the ID under which an agent announces its own HTTP API.
+    pub const AGENT_API: &str = "consul";
+    /// The metadata key that tells such an instance from a service that a user gave the same name.
+    pub(super) const SCHEME_KEY: &str = "thane_api_scheme";
+
+    /// Whether this is an agent's own HTTP API, rather than a service that was registered with it.
+    pub fn is_agent_api(&self) -> bool {
+        self.id == Self::AGENT_API && self.meta.contains_key(Self::SCHEME_KEY)
+    }
+}
+
 /// An address of a service, and its port there.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceAddress {
@@ -209,10 +221,22 @@ impl<T> Form<Vec<T>> for Elsewhere {
     }
 }
 
+/// An empty part of kind 32, which precedes a copy of an external node or service. Decoders skip it as unknown.
+const COPY_MARK: [u8; 2] = [0x91, 32];
+
 impl Record {
     /// The size of the record, which [`limits::RECORD_BYTES_MAX`](super::limits::RECORD_BYTES_MAX) limits.
     pub fn encoded_len(&self) -> usize {
         self.encode().len()
+    }
+
+    /// Encodes a copy that only members without a system store add to their catalog.
+    pub(super) fn encode_as_copy(&self) -> Bytes {
+        [&COPY_MARK[..], &self.encode()].concat().into()
+    }
+
+    pub(super) fn is_copy(bytes: &[u8]) -> bool {
+        bytes.starts_with(&COPY_MARK)
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -275,6 +299,9 @@ mod tests {
             NodeRecord { address: "10.0.0.1".to_owned(), checks: vec![check], ..NodeRecord::default() };
         for record in [Record::Service(service), Record::Node(node), Record::Output("why".to_owned())] {
             let bytes = record.encode();
+            let copy = record.encode_as_copy();
+            assert!(Record::is_copy(&copy) && !Record::is_copy(&bytes));
+            assert_eq!(Record::decode(&copy).as_ref(), Ok(&record));
             assert_eq!(Record::decode(&bytes), Ok(record));
         }
         assert!(Record::decode(&Bytes::new()).is_err());

@@ -8,6 +8,7 @@ mod directory;
 mod dns;
 #[cfg(feature = "dns")]
 mod dns_server;
+mod external;
 mod hostile;
 mod joined;
 mod keys;

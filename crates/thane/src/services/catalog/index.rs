@@ -1,13 +1,19 @@
 //! The contents of the catalog.
 
+mod external;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use thane_core::services::Change;
 use thane_core::{Member, Status};
 use thane_wire::gossip::digest;
 
 use super::Subject;
+use crate::kv::Update;
+use crate::services::external::Part;
+use crate::services::external::records::Records;
 use crate::services::record::{Check, Health, NodeRecord, Record, RecordId, Service};
 
 /// The ID of the check that says whether a member is alive, as clients of Consul know it.
@@ -20,7 +26,8 @@ const GONE_MAX: usize = 4096;
 pub struct Node {
     /// Its name.
     pub name: Arc<str>,
-    /// The member that announces it: itself, unless it is a machine without an agent.
+    /// The member that announces it, which is itself if it is a member. Empty for an [external](crate::services::external) node, which
+    /// belongs to the cluster.
     pub owner: Arc<str>,
     /// Its address: an IP address, or a host name of a machine without an agent.
     pub address: String,
@@ -109,6 +116,10 @@ pub struct Index {
     now: u64,
     /// The last time when only outputs changed.
     outputs_changed: u64,
+    /// The catalog's part of the system store, and the copies of it that members announce.
+    external: Records,
+    /// The members that have failed. Their records can be deregistered from elsewhere.
+    failed: BTreeMap<Arc<str>, Member>,
 }
 
 impl Index {
@@ -144,6 +155,18 @@ impl Index {
         let member = self.nodes.get(&(Arc::clone(&name), Arc::clone(&name)));
         let others = || self.nodes.range((Arc::clone(&name), "".into())..).next();
         member.or_else(|| others().filter(|((found, _), _)| *found == name).map(|(_, node)| node))
+    }
+
+    /// All nodes with this name. There can be several if members announce external nodes themselves, as earlier releases do.
+    pub fn nodes_named(&self, name: &str) -> impl Iterator<Item = &Arc<Node>> + use<'_> {
+        let name: Arc<str> = name.into();
+        let from_name = self.nodes.range((Arc::clone(&name), "".into())..);
+        from_name.map(|(_, node)| node).take_while(move |node| node.name == name)
+    }
+
+    /// The instance with this ID on a node.
+    pub fn instance(&self, node: &Node, id: &str) -> Option<&Instance> {
+        self.instances.get(&(node.key(), id.into()))
     }
 
     /// The instances on a node, ordered by ID.
@@ -184,40 +207,80 @@ impl Index {
 
     // ---- changing ----
 
-    /// Applies what has changed on the node.
-    pub(super) fn apply(&mut self, changes: Vec<Change>, clock: u64) -> Applied {
+    /// Applies changes of the members' records, and updates of the system store. `records_of` returns all records of a member.
+    pub(crate) fn apply_all(
+        &mut self,
+        changes: Vec<Change>,
+        updates: Vec<Update>,
+        records_of: impl Fn(&str) -> Vec<(Arc<str>, Bytes)>,
+        clock: u64,
+    ) -> Applied {
         self.now = clock.max(self.now + 1);
         let mut touched = Touched::default();
+        self.apply_updates(updates, &mut touched);
         for change in changes {
-            match change {
-                Change::Member(member) => self.member_changed(&member, &mut touched),
-                Change::MemberGone(name) => self.forget_owner(&name, &mut touched),
-                Change::Written { owner, id, record } => {
-                    let (id, read) = (RecordId::decode(&id), Record::decode(&record));
-                    match (id, read) {
-                        (Some(id), Ok(record)) => self.record_written(owner, id, record, &mut touched),
-                        (_, read) => {
-                            let why =
-                                read.err().map_or("its name is malformed".to_owned(), |it| it.to_string());
-                            tracing::warn!(target: "thane::serf", kind = "service_record_malformed", "left out a service of {owner}: {why}");
-                        }
-                    }
-                }
-                Change::Removed { owner, id } => {
-                    if let Some(id) = RecordId::decode(&id) {
-                        self.record_removed(owner, &id, &mut touched);
-                    }
-                }
+            self.apply_change(change, &mut touched);
+        }
+        for owner in std::mem::take(&mut touched.to_reread) {
+            if let Some(member) = self.failed.get(&owner).cloned() {
+                self.member_changed(&member, &mut touched);
+            }
+            for (id, record) in records_of(&owner) {
+                self.apply_change(Change::Written { owner: Arc::clone(&owner), id, record }, &mut touched);
             }
         }
-        let Touched { mut subjects, events } = touched;
+        let Touched { mut subjects, events, needs_upkeep, .. } = touched;
         if !subjects.is_empty() {
             subjects.insert(Subject::Any);
         }
         let now = self.now;
         self.changed.extend(subjects.iter().map(|subject| (subject.clone(), now)));
         self.forget_subjects();
-        Applied { subjects: subjects.into_iter().map(|subject| (subject, now)).collect(), events }
+        let subjects = subjects.into_iter().map(|subject| (subject, now)).collect();
+        Applied { subjects, events, needs_upkeep: needs_upkeep && !self.external.is_empty() }
+    }
+
+    #[cfg(test)]
+    fn apply(&mut self, changes: Vec<Change>, clock: u64) -> Applied {
+        self.apply_all(changes, Vec::new(), |_| Vec::new(), clock)
+    }
+
+    fn apply_change(&mut self, change: Change, touched: &mut Touched) {
+        match change {
+            Change::Member(member) => {
+                self.track_status(&member, touched);
+                self.member_changed(&member, touched);
+            }
+            Change::MemberGone(name) => self.forget_owner(&name, touched),
+            Change::Written { owner, id, record: bytes } => {
+                match (RecordId::decode(&id), Record::decode(&bytes)) {
+                    (Some(id), Ok(_)) if Record::is_copy(&bytes) && !id.node.is_empty() => {
+                        self.external.set_copy(&owner, &id, Some(digest(&bytes)));
+                        touched.needs_upkeep = true;
+                        // After an upgrade, the copy replaces the original.
+                        self.record_removed(owner, &id, touched);
+                    }
+                    (Some(id), Ok(record)) => {
+                        touched.needs_upkeep |= self.external.set_copy(&owner, &id, None);
+                        match self.without_deregistered(&owner, &id, record) {
+                            Some(record) => self.record_written(owner, id, record, touched),
+                            None => self.record_removed(owner, &id, touched),
+                        }
+                    }
+                    (_, read) => {
+                        let why =
+                            read.err().map_or("its name is malformed".to_owned(), |error| error.to_string());
+                        tracing::warn!(target: "thane::serf", kind = "service_record_malformed", "left out a service of {owner}: {why}");
+                    }
+                }
+            }
+            Change::Removed { owner, id } => {
+                if let Some(id) = RecordId::decode(&id) {
+                    touched.needs_upkeep |= self.external.set_copy(&owner, &id, None);
+                    self.record_removed(owner, &id, touched);
+                }
+            }
+        }
     }
 
     /// Bounds what is remembered of subjects that are gone.
@@ -230,7 +293,10 @@ impl Index {
         self.changed.retain(|subject, at| {
             let is_there = match subject {
                 Subject::Service(name) => names.contains_key(name),
-                Subject::Node(name) => nodes.keys().any(|(node, _)| node == name),
+                Subject::Node(name) => nodes
+                    .range((Arc::clone(name), "".into())..)
+                    .next()
+                    .is_some_and(|((node, _), _)| node == name),
                 Subject::Any | Subject::Names | Subject::Nodes | Subject::Checks => true,
             };
             if !is_there {
@@ -243,6 +309,9 @@ impl Index {
 
     fn member_changed(&mut self, member: &Member, touched: &mut Touched) {
         let key = (Arc::clone(&member.name), Arc::clone(&member.name));
+        if self.is_deregistered(&member.name, &member.name, &Part::Node) {
+            return self.remove_node(&key, touched);
+        }
         let own_checks = self.nodes.get(&key).map(|node| node.checks[1..].to_vec()).unwrap_or_default();
         let (health, output) = match member.status {
             Status::Alive | Status::Leaving => (Health::Passing, "Agent alive and reachable"),
@@ -268,7 +337,8 @@ impl Index {
         touched: &mut Touched,
     ) {
         let about = NodeRecord { address: address.clone(), meta: meta.clone(), checks: Vec::new() };
-        let (digest, health_digest) = (digest(&Record::Node(about).encode()), digest_of(&checks));
+        let digest = digest(&Record::Node(about).encode()) ^ self.digest_of_details(&key);
+        let health_digest = digest_of(&checks) ^ self.digest_of_definitions(&key, &checks);
         let before = self.nodes.get(&key);
         let has_moved = before.is_none_or(|before| before.digest != digest);
         let is_healthy_otherwise = before.is_none_or(|before| before.health_digest != health_digest);
@@ -360,9 +430,10 @@ impl Index {
             self.set_node(key.clone(), String::new(), BTreeMap::new(), Vec::new(), touched);
         }
         let Some(node) = self.nodes.get(&key).map(Arc::clone) else { return };
+        let health_digest = digest_of(&service.checks) ^ self.digest_of_definitions(&key, &service.checks);
         let instance_key = (key, service.id.as_str().into());
         let about = Record::Service(Service { checks: Vec::new(), ..service.clone() });
-        let (digest, health_digest) = (digest(&about.encode()), digest_of(&service.checks));
+        let digest = digest(&about.encode());
         let before = self.instances.get(&instance_key);
         let (is_other, is_healthy_otherwise) = match before {
             Some(before) => (before.digest != digest, before.health_digest != health_digest),
@@ -451,6 +522,9 @@ impl Index {
     }
 
     fn forget_owner(&mut self, owner: &Arc<str>, touched: &mut Touched) {
+        self.failed.remove(owner);
+        self.external.forget_copies(owner);
+        touched.needs_upkeep = true;
         let keys: Vec<_> = self.nodes.keys().filter(|(_, it)| it == owner).cloned().collect();
         for key in &keys {
             self.remove_node(key, touched);
@@ -463,14 +537,19 @@ impl Index {
 struct Touched {
     subjects: BTreeSet<Subject>,
     events: Vec<InstanceEvent>,
+    /// Members whose records must be applied again, because a deregistration has begun or ceased to hide some of them.
+    to_reread: BTreeSet<Arc<str>>,
+    needs_upkeep: bool,
 }
 
 /// What has changed in a catalog.
 #[derive(Debug)]
-pub(super) struct Applied {
+pub(crate) struct Applied {
     /// The subjects, and the time of the change.
     pub(super) subjects: Vec<(Subject, u64)>,
     pub(super) events: Vec<InstanceEvent>,
+    /// Whether the changes may give the upkeep of external services something to do.
+    pub(super) needs_upkeep: bool,
 }
 
 impl Node {

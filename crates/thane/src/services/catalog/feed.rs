@@ -1,0 +1,66 @@
+//! The catalog's subscription to the system store.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+
+use thane_core::kv::{Update, View, Watch};
+use tokio::sync::Notify;
+
+use crate::Time;
+
+/// Any thread may take the updates, but only the task that follows the node waits for them.
+#[derive(Debug, Default)]
+pub(super) struct Feed {
+    view: View,
+    watch: Mutex<Option<Watch>>,
+    signal: Arc<Signal>,
+    /// The value of [`View::loads`] that the index has caught up with.
+    loads_applied: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Signal(Notify);
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+impl Feed {
+    pub(super) fn new(view: View) -> Self {
+        Self { watch: Mutex::new(view.watch("")), view, ..Self::default() }
+    }
+
+    /// Returns the pending updates, and the number to pass to [`Feed::applied`] once they are in the index.
+    pub(super) fn take(&self) -> (Vec<Update>, u64) {
+        let (loads, mut updates) = (self.view.loads(), Vec::new());
+        let waker = Waker::from(Arc::clone(&self.signal));
+        if let Some(watch) = &mut *self.watch.lock().unwrap_or_else(PoisonError::into_inner) {
+            while let Poll::Ready(Some(update)) = watch.poll(&mut Context::from_waker(&waker)) {
+                updates.push(update);
+            }
+        }
+        if self.view.loads() != loads {
+            // Loading has ended before the waker was in place.
+            waker.wake();
+        }
+        (updates, loads)
+    }
+
+    pub(super) fn applied(&self, loads: u64) {
+        self.loads_applied.store(loads, Ordering::Release);
+    }
+
+    /// Whether the store has loaded, and the index has everything that the store had at that moment.
+    pub(super) fn is_loaded(&self) -> bool {
+        self.view.freshness(Time::ZERO).is_loaded()
+            && self.loads_applied.load(Ordering::Acquire) == self.view.loads()
+    }
+
+    /// Waits until there may be something to take.
+    pub(super) async fn changed(&self) {
+        self.signal.0.notified().await;
+    }
+}

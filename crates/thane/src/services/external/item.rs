@@ -1,0 +1,161 @@
+//! The keys and values that the catalog keeps in the system store.
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `catalog/NODE/node`, `catalog/NODE/service/ID`, `catalog/NODE/check/ID` | an external node, service or check |
+//! | `removed/MEMBER/NODE/...` | a deregistration of something that a failed member announces |
+//! | `imported/MEMBER` | a receipt, while a member moves its external services into the store |
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use thane_wire::gossip::digest;
+use thane_wire::wire::{self, wire};
+
+use super::{ExternalCheck, ExternalNode, PREFIX, Part};
+use crate::kv::{Action, Edit, Entry};
+use crate::services::record::Service;
+
+pub(crate) const REMOVALS: &str = "removed/";
+/// The version of the values. Fields can be appended without raising it.
+const VERSION: u32 = 1;
+/// Maximum size of a name in a key, so that three of them fit. A longer name is abbreviated, and the value has all of it.
+const SEGMENT_BYTES_MAX: usize = 140;
+
+/// The value of one key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Item {
+    Node(ExternalNode),
+    /// A service without its checks.
+    Service {
+        node: String,
+        service: Service,
+    },
+    Check {
+        node: String,
+        check: ExternalCheck,
+    },
+    Removal(Removal),
+}
+
+/// Hides a part of a node for as long as the member that announces it is failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Removal {
+    pub(crate) owner: String,
+    pub(crate) node: String,
+    pub(crate) part: Part,
+}
+
+/// An item with the time at which a client last set it, in milliseconds since 1970.
+///
+/// The stamp decides between concurrent values. The store's own timestamps cannot, because some writes only repeat an item.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Stamped {
+    pub(crate) stamp: u64,
+    pub(crate) item: Item,
+}
+
+wire! {
+    struct ExternalNode { name, id, address, tagged_addresses, meta, locality }
+    struct ExternalCheck { service_id, check, definition }
+    enum Part { 1 Node, 2 Service(id), 3 Check(id) }
+    struct Removal { owner, node, part }
+    enum Item { 1 Node(node), 2 Service { node, service }, 3 Check { node, check }, 4 Removal(removal) }
+    struct Stamped { stamp, item }
+    struct Versioned { version, stamped } => is_known
+}
+
+struct Versioned {
+    version: u32,
+    stamped: Stamped,
+}
+
+impl Versioned {
+    fn is_known(&self) -> bool {
+        self.version == VERSION
+    }
+}
+
+impl Item {
+    pub(crate) fn key(&self) -> String {
+        match self {
+            Self::Node(node) => key(&node.name, &Part::Node),
+            Self::Service { node, service } => key(node, &Part::Service(service.id.clone())),
+            Self::Check { node, check } => key(node, &Part::Check(check.check.id.clone())),
+            Self::Removal(Removal { owner, node, part }) => removal_key(owner, node, part),
+        }
+    }
+}
+
+impl Stamped {
+    /// The stamp of an item that was imported from an earlier release. Any registration is newer.
+    pub(crate) const IMPORTED: u64 = 0;
+
+    /// Returns the winner among the readable values of an entry.
+    pub(crate) fn of(entry: &Entry) -> Option<Self> {
+        let values = entry.others.iter().rev().chain([&entry.value]);
+        let readable = values.filter_map(|value| Self::decode(value.bytes()?));
+        readable.filter(|stamped| *stamped.item.key() == *entry.key).max_by_key(|stamped| stamped.stamp)
+    }
+
+    pub(crate) fn decode(value: &Bytes) -> Option<Self> {
+        wire::decode(value).ok().map(|Versioned { stamped, .. }| stamped)
+    }
+
+    pub(crate) fn put(self) -> Edit {
+        edit(self.item.key(), Action::Put(self.encode()))
+    }
+
+    pub(crate) fn encode(self) -> Bytes {
+        wire::encode(&Versioned { version: VERSION, stamped: self }).into()
+    }
+}
+
+pub(crate) fn edit(key: String, action: Action) -> Edit {
+    Edit { key, action, expects: None, lasts: None }
+}
+
+pub(crate) fn key(node: &str, part: &Part) -> String {
+    node_prefix(node) + &suffix(part)
+}
+
+pub(crate) fn node_prefix(node: &str) -> String {
+    format!("{PREFIX}{}/", segment(node))
+}
+
+pub(crate) fn removal_key(owner: &str, node: &str, part: &Part) -> String {
+    format!("{}{}/{}", removals_prefix(owner), segment(node), suffix(part))
+}
+
+pub(crate) fn removals_prefix(owner: &str) -> String {
+    format!("{REMOVALS}{}/", segment(owner))
+}
+
+pub(crate) fn receipt_key(member: &str) -> String {
+    format!("imported/{}", segment(member))
+}
+
+fn suffix(part: &Part) -> String {
+    match part {
+        Part::Node => "node".to_owned(),
+        Part::Service(id) => format!("service/{}", segment(id)),
+        Part::Check(id) => format!("check/{}", segment(id)),
+    }
+}
+
+/// Encodes a name as one segment of a key.
+fn segment(name: &str) -> String {
+    let mut segment = String::new();
+    // Writing to a string cannot fail.
+    for character in name.chars() {
+        if segment.len() >= SEGMENT_BYTES_MAX {
+            _ = write!(segment, "%~{:016x}", digest(name.as_bytes()));
+            break;
+        } else if character.is_control() || matches!(character, '%' | '/') {
+            _ = write!(segment, "%{:02X}", u32::from(character));
+        } else {
+            segment.push(character);
+        }
+    }
+    segment
+}
