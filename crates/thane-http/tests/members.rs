@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use replay::agent::Agent;
 use replay::client::{Request, ask};
 use serde_json::{Value, json};
+use thane::calls::{CATALOG_SERVICE, FORMER_CATALOG_SERVICE};
+use thane::services::{NodeRecord, Record, RecordId, Write};
 
 async fn pair() -> (Agent, Agent) {
     let (a, b) = (Agent::start("a").await, Agent::start("b").await);
@@ -54,20 +56,55 @@ async fn only_a_service_that_allows_it_gets_new_tags_from_elsewhere() {
     let (status, text) = put(&a, "/v1/catalog/register", &tags("closed")).await;
     assert_eq!((status, text.contains("EnableTagOverride")), (403, true), "{text}");
     assert_eq!(put(&a, "/v1/catalog/register", &tags("none")).await.0, 404);
-    assert_eq!(put(&a, "/v1/catalog/deregister", &json!({ "Node": "b" })).await.0, 403);
+    for (id, status) in [("", 403), ("open", 403), ("none", 200)] {
+        let deregistration = json!({ "Node": "b", "ServiceID": id });
+        assert_eq!(put(&a, "/v1/catalog/deregister", &deregistration).await.0, status, "{id}");
+    }
 }
 
 #[tokio::test]
-async fn a_machine_without_an_agent_has_one_owner_whoever_is_asked() {
+async fn any_agent_changes_an_external_service() {
     let (a, b) = pair().await;
     let mail = |port: u16| json!({ "Node": "ext", "Address": "10.9.9.9", "Service": { "Service": "mail", "Port": port } });
     assert_eq!(put(&a, "/v1/catalog/register", &mail(25)).await.0, 200);
     until(&b, "/v1/catalog/service/mail", |it| it[0]["ServicePort"] == 25).await;
     assert_eq!(put(&b, "/v1/catalog/register", &mail(26)).await.0, 200);
-    let found = ask(a.http, &Request::get("/v1/catalog/service/mail")).await.json();
+    let found = ask(b.http, &Request::get("/v1/catalog/service/mail")).await.json();
     assert_eq!((found.as_array().unwrap().len(), &found[0]["ServicePort"]), (1, &json!(26)));
+    until(&a, "/v1/catalog/service/mail", |found| found[0]["ServicePort"] == 26).await;
     assert_eq!(put(&b, "/v1/catalog/deregister", &json!({ "Node": "ext" })).await.0, 200);
     until(&b, "/v1/catalog/nodes", |it| it.as_array().unwrap().len() == 2).await;
+}
+
+#[tokio::test]
+async fn changes_to_a_node_that_a_member_announces_itself_go_to_that_member() {
+    let (a, b) = pair().await;
+    // This is how earlier releases announce external nodes.
+    let id = RecordId { node: "ext".to_owned(), ..RecordId::default() };
+    let record = Record::Node(NodeRecord { address: "10.9.9.9".to_owned(), ..NodeRecord::default() });
+    let write = move |record| vec![Write { id: id.clone(), record, private: bytes::Bytes::new() }];
+    b.node.services().write(write(Some(record))).await.unwrap();
+    until(&a, "/v1/catalog/node/ext", |found| !found.is_null()).await;
+    let (mut calls, services) = (b.node.answer_calls(CATALOG_SERVICE), b.node.services());
+    tokio::spawn(async move {
+        let call = calls.next().await.unwrap();
+        assert_eq!(call.body, b"\x02{\"Node\":\"ext\"}"[..]);
+        services.write(write(None)).await.unwrap();
+        call.answer(200_u16.to_be_bytes().to_vec());
+    });
+    assert_eq!(put(&a, "/v1/catalog/deregister", &json!({ "Node": "ext" })).await.0, 200);
+    until(&a, "/v1/catalog/node/ext", Value::is_null).await;
+}
+
+#[tokio::test]
+async fn changes_that_an_earlier_release_forwards_reach_the_catalog() {
+    let (a, b) = pair().await;
+    let mut raft_group = b.node.answer_calls(FORMER_CATALOG_SERVICE);
+    tokio::spawn(async move { raft_group.next().await.unwrap().answer("not the catalog") });
+    let change = "\x01{\"Node\": \"ext\", \"Address\": \"10.9.9.9\"}";
+    let response = a.node.call("b", FORMER_CATALOG_SERVICE, change, Duration::from_secs(20)).await.unwrap();
+    assert_eq!(response, 200_u16.to_be_bytes()[..]);
+    until(&a, "/v1/catalog/node/ext", |found| found["Node"]["Address"] == "10.9.9.9").await;
 }
 
 #[tokio::test]

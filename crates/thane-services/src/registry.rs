@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use thane::kv::WriteError;
-use thane::services::{Check, Health, RecordId, Service, Write};
+use thane::services::{Check, Health, Record, RecordId, Service, Write};
 use thiserror::Error;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::task::AbortHandle;
@@ -128,11 +128,13 @@ pub struct Registry(Arc<Running>);
 struct Running {
     shared: Arc<Shared>,
     driver: AbortHandle,
+    external: AbortHandle,
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
         self.driver.abort();
+        self.external.abort();
     }
 }
 
@@ -154,7 +156,7 @@ pub(crate) struct Shared {
 /// Everything that is registered. Only an applied [`Draft`] changes `entries` and `checks`.
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    /// The node itself, its services, and machines without an agent with theirs.
+    /// The node itself and its services.
     entries: BTreeMap<RecordId, Arc<Entry>>,
     /// The service of each check of this node; an empty ID is the node itself.
     checks: BTreeMap<String, String>,
@@ -170,6 +172,12 @@ pub(crate) struct State {
 /// The record of the node itself.
 fn own_node() -> RecordId {
     RecordId::default()
+}
+
+/// Whether a record of this member belongs to the registry. External nodes and the agent's own API do not.
+fn is_registered(write: &Write) -> bool {
+    write.id.node.is_empty()
+        && !matches!(&write.record, Some(Record::Service(service)) if service.is_agent_api())
 }
 
 impl Registry {
@@ -188,7 +196,7 @@ impl Registry {
             applied: watch::Sender::new(0),
         });
         let mut restored = BTreeMap::new();
-        for write in node.services().own() {
+        for write in node.services().own().into_iter().filter(is_registered) {
             let id = write.id.clone();
             if let Some(entry) = Entry::restore(write)? {
                 // An earlier release may have accepted it. Refusing to start would take down every other service too.
@@ -201,8 +209,9 @@ impl Registry {
         let order = shared.changing.lock().await;
         shared.apply(restored);
         drop(order);
+        let external = external::start(node.services().external()).await;
         let driver = tokio::spawn(driver::run(Arc::clone(&shared))).abort_handle();
-        Ok(Self(Arc::new(Running { shared, driver })))
+        Ok(Self(Arc::new(Running { shared, driver, external })))
     }
 
     /// All services of this member with their checks, ordered by ID.

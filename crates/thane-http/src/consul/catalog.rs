@@ -19,14 +19,21 @@ use crate::params::Name;
 use crate::{Api, ApiError};
 
 pub(crate) fn routes() -> Router<Api> {
+    let node = |form: Form| {
+        get(async move |State(api): State<Api>, Name(name): Name, read: Read| {
+            node(api, name, read, form).await
+        })
+    };
     Router::new()
         .route("/v1/catalog/datacenters", get(datacenters))
         .route("/v1/catalog/services", get(services))
         .route("/v1/catalog/service/", get(service))
         .route("/v1/catalog/service/{*name}", get(service))
         .route("/v1/catalog/nodes", get(nodes))
-        .route("/v1/catalog/node/", get(node))
-        .route("/v1/catalog/node/{*name}", get(node))
+        .route("/v1/catalog/node/", node(Form::ById))
+        .route("/v1/catalog/node/{*name}", node(Form::ById))
+        .route("/v1/catalog/node-services/", node(Form::List))
+        .route("/v1/catalog/node-services/{*name}", node(Form::List))
         // There are no proxies and gateways.
         .route("/v1/catalog/connect/{*name}", get(reads::nothing))
         .route("/v1/catalog/gateway-services/{*name}", get(reads::nothing))
@@ -56,7 +63,7 @@ async fn services(State(api): State<Api>, read: Read) -> Result<Response, ApiErr
                 && (filter.is_none()
                     || reads::fits(
                         filter.as_ref(),
-                        &CatalogEntry::new(instance, &api.settings().datacenter),
+                        &CatalogEntry::new(index, instance, &api.settings().datacenter),
                     )?);
             if is_wanted {
                 let tags = names.entry(&instance.service.name).or_default();
@@ -88,7 +95,7 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
         near.sort(&mut found, |it| &it.node);
         let datacenter = &api.settings().datacenter;
         Found::list(
-            found.into_iter().map(|it| (digest(it), CatalogEntry::new(it, datacenter))),
+            found.into_iter().map(|it| (digest(it), CatalogEntry::new(index, it, datacenter))),
             filter.as_ref(),
         )
     };
@@ -103,38 +110,57 @@ async fn nodes(State(api): State<Api>, mut read: Read) -> Result<Response, ApiEr
         let mut found: Vec<_> = index.nodes().filter(|it| selection.has_node(it)).collect();
         near.sort(&mut found, |it| it);
         let datacenter = &api.settings().datacenter;
-        let entry = |it| (digest_of_node(it).finish(), NodeEntry::new(it, datacenter));
+        let entry = |it| (digest_of_node(it).finish(), NodeEntry::new(index, it, datacenter));
         Found::list(found.into_iter().map(|it| entry(it)), filter.as_ref())
     };
     read.respond(&api, &[Subject::Nodes], find).await
 }
 
-/// A node with its services by ID.
+/// A node with its services, as a map or as a list. Both are `null` for an unknown node.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct NodeWithServices<'a> {
-    node: NodeEntry<'a>,
-    services: BTreeMap<&'a str, ServiceEntry<'a>>,
+struct NodeWithServices<'a, Services> {
+    node: Option<NodeEntry<'a>>,
+    services: Option<Services>,
 }
 
-async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Result<Response, ApiError> {
+/// The two forms in which Consul returns the services of a node.
+#[derive(Debug, Clone, Copy)]
+enum Form {
+    /// `catalog/node`
+    ById,
+    /// `catalog/node-services`
+    List,
+}
+
+async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response, ApiError> {
     if name.is_empty() {
         return Err(ApiError::bad_request("Missing node name"));
     }
     let filter = reads::filter(&read.params, &fields::SERVICE)?;
     let find = |index: &Index| {
-        let Some(node) = index.node(&name) else { return Found::one(&None::<()>, 0) };
+        let Some(node) = index.node(&name) else {
+            let nothing = NodeWithServices::<()> { node: None, services: None };
+            return Found::one(&matches!(form, Form::List).then_some(nothing), 0);
+        };
         let mut hash = digest_of_node(node);
         let mut services = BTreeMap::new();
-        for instance in index.on_node(node) {
+        // Clients expect the services that were registered on a node. In Consul, only servers have an additional one.
+        for instance in index.on_node(node).filter(|instance| !instance.service.is_agent_api()) {
             let entry = ServiceEntry::listed(instance);
             if reads::fits(filter.as_ref(), &entry)? {
                 hash = hash.number(instance.digest);
                 services.insert(&*instance.service.id, entry);
             }
         }
-        let node = NodeEntry::new(node, &api.settings().datacenter);
-        Found::one(&NodeWithServices { node, services }, hash.finish())
+        let node = Some(NodeEntry::new(index, node, &api.settings().datacenter));
+        match form {
+            Form::ById => Found::one(&NodeWithServices { node, services: Some(services) }, hash.finish()),
+            Form::List => {
+                let services = Some(services.into_values().collect::<Vec<_>>());
+                Found::one(&NodeWithServices { node, services }, hash.finish())
+            }
+        }
     };
     read.respond(&api, &[Subject::Node(name.as_str().into())], find).await
 }

@@ -1,6 +1,8 @@
-//! `catalog/register` and `catalog/deregister`: services on machines without an agent, and new tags for services of other members.
+//! `catalog/register` and `catalog/deregister`.
 //!
-//! Only the owner of a record can change it. So a request that concerns one goes on to its owner, whichever agent it came to.
+//! Any agent changes external services and the records of failed members directly. Two kinds of requests are forwarded to a live member,
+//! because only it can change its own records: new tags for one of its services, and changes to an external node that an earlier release
+//! announces.
 
 use std::time::Duration;
 
@@ -10,133 +12,212 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::put;
 use bytes::Bytes;
-use thane::calls::Call;
-use thane::services::{Health, MEMBER_CHECK, NodeRecord};
-use thane_services::definition::request;
-use thane_services::{External, ExternalCheck, ExternalPart, Registry};
+use thane::calls::{CATALOG_SERVICE, Call, CallError, FORMER_CATALOG_SERVICE};
+use thane::services::external::Registration;
+use thane::services::{Index, Service, Subject};
+use thane_services::definition::request::{self, CatalogChange};
+use thane_services::{Registry, RegistryError};
 
 use super::blocking;
 use crate::params::Content;
 use crate::{Api, ApiError};
 
-/// The number of these calls, the same on all members.
-const SERVICE: u8 = 8;
-/// How long the owner may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Maximum time for a forwarded request.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time to wait for a forwarded change to arrive in the local catalog.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn routes() -> Router<Api> {
     let route = |action: Action| {
-        put(async move |State(api): State<Api>, Content(body): Content| apply(&api, action, body).await)
+        put(async move |State(api): State<Api>, Content(body): Content| handle(&api, action, body).await)
     };
     Router::new()
         .route("/v1/catalog/register", route(Action::Register))
         .route("/v1/catalog/deregister", route(Action::Deregister))
 }
 
-/// What a request wants.
+/// The first byte of a forwarded request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
     Register = 1,
     Deregister = 2,
 }
 
-async fn apply(api: &Api, action: Action, body: Bytes) -> Result<Response, ApiError> {
-    let asked = request::external(&body)?;
-    if !asked.datacenter.is_empty() && asked.datacenter != api.settings().datacenter {
+/// The nodes in the catalog that have the name of a request.
+#[derive(Debug, Default)]
+struct Targets {
+    member: Option<Member>,
+    is_external: bool,
+    /// The live members of earlier releases that announce an external node with that name.
+    announcers: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Member {
+    Live,
+    Failed,
+}
+
+impl Targets {
+    fn find(index: &Index, name: &str) -> Self {
+        let mut targets = Self::default();
+        for node in index.nodes_named(name) {
+            let has_failed = index.has_failed(&node.owner);
+            if node.is_member() {
+                targets.member = Some(if has_failed { Member::Failed } else { Member::Live });
+            } else if node.is_external() {
+                targets.is_external = true;
+            } else if !has_failed {
+                targets.announcers.push(node.owner.to_string());
+            }
+        }
+        targets
+    }
+}
+
+async fn handle(api: &Api, action: Action, body: Bytes) -> Result<Response, ApiError> {
+    let change = request::catalog_change(&body)?;
+    if !change.datacenter.is_empty() && change.datacenter != api.settings().datacenter {
         return Err(ApiError::internal("No path to datacenter"));
     }
     if action == Action::Register {
-        asked.ensure_address()?;
+        change.ensure_registrable()?;
     }
-    let owners = owners(api.node(), &asked.node);
-    let own = api.node().name();
-    if owners.is_empty() || owners.iter().any(|it| it == own) {
-        apply_here(api.registry(), own, action, asked).await?;
+    let (node, name) = (api.node(), change.registration.node.name.as_str());
+    let services = node.services();
+    services.loaded().await.map_err(ApiError::internal)?;
+    let Targets { member, is_external, mut announcers } = Targets::find(&services.catalog().read(), name);
+    announcers.retain(|announcer| announcer != node.name());
+
+    match (action, member) {
+        (Action::Register, Some(Member::Failed)) => {
+            return Err(ApiError::internal(format!(
+                "{name} is a member that has failed; deregister the node before you use its name for an external one"
+            )));
+        }
+        (Action::Register, Some(Member::Live)) if name != node.name() => announcers = vec![name.to_owned()],
+        (Action::Register, None) if !is_external && !announcers.is_empty() => {}
+        _ => apply(node, api.registry(), action, change.clone()).await?,
     }
-    for owner in owners.iter().filter(|it| *it != own) {
-        ask_owner(api.node(), owner, action, &body).await?;
+    for member in &announcers {
+        forward(node, member, action, &body).await?;
+    }
+    if !announcers.is_empty() {
+        let mut changes = services.catalog().watch(Subject::Node(name.into()));
+        let arrived = async {
+            while !has_arrived(&services.catalog().read(), action, &change) && changes.changed().await.is_ok()
+            {
+            }
+        };
+        // The change has been made either way. A later one may already have replaced it.
+        _ = tokio::time::timeout(ARRIVAL_TIMEOUT, arrived).await;
     }
     blocking::json(&true)
 }
 
-/// The members that announce a node and are there to change it.
-fn owners(node: &thane::Node, name: &str) -> Vec<String> {
-    let services = node.services();
-    let index = services.catalog().read();
-    let owners = index.nodes().filter(|it| &*it.name == name).map(|it| &it.owner);
-    let is_alive = |owner: &str| {
-        let checks = index.node(owner).map(|it| &it.checks[..]).unwrap_or_default();
-        checks.iter().any(|it| it.id == MEMBER_CHECK && it.health == Health::Passing)
+/// Makes the part of a change that needs no other member.
+async fn apply(
+    node: &thane::Node,
+    registry: &Registry,
+    action: Action,
+    change: CatalogChange,
+) -> Result<(), ApiError> {
+    let (services, name) = (node.services(), change.registration.node.name.clone());
+    if action == Action::Register {
+        if name != node.name() {
+            return Ok(services
+                .external()
+                .register(change.registration)
+                .await
+                .map_err(RegistryError::from)?);
+        }
+        let service = change.registration.service.ok_or_else(|| managed_by_agent(&name))?;
+        return Ok(registry.override_tags(&service.id, service.tags).await?);
+    }
+    let part = change.part();
+    // Consul accepts this, but the member's agent soon registers everything again.
+    let is_only_on_live_member = {
+        let index = services.catalog().read();
+        let mut holders = index.nodes_named(&name).filter(|node| index.has_part(node, &part)).peekable();
+        holders.peek().is_some() && holders.all(|node| node.is_member() && !index.has_failed(&name))
     };
-    owners.filter(|owner| ***owner == *name || is_alive(owner)).map(ToString::to_string).collect()
+    if is_only_on_live_member {
+        return Err(managed_by_agent(&name));
+    }
+    Ok(registry.deregister_external(&name, part).await?)
 }
 
-async fn ask_owner(node: &thane::Node, owner: &str, action: Action, body: &[u8]) -> Result<(), ApiError> {
-    let question = [&[action as u8], body].concat();
-    let answer = node.call(owner, SERVICE, question, PATIENCE).await;
-    let answer = answer.map_err(|error| {
-        ApiError::internal(format!("only the agent of {owner} can change this, and that failed: {error}"))
+fn managed_by_agent(name: &str) -> ApiError {
+    let reason =
+        format!("{name} is a live member, and only its agent can change its services; use /v1/agent/ there");
+    ApiError::new(StatusCode::FORBIDDEN, reason)
+}
+
+/// Whether the catalog shows the result of a forwarded change.
+fn has_arrived(index: &Index, action: Action, change: &CatalogChange) -> bool {
+    let Registration { node: wanted, keeps_node, service, checks, .. } = &change.registration;
+    if action == Action::Deregister {
+        return index
+            .nodes_named(&wanted.name)
+            .all(|node| node.is_member() || !index.has_part(node, &change.part()));
+    }
+    let Some(node) = index.node(&wanted.name) else { return false };
+    let found = |id: &str| index.instance(node, id).map(|instance| &*instance.service);
+    if node.is_member() {
+        return service
+            .iter()
+            .all(|service| found(&service.id).is_none_or(|found| found.tags == service.tags));
+    }
+    let has_node = *keeps_node || (&node.address, &node.meta) == (&wanted.address, &wanted.meta);
+    let has_service = service.iter().all(|service| {
+        found(&service.id).is_some_and(|found| Service { checks: Vec::new(), ..found.clone() } == *service)
+    });
+    let has_checks = checks.iter().all(|wanted| {
+        let present = found(&wanted.service_id).map_or(&node.checks, |service| &service.checks);
+        present.iter().any(|check| (&check.id, check.health) == (&wanted.check.id, wanted.check.health))
+    });
+    has_node && has_service && has_checks
+}
+
+async fn forward(node: &thane::Node, member: &str, action: Action, body: &[u8]) -> Result<(), ApiError> {
+    let request = Bytes::from([&[action as u8], body].concat());
+    let response = match node.call(member, CATALOG_SERVICE, request.clone(), FORWARD_TIMEOUT).await {
+        Err(CallError::NoService(_)) => {
+            node.call(member, FORMER_CATALOG_SERVICE, request, FORWARD_TIMEOUT).await
+        }
+        response => response,
+    };
+    let response = response.map_err(|error| {
+        ApiError::internal(format!("only the agent of {member} can change this, and that failed: {error}"))
     })?;
-    let (status, text) = answer.split_at_checked(2).unwrap_or_default();
+    let (status, text) = response.split_at_checked(2).unwrap_or_default();
     let status = <[u8; 2]>::try_from(status).map(u16::from_be_bytes).unwrap_or_default();
     match StatusCode::from_u16(status) {
         Ok(StatusCode::OK) => Ok(()),
         Ok(status) => Err(ApiError::new(status, String::from_utf8_lossy(text))),
-        Err(_) => Err(ApiError::internal(format!("the answer of {owner} cannot be read: it may be newer"))),
+        Err(_) => Err(ApiError::internal(format!(
+            "cannot read the response of {member}; it may run another release"
+        ))),
     }
 }
 
-/// Applies what other members pass on to this one, until the node stops. An agent runs it even if it serves no HTTP: its services may be
-/// registered so that others can change their tags.
+/// Applies the catalog changes that other members forward to this one, until the node stops. An agent runs it even if it serves no HTTP:
+/// other members may change the tags of its services, and earlier releases forward changes of external services to it.
 pub async fn answer_members(node: thane::Node, registry: Registry) {
-    let mut calls = node.answer_calls(SERVICE);
+    let mut calls = node.answer_calls(CATALOG_SERVICE);
     while let Some(call) = calls.next().await {
-        let done = answer(&node, &registry, &call).await;
-        let (status, text) = match &done {
+        let result = answer(&node, &registry, &call).await;
+        let (status, text) = match &result {
             Ok(()) => (StatusCode::OK, ""),
             Err(refused) => (refused.status, &*refused.text),
         };
-        let answer = [&status.as_u16().to_be_bytes(), text.as_bytes()].concat();
-        call.answer(answer);
+        call.answer([&status.as_u16().to_be_bytes(), text.as_bytes()].concat());
     }
 }
 
 async fn answer(node: &thane::Node, registry: &Registry, call: &Call) -> Result<(), ApiError> {
-    let (action, body) = call.body.split_first().unwrap_or((&0, &[]));
-    let action = [Action::Register, Action::Deregister].into_iter().find(|it| *it as u8 == *action);
+    let (first, body) = call.body.split_first().unwrap_or((&0, &[]));
+    let action = [Action::Register, Action::Deregister].into_iter().find(|action| *action as u8 == *first);
     let unknown = || ApiError::new(StatusCode::NOT_IMPLEMENTED, "the agent of this node is too old for that");
-    apply_here(registry, node.name(), action.ok_or_else(unknown)?, request::external(body)?).await
-}
-
-async fn apply_here(
-    registry: &Registry,
-    own: &str,
-    action: Action,
-    asked: request::External,
-) -> Result<(), ApiError> {
-    let request::External { node, address, meta, service, checks, service_id, check_id, .. } = asked;
-    if node == own {
-        return match service.filter(|_| action == Action::Register) {
-            Some(service) => {
-                let id = if service.id.is_empty() { &service.name } else { &service.id };
-                Ok(registry.override_tags(id, service.tags).await?)
-            }
-            None => Err(ApiError::new(
-                StatusCode::FORBIDDEN,
-                format!("{node} has an agent: only that can change its services. Ask it under /v1/agent/"),
-            )),
-        };
-    }
-    if action == Action::Deregister {
-        let part = match (service_id, check_id) {
-            (id, _) if !id.is_empty() => ExternalPart::Service(id),
-            (_, id) if !id.is_empty() => ExternalPart::Check(id),
-            _ => ExternalPart::Node,
-        };
-        return Ok(registry.deregister_external(&node, part).await?);
-    }
-    let about = (!asked.skip_node_update).then_some(NodeRecord { address, meta, checks: Vec::new() });
-    let checks = checks.into_iter().map(|it| ExternalCheck { service: it.service_id, check: it.check });
-    let external = External { node, about, service, checks: checks.collect() };
-    Ok(registry.register_external(external).await?)
+    apply(node, registry, action.ok_or_else(unknown)?, request::catalog_change(body)?).await
 }

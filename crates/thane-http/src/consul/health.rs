@@ -51,7 +51,7 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
         near.sort(&mut found, |it| &it.node);
         let datacenter = &api.settings().datacenter;
         Found::list(
-            found.into_iter().map(|it| (digest(it), HealthEntry::new(it, datacenter))),
+            found.into_iter().map(|it| (digest(it), HealthEntry::new(index, it, datacenter))),
             filter.as_ref(),
         )
     };
@@ -62,24 +62,29 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
 fn with_digests<'a>(
     entries: impl Iterator<Item = CheckEntry<'a>>,
     checks: &'a [thane::services::Check],
-    node: &'a str,
+    (index, node): (&'a Index, &'a catalog::Node),
     service: Option<&'a Service>,
 ) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
     let of_service = service.into_iter().flat_map(|it| [&it.id, &it.name].into_iter().chain(&it.tags));
-    let about = of_service.fold(Fingerprint::new().text(node), |hash, text| hash.text(text));
+    let about = of_service.fold(Fingerprint::new().text(&node.name), |hash, text| hash.text(text));
     let digest = move |check: &thane::services::Check| {
         let texts = [&*check.id, &check.name, &check.notes, &check.kind, check.health.as_str()];
-        texts.into_iter().fold(about, Fingerprint::text).finish()
+        texts
+            .into_iter()
+            .chain(index.check_definition(node, &check.id))
+            .fold(about, Fingerprint::text)
+            .finish()
     };
     checks.iter().map(digest).zip(entries)
 }
 
-fn of_node(node: &catalog::Node) -> impl Iterator<Item = (u64, CheckEntry<'_>)> {
-    with_digests(CheckEntry::of_node(node), &node.checks, &node.name, None)
+fn of_node<'a>(index: &'a Index, node: &'a catalog::Node) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
+    with_digests(CheckEntry::of_node(index, node), &node.checks, (index, node), None)
 }
 
-fn of_service(it: &Instance) -> impl Iterator<Item = (u64, CheckEntry<'_>)> {
-    with_digests(CheckEntry::of_service(it), &it.service.checks, &it.node.name, Some(&*it.service))
+fn of_service<'a>(index: &'a Index, instance: &'a Instance) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
+    let Instance { node, service, .. } = instance;
+    with_digests(CheckEntry::of_service(index, instance), &service.checks, (index, node), Some(service))
 }
 
 async fn checks(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
@@ -92,7 +97,7 @@ async fn checks(State(api): State<Api>, Name(name): Name, mut read: Read) -> Res
     let find = |index: &Index| {
         let mut found: Vec<_> = index.service(&name).filter(|it| selection.has_node(&it.node)).collect();
         near.sort(&mut found, |it| &it.node);
-        Found::list(found.into_iter().flat_map(of_service), filter.as_ref())
+        Found::list(found.into_iter().flat_map(|instance| of_service(index, instance)), filter.as_ref())
     };
     read.respond(&api, &[Subject::service(&name)], find).await
 }
@@ -104,8 +109,14 @@ async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Result<Re
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let find = |index: &Index| {
         let node = index.node(&name);
-        let of_services = node.into_iter().flat_map(|it| index.on_node(it)).flat_map(of_service);
-        Found::list(node.into_iter().flat_map(|it| of_node(it)).chain(of_services), filter.as_ref())
+        let of_services = node
+            .into_iter()
+            .flat_map(|it| index.on_node(it))
+            .flat_map(|instance| of_service(index, instance));
+        Found::list(
+            node.into_iter().flat_map(|node| of_node(index, node)).chain(of_services),
+            filter.as_ref(),
+        )
     };
     read.respond(&api, &[Subject::Node(name.as_str().into())], find).await
 }
@@ -123,9 +134,9 @@ async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Res
         let mut nodes: Vec<_> = index.nodes().filter(|it| selection.has_node(it)).collect();
         near.sort(&mut nodes, |it| it);
         let checks = nodes.into_iter().flat_map(|node| {
-            let own = node.checks.iter().map(|it| it.health).zip(of_node(node));
+            let own = node.checks.iter().map(|it| it.health).zip(of_node(index, node));
             let of_services = index.on_node(node).flat_map(|instance| {
-                instance.service.checks.iter().map(|it| it.health).zip(of_service(instance))
+                instance.service.checks.iter().map(|it| it.health).zip(of_service(index, instance))
             });
             own.chain(of_services)
         });

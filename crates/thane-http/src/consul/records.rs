@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
-use thane::services::{Check, Instance, Locality, Service, ServiceAddress, Weights, catalog};
+use serde_json::{Map, Value};
+use thane::services::{Check, Index, Instance, Locality, Service, ServiceAddress, Weights, catalog};
 
 use super::blocking::index;
 
@@ -28,20 +29,28 @@ pub(crate) struct NodeEntry<'a> {
     node: &'a str,
     address: &'a str,
     datacenter: &'a str,
-    tagged_addresses: Option<BTreeMap<&'static str, &'a str>>,
+    tagged_addresses: Option<BTreeMap<&'a str, &'a str>>,
     meta: Option<&'a BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    locality: Option<&'a BTreeMap<String, String>>,
     create_index: u64,
     modify_index: u64,
 }
 
 impl<'a> NodeEntry<'a> {
-    pub(crate) fn new(node: &'a catalog::Node, datacenter: &'a str) -> Self {
+    pub(crate) fn new(catalog: &'a Index, node: &'a catalog::Node, datacenter: &'a str) -> Self {
+        let external = catalog.external_node(node);
         Self {
-            id: if node.is_member() { node_id(&node.name) } else { String::new() },
+            id: match external {
+                Some(external) => external.id.clone(),
+                None if node.is_member() => node_id(&node.name),
+                None => String::new(),
+            },
             node: &node.name,
             address: &node.address,
             datacenter,
-            tagged_addresses: tagged_addresses_of(node),
+            tagged_addresses: tagged_addresses_of(catalog, node),
+            locality: external.map(|external| &external.locality).filter(|locality| !locality.is_empty()),
             meta: Some(&node.meta).filter(|it| node.is_member() || !it.is_empty()),
             create_index: index(node.created, 0),
             modify_index: index(node.changed, 0),
@@ -49,8 +58,16 @@ impl<'a> NodeEntry<'a> {
     }
 }
 
-/// The addresses of a member by name.
-pub(crate) fn tagged_addresses_of(node: &catalog::Node) -> Option<BTreeMap<&'static str, &str>> {
+/// The addresses of a node by name.
+pub(crate) fn tagged_addresses_of<'a>(
+    catalog: &'a Index,
+    node: &'a catalog::Node,
+) -> Option<BTreeMap<&'a str, &'a str>> {
+    if let Some(external) =
+        catalog.external_node(node).filter(|external| !external.tagged_addresses.is_empty())
+    {
+        return Some(external.tagged_addresses.iter().map(|(name, address)| (&**name, &**address)).collect());
+    }
     let names = match node.address.parse() {
         _ if !node.is_member() => return None,
         Ok(IpAddr::V6(_)) => ["lan", "lan_ipv6", "wan", "wan_ipv6"],
@@ -175,7 +192,10 @@ impl<'a> ServiceEntry<'a> {
 
     pub(crate) fn listed(instance: &'a Instance) -> Self {
         let (create_index, modify_index) = (index(instance.created, 0), index(instance.changed, 0));
-        let own = Self::own(&instance.service);
+        let mut own = Self::own(&instance.service);
+        let is_given = |name: &str| instance.service.tagged_addresses.contains_key(name);
+        // Only agents derive tagged addresses. Terraform would report them as a change to its external services.
+        own.tagged_addresses.retain(|name, _| instance.node.is_member() || is_given(name));
         Self {
             meta: own.meta.filter(|it| instance.node.is_member() || !it.is_empty()),
             listed: Some(Listed { proxy: NO_PROXY, connect: Nothing {}, create_index, modify_index }),
@@ -201,7 +221,7 @@ pub(crate) struct CheckEntry<'a> {
     service_tags: &'a [String],
     #[serde(rename = "Type")]
     kind: &'a str,
-    definition: Nothing,
+    definition: Map<String, Value>,
     create_index: u64,
     modify_index: u64,
 }
@@ -226,19 +246,28 @@ impl<'a> CheckEntry<'a> {
             service_name: service.map_or("", |it| &it.name),
             service_tags: service.map_or(&[], |it| &it.tags),
             kind: &check.kind,
-            definition: Nothing {},
+            definition: Map::new(),
             create_index: index(created, 0),
             modify_index: index(changed, 0),
         }
     }
 
-    pub(crate) fn of_node(node: &'a catalog::Node) -> impl Iterator<Item = Self> {
-        node.checks.iter().map(|it| Self::new(it, &node.name, None, node.created, node.changed))
+    pub(crate) fn of_node(catalog: &'a Index, node: &'a catalog::Node) -> impl Iterator<Item = Self> {
+        let entry = |check| Self::new(check, &node.name, None, node.created, node.changed);
+        node.checks.iter().map(entry).map(|entry| entry.with_definition(catalog, node))
     }
 
-    pub(crate) fn of_service(instance: &'a Instance) -> impl Iterator<Item = Self> {
+    pub(crate) fn of_service(catalog: &'a Index, instance: &'a Instance) -> impl Iterator<Item = Self> {
         let Instance { node, service, created, changed, .. } = instance;
-        service.checks.iter().map(|it| Self::new(it, &node.name, Some(&**service), *created, *changed))
+        let entry = |check| Self::new(check, &node.name, Some(&**service), *created, *changed);
+        service.checks.iter().map(entry).map(|entry| entry.with_definition(catalog, node))
+    }
+
+    fn with_definition(mut self, catalog: &Index, node: &catalog::Node) -> Self {
+        if let Some(definition) = catalog.check_definition(node, self.id) {
+            self.definition = serde_json::from_str(definition).unwrap_or_default();
+        }
+        self
     }
 }
 
@@ -252,11 +281,13 @@ pub(crate) struct HealthEntry<'a> {
 }
 
 impl<'a> HealthEntry<'a> {
-    pub(crate) fn new(instance: &'a Instance, datacenter: &'a str) -> Self {
+    pub(crate) fn new(catalog: &'a Index, instance: &'a Instance, datacenter: &'a str) -> Self {
         Self {
-            node: NodeEntry::new(&instance.node, datacenter),
+            node: NodeEntry::new(catalog, &instance.node, datacenter),
             service: ServiceEntry::listed(instance),
-            checks: CheckEntry::of_node(&instance.node).chain(CheckEntry::of_service(instance)).collect(),
+            checks: CheckEntry::of_node(catalog, &instance.node)
+                .chain(CheckEntry::of_service(catalog, instance))
+                .collect(),
         }
     }
 }
@@ -270,7 +301,7 @@ pub(crate) struct CatalogEntry<'a> {
     node: &'a str,
     address: &'a str,
     datacenter: &'a str,
-    tagged_addresses: Option<BTreeMap<&'static str, &'a str>>,
+    tagged_addresses: Option<BTreeMap<&'a str, &'a str>>,
     node_meta: Option<&'a BTreeMap<String, String>>,
     service_kind: &'a str,
     #[serde(rename = "ServiceID")]
@@ -294,9 +325,9 @@ pub(crate) struct CatalogEntry<'a> {
 }
 
 impl<'a> CatalogEntry<'a> {
-    pub(crate) fn new(instance: &'a Instance, datacenter: &'a str) -> Self {
+    pub(crate) fn new(catalog: &'a Index, instance: &'a Instance, datacenter: &'a str) -> Self {
         let NodeEntry { id, node, address, tagged_addresses, meta, .. } =
-            NodeEntry::new(&instance.node, datacenter);
+            NodeEntry::new(catalog, &instance.node, datacenter);
         let service = ServiceEntry::listed(instance);
         Self {
             id,

@@ -83,6 +83,9 @@ const FIELDS: &[Field<Draft>] = &[
 const IN_CATALOG: &[Field<Draft>] = &[
     field("service", "Service", |it, tree, from| from.id(tree, &mut it.service.name)),
     ignored("locally_registered_as_sidecar", "LocallyRegisteredAsSidecar"),
+    ignored("content_hash", "ContentHash"),
+    ignored("datacenter", "Datacenter"),
+    ignored("peer_name", "PeerName"),
     ignored("create_index", "CreateIndex"),
     ignored("modify_index", "ModifyIndex"),
 ];
@@ -151,6 +154,10 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceSpec> {
 pub(super) fn read_entry(from: &mut Decoder, tree: &Tree) -> Service {
     let mut draft = Draft::default();
     from.fields(&[FIELDS, IN_CATALOG], tree, &mut draft);
+    if draft.service.weights.passing <= 0 {
+        // The Go client sends zeros when the caller sets no weights.
+        draft.service.weights = Weights::default();
+    }
     complete(from, tree.at, &mut draft.service);
     draft.service
 }

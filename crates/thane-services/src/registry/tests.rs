@@ -342,7 +342,6 @@ async fn machines_without_an_agent_have_services_too() {
     };
     assert_eq!(found(), Some(("ext".to_owned(), "10.9.9.9".to_owned(), 1)));
     assert!(registry.services().is_empty() && registry.checks().is_empty(), "they are not this agent's own");
-    // Restarted, this member still announces them.
     drop(registry);
     let registry = Registry::start(&node).await.unwrap();
     registry.deregister_external("ext", ExternalPart::Check("c".to_owned())).await.unwrap();
@@ -357,6 +356,23 @@ async fn machines_without_an_agent_have_services_too() {
     assert!(registry.register_external(unknown).await.is_err(), "without an address");
     let own = External { node: "a".to_owned(), ..External::default() };
     assert!(registry.register_external(own).await.is_err());
+}
+
+#[tokio::test]
+async fn external_nodes_and_the_agent_api_are_not_restored_as_registrations() {
+    let (node, registry) = registry().await;
+    drop(registry);
+    let services = node.services();
+    let id = RecordId { node: "ext".to_owned(), ..RecordId::default() };
+    let record = Some(Record::Node(NodeRecordOf("10.9.9.9").into()));
+    services.write(vec![Write { id, record, private: bytes::Bytes::new() }]).await.unwrap();
+    services.announce_api(Some(("http", node.advertise_addr()))).await.unwrap();
+
+    let registry = Registry::start(&node).await.unwrap();
+    assert!(registry.services().is_empty());
+    let index = services.catalog().read();
+    assert_eq!(index.nodes_named("ext").map(|found| found.is_external()).collect::<Vec<_>>(), [true]);
+    assert_eq!(index.service("consul").count(), 1);
 }
 
 /// The record of a machine with an address.

@@ -34,8 +34,8 @@ pub(super) async fn targets(State(api): State<Api>, params: Params) -> Result<Re
     let mut targets = Vec::new();
     for instance in wanted(&index, &params) {
         let is_wanted = selection.has(instance) && (!is_passing || instance.health() == Health::Passing);
-        if is_wanted && fits(filter.as_ref(), instance, datacenter)? {
-            targets.push(target(instance, datacenter));
+        if is_wanted && fits(filter.as_ref(), &index, instance, datacenter)? {
+            targets.push(target(&index, instance, datacenter));
         }
     }
     drop(index);
@@ -46,15 +46,29 @@ fn wanted<'a>(index: &'a Index, params: &'a Params) -> Box<dyn Iterator<Item = &
     if params.has("service") {
         Box::new(params.all("service").flat_map(|name| index.service(name)))
     } else {
-        Box::new(index.services().flat_map(|(_, instances)| instances))
+        Box::new(
+            index
+                .services()
+                .flat_map(|(_, instances)| instances)
+                .filter(|instance| !instance.service.is_agent_api()),
+        )
     }
 }
 
-fn fits(filter: Option<&Filter>, instance: &Instance, datacenter: &str) -> Result<bool, ApiError> {
-    if filter.is_none() { Ok(true) } else { reads::fits(filter, &HealthEntry::new(instance, datacenter)) }
+fn fits(
+    filter: Option<&Filter>,
+    index: &Index,
+    instance: &Instance,
+    datacenter: &str,
+) -> Result<bool, ApiError> {
+    if filter.is_none() {
+        Ok(true)
+    } else {
+        reads::fits(filter, &HealthEntry::new(index, instance, datacenter))
+    }
 }
 
-fn target(instance: &Instance, datacenter: &str) -> Target {
+fn target(index: &Index, instance: &Instance, datacenter: &str) -> Target {
     let Instance { node, service, .. } = instance;
     let address = instance.address();
     let target = match address.parse() {
@@ -82,7 +96,7 @@ fn target(instance: &Instance, datacenter: &str) -> Target {
     };
     node.meta.iter().for_each(|(name, value)| add("metadata", name, value));
     service.meta.iter().for_each(|(name, value)| add("service_metadata", name, value));
-    for (name, address) in tagged_addresses_of(node).unwrap_or_default() {
+    for (name, address) in tagged_addresses_of(index, node).unwrap_or_default() {
         add("tagged_address", name, address);
     }
     Target { targets: [target], labels }

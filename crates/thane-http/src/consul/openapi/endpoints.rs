@@ -171,6 +171,11 @@ fn catalog(api: &mut Document) {
         .params("filter")
         .with(blocking)
         .returns(named("NodeServices").nullable());
+    api.get("/v1/catalog/node-services/{name}", "Get a node with a list of its services")
+        .details("Both fields are `null` if the node does not exist.")
+        .params("filter")
+        .with(blocking)
+        .returns(named("NodeServiceList"));
     api.get("/v1/catalog/datacenters", "List datacenters, one for each cell").returns(list(string()));
     api.put("/v1/catalog/register", "Register an external node, service or check")
         .details("Use this for machines that run no agent, or to change the tags of a service with `EnableTagOverride`.")
@@ -178,6 +183,7 @@ fn catalog(api: &mut Document) {
         .with(required_body)
         .returns(boolean());
     api.put("/v1/catalog/deregister", "Deregister an external node, service or check")
+        .details("This also removes a failed member or its services and checks, until that member returns.")
         .takes(named("Deregistration"))
         .with(required_body)
         .returns(boolean());

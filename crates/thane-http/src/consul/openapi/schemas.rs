@@ -51,7 +51,11 @@ fn catalog(api: &mut Document) {
     );
     api.schema(
         "Check",
-        with_indexes(filterable(&CHECK)).optional("Definition", object(), "Empty in responses."),
+        with_indexes(filterable(&CHECK)).optional(
+            "Definition",
+            object(),
+            "How to run an external check. Thane only stores it.",
+        ),
     );
     api.schema("Instance", filterable(&INSTANCE));
     api.schema(
@@ -61,6 +65,14 @@ fn catalog(api: &mut Document) {
     api.schema(
         "NodeServices",
         object().field("Node", named("Node"), "").field("Services", map(named("Service")), "By service ID."),
+    );
+    api.schema(
+        "NodeServiceList",
+        object().field("Node", named("Node").nullable(), "").field(
+            "Services",
+            list(named("Service")).nullable(),
+            "",
+        ),
     );
     api.schema("Tags", map(list(string())).describe("The tags of each service, by service name."));
     api.schema(
@@ -143,7 +155,14 @@ fn definitions(api: &mut Document) {
             .field("Node", string(), "")
             .optional("Datacenter", string(), "")
             .optional("Address", string(), "")
+            .optional(
+                "ID",
+                string(),
+                "The node's UUID. Registering a known ID under a new name replaces the old node.",
+            )
+            .optional("TaggedAddresses", map(string()), "")
             .optional("NodeMeta", map(string()), "")
+            .optional("Locality", map(string()), "The node's `Region` and `Zone`.")
             .optional("SkipNodeUpdate", boolean(), "Leave an existing node's address and metadata unchanged.")
             .optional("Service", named("Service"), "")
             .optional("Check", named("Check"), "")
