@@ -23,7 +23,7 @@ use self::records::Record;
 pub(crate) use self::summary::Summary;
 
 /// The version of the format that this release writes.
-const FORMAT: u64 = 1;
+const FORMAT: u64 = 2;
 /// Maximum size of a backup's data before compression. A restore holds all of it in memory.
 pub(crate) const BYTES_MAX: u64 = 4 << 30;
 /// Added to the format in Consul's `Version` field, so that a Consul server rejects the file instead of loading it.
@@ -36,6 +36,8 @@ pub(crate) struct Backup {
     pub(crate) consistent: Option<KeysBackup>,
     pub(crate) store: Option<Vec<StoreKey>>,
     pub(crate) topics: Option<Vec<TopicHistory>>,
+    /// The external nodes, services and checks, as the system store has them.
+    pub(crate) catalog: Option<Vec<StoreKey>>,
 }
 
 /// Where and when a backup was taken.
@@ -160,9 +162,9 @@ pub(crate) fn read_unverified(mut state: &[u8]) -> io::Result<Backup> {
 
 fn manifest(meta: &[u8]) -> Result<Manifest, Error> {
     match serde_json::from_slice::<Meta>(meta).map_err(archive::damaged)?.thane {
-        Some(manifest) if manifest.format == FORMAT => Ok(manifest),
+        Some(manifest) if (1..=FORMAT).contains(&manifest.format) => Ok(manifest),
         Some(Manifest { format, release, .. }) => Err(Error::invalid(format!(
-            "the backup has format {format}, and this release reads format {FORMAT}; use Thane {release:?} or later"
+            "the backup has format {format}, and this release reads formats up to {FORMAT}; use Thane {release:?} or later"
         ))),
         None => Err(Error::invalid(
             "this is a snapshot of a Consul server, which Thane cannot load; copy the keys with 'consul kv export' and 'thane kv import'",

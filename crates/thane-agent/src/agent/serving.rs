@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use thane::kv::WriteError;
 use thane_http::{Api, KeysFrom, Tls};
 use thane_services::Registry;
 use thane_services::definition::Specs;
@@ -182,6 +183,7 @@ impl Serving {
             for_cells =
                 vec![api.answer_cells(), dns.map_err(|reason| format!("Error starting DNS: {reason}"))?];
         }
+        let mut api_addr = None;
         if let (Some(address), Some(api)) = (&serving.http_addr, api) {
             let listener = bind("http-addr", address, token).await?;
             let tls = serving.tls.as_ref().map(|(certificate, key)| Tls::read(certificate, key));
@@ -190,8 +192,10 @@ impl Serving {
                 if local.ip().is_unspecified() {
                     local.set_ip(agent.node.advertise_addr().ip());
                 }
+                let scheme = if tls.is_some() { "https" } else { "http" };
                 // Only this start sets it.
-                _ = agent.http.set(format!("{}://{local}", if tls.is_some() { "https" } else { "http" }));
+                _ = agent.http.set(format!("{scheme}://{local}"));
+                api_addr = Some((scheme, local));
             }
             let (source, follows) = AgentSource::new(backend, &agent.node);
             servers.spawn(follows);
@@ -203,6 +207,7 @@ impl Serving {
             }
             servers.spawn(thane_http::serve(listener, site, files.http_limits(), tls));
         }
+        servers.spawn(announce_api(agent.node.clone(), api_addr));
         Ok(Self { _servers: servers, _dns: dns, _for_cells: for_cells })
     }
 }
@@ -215,6 +220,17 @@ async fn start_dns(address: &str, serving: &ServingSettings, agent: &Agent) -> R
     let ipv4 = found.iter().find(|addr| addr.is_ipv4());
     let addr = ipv4.or(found.first()).ok_or_else(|| failed(format!("'{host}' has no address")))?;
     DnsThread::start(*addr, serving.dns(agent), agent.node.clone()).await.map_err(failed)
+}
+
+/// Announces the HTTP API as the service `consul`, or withdraws the announcement of a previous run.
+async fn announce_api(node: thane::Node, api: Option<(&'static str, SocketAddr)>) {
+    // A loopback address would send clients on other machines to themselves.
+    let is_local_cluster = is_loopback(node.advertise_addr().ip());
+    let reachable = api.filter(|(_, addr)| is_local_cluster || !is_loopback(addr.ip()));
+    // Each start announces it again, so it does not matter whether it reaches the disk.
+    if let Err(WriteError::Refused(error)) = node.services().announce_api(reachable).await {
+        warn!(target: "agent", "cannot announce the HTTP API as the service 'consul': {error}");
+    }
 }
 
 /// Reads `ADDR` or `ADDR:PORT`.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::consistent::ConsistentKv;
+use thane::kv::Kv;
 use thane::topics::authority::{Reply, Request};
 use thane::{Error, ErrorKind, Node};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -119,6 +120,18 @@ impl Operation for OpenTopics {
             sleep(SYNC_POLL).await;
         }
         Ok(node.clone())
+    }
+}
+
+/// Returns the system store, which has the external services, once the catalog is loaded.
+struct OpenCatalog;
+
+impl Operation for OpenCatalog {
+    type Output = Kv;
+    const VIEW: View = View::Catalog;
+
+    async fn run(self, cx: Context<'_>) -> Result<Kv, Error> {
+        Ok(cx.node().system())
     }
 }
 

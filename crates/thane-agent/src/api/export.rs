@@ -41,6 +41,12 @@ impl StoreOperation for ReadAtOneMoment {
     type Output = BTreeMap<Arc<str>, Entry>;
 
     async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Self::Output, Error> {
+        self.read(&kv).await
+    }
+}
+
+impl ReadAtOneMoment {
+    pub(super) async fn read(self, kv: &Kv) -> Result<BTreeMap<Arc<str>, Entry>, Error> {
         let follow = |prefix: String| Ok(Follower { watch: kv.watch(&prefix)?, prefix, is_complete: false });
         let mut followers = self.0.into_iter().map(follow).collect::<Result<Vec<_>, Error>>()?;
         let mut entries = BTreeMap::new();

@@ -40,7 +40,7 @@ impl Operation for ListServices {
         let services = cx.node().services();
         let catalog = services.catalog().read_loaded()?;
         Ok(if name.is_empty() {
-            catalog.instances().map(entry).collect()
+            catalog.instances().filter(|instance| !instance.service.is_agent_api()).map(entry).collect()
         } else {
             catalog.service(&name).map(entry).collect()
         })
@@ -159,10 +159,14 @@ fn explained(agent: &Agent, refused: RegistryError) -> Error {
     let services = agent.node.services();
     let catalog = services.catalog().read();
     match catalog.instances().find(|it| it.service.id == *id) {
-        Some(found) => Error::not_found(format!(
+        Some(found) if found.node.is_external() => Error::not_found(format!(
+            "the service {id:?} is on the external node {}; change it with /v1/catalog/register or /v1/catalog/deregister",
+            found.node.name
+        )),
+        Some(found) if !found.service.is_agent_api() => Error::not_found(format!(
             "the service {id:?} is one of {}: name that agent with -rpc-addr",
             found.node.owner
         )),
-        None => refused.into(),
+        _ => refused.into(),
     }
 }

@@ -8,6 +8,7 @@ use std::io::{self, BufRead, Read as _};
 use bytes::Bytes;
 use thane::consistent::{KeysBackup, Pair, Position};
 use thane::kv::Value;
+use thane::services::external;
 use thane::topics::Words;
 use thane_wire::DecodeError;
 use thane_wire::rpc::KeyValue;
@@ -37,6 +38,9 @@ pub(super) enum Record {
         settings: Words,
     },
     Message(Message),
+    /// Starts the section of external services.
+    Catalog,
+    CatalogEntry(StoreKey),
 }
 
 wire! {
@@ -47,7 +51,9 @@ wire! {
         4 StoreKey(key),
         5 Topics,
         6 Topic { name, settings },
-        7 Message(message)
+        7 Message(message),
+        8 Catalog,
+        9 CatalogEntry(key)
     }
     struct StoreKey { key, value: Typed, expires }
     struct Message { publisher, number, time, payload }
@@ -95,6 +101,10 @@ pub(super) fn of(backup: Backup) -> Vec<Record> {
             records.extend(messages.into_iter().map(Record::Message));
         }
     }
+    if let Some(keys) = backup.catalog {
+        records.push(Record::Catalog);
+        records.extend(keys.into_iter().map(Record::CatalogEntry));
+    }
     records
 }
 
@@ -118,6 +128,11 @@ impl Record {
             }
             Self::Message(message) => {
                 started(started(backup.topics.as_mut())?.last_mut())?.messages.push(message);
+            }
+            Self::Catalog => backup.catalog = Some(Vec::new()),
+            // Any other key would overwrite the system records of another feature.
+            Self::CatalogEntry(key) => {
+                started(backup.catalog.as_mut().filter(|_| key.key.starts_with(external::PREFIX)))?.push(key);
             }
         }
         Ok(())

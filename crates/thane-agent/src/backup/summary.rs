@@ -17,6 +17,8 @@ pub(crate) struct Summary {
     pub(crate) consistent: Option<Keys>,
     pub(crate) store: Option<Keys>,
     pub(crate) topics: Option<Vec<Topic>>,
+    /// Each external node, service and check counts as one key.
+    pub(crate) catalog: Option<Keys>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
@@ -51,6 +53,8 @@ impl Summary {
             }
             Record::Store => self.store = Some(Keys::default()),
             Record::StoreKey(key) => started(self.store.as_mut())?.add(&key.key, size(&key.value)),
+            Record::Catalog => self.catalog = Some(Keys::default()),
+            Record::CatalogEntry(key) => started(self.catalog.as_mut())?.add(&key.key, size(&key.value)),
             Record::Topics => self.topics = Some(Vec::new()),
             Record::Topic { name, .. } => {
                 started(self.topics.as_mut())?.push(Topic { name, messages: 0, bytes: 0 });

@@ -46,7 +46,14 @@ fn sample() -> Backup {
             TopicHistory { name: "deploys".to_owned(), settings, messages: vec![message] },
             TopicHistory { name: "empty".to_owned(), settings: Words::new(), messages: Vec::new() },
         ]),
+        catalog: None,
     }
+}
+
+fn sample_with_catalog() -> Backup {
+    let node =
+        StoreKey { key: "catalog/db/node".into(), value: Value::Register("opaque".into()), expires: None };
+    Backup { manifest: Manifest { format: 2, ..sample().manifest }, catalog: Some(vec![node]), ..sample() }
 }
 
 fn written(backup: Backup) -> Vec<u8> {
@@ -64,7 +71,12 @@ fn refusal(file: &[u8]) -> String {
 #[test]
 fn a_backup_is_read_as_it_was_written() {
     let without_data = Backup { manifest: sample().manifest, ..Backup::default() };
-    for backup in [sample(), Backup { store: Some(Vec::new()), ..without_data.clone() }, without_data] {
+    for backup in [
+        sample(),
+        sample_with_catalog(),
+        Backup { store: Some(Vec::new()), ..without_data.clone() },
+        without_data,
+    ] {
         assert_eq!(Backup::read(&written(backup.clone())[..]), Ok(backup));
     }
 }
@@ -76,6 +88,13 @@ fn a_file_of_the_first_format_is_still_read() {
     let summary = Summary::read(intact).unwrap();
     assert_eq!((summary.consistent.unwrap().bytes, summary.store.unwrap().keys), (26, 4));
     assert_eq!(summary.topics.unwrap().iter().map(|topic| topic.messages).collect::<Vec<_>>(), [1, 0]);
+}
+
+#[test]
+fn the_catalog_section_cannot_contain_other_system_records() {
+    let mut backup = sample_with_catalog();
+    backup.catalog.as_mut().unwrap()[0].key = "removed/a/a/node".into();
+    assert!(Backup::read(&written(backup)[..]).unwrap_err().to_string().contains("outside its section"));
 }
 
 #[test]
@@ -124,7 +143,7 @@ fn other_kinds_of_files_are_recognized() {
         (&b""[..], "empty"),
         (br#"{"key":"a","value":"1"}"#, "thane kv import"),
         (&of_consul, "consul kv export"),
-        (&later, "format 2"),
+        (&later, "format 3"),
     ] {
         assert!(refusal(file).contains(advice), "{}", refusal(file));
     }

@@ -43,7 +43,7 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "backup",
         "backup [flags] COMMAND",
-        "A backup is one file with a cluster's consistent keys, its store, and its topics with their history.",
+        "A backup is one file with a cluster's consistent keys, its store, its topics and its external services.",
     )))
     .example("thane backup save nightly.backup")
 }
@@ -63,9 +63,9 @@ fn save_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "backup save",
         "backup save [flags] FILE|-",
-        "Saves the consistent keys at a single revision, the store, and the topics with their history. The cluster keeps\n\
-         running. FILE is replaced only after the new backup has been verified, and only its owner can read it. With -,\n\
-         the backup goes to standard output.",
+        "Saves the consistent keys at a single revision, the store, the topics with their history, and the external\n\
+         services. The cluster keeps running. FILE is replaced only after the new backup has been verified, and only its\n\
+         owner can read it. With -, the backup goes to standard output.",
     )))
     .mixed()
     .bool("stale", false, "Save the data that this agent has, even if it is cut off or the voters have no quorum.")
@@ -145,12 +145,12 @@ fn restore_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "backup restore",
         "backup restore [flags] FILE|-",
-        "Returns the consistent keys and the store to their state in a backup. Keys that were written since then are lost.\n\
+        "Returns the consistent keys, the store and the external services to their state in a backup. Later changes are lost.\n\
          Locks that are held stay with their holders, and fencing tokens keep increasing. Missing topics are created, and\n\
          their messages are published again. A damaged file is rejected before anything changes.",
     )))
     .mixed()
-    .list("only", "Restore only this section: consistent, store or topics. Can be repeated.")
+    .list("only", "Restore only this section: consistent, store, topics or catalog. Can be repeated.")
     .int("above", 0, "Continue revisions and fencing tokens above this number.")
     .example("thane backup restore nightly.backup")
     .example("thane backup restore -only=consistent nightly.backup")

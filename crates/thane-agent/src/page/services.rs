@@ -54,7 +54,7 @@ pub(super) fn all(index: &Index) -> Vec<ServiceEntry> {
         InstanceEntry { member: Arc::clone(&found.node.name), since, instance }
     };
     let mut by_name: BTreeMap<&str, Vec<InstanceEntry>> = BTreeMap::new();
-    for found in index.instances() {
+    for found in index.instances().filter(|found| !found.service.is_agent_api()) {
         by_name.entry(&found.service.name).or_default().push(entry(found));
     }
     by_name.into_iter().map(|(name, instances)| ServiceEntry { name: name.to_owned(), instances }).collect()
@@ -68,6 +68,9 @@ pub(super) fn take(event: &InstanceEvent, log: &ChangeLog, now: u64, is_quiet: i
         InstanceEvent::Deregistered(found) => (Kind::Deregistered, found),
         _ => return,
     };
+    if found.service.is_agent_api() {
+        return;
+    }
     let what = What::Service {
         service: found.service.name.clone(),
         member: Arc::clone(&found.node.name),

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod errors;
+mod external;
 #[cfg(target_os = "linux")]
 mod file_limit;
 mod freshness;

@@ -264,6 +264,8 @@ fn consul_services(client: &mut Client, agent: &Served) {
            500 GET /v1/catalog/nodes?dc=mars
            200 GET /v1/catalog/node/a
            200 GET /v1/catalog/node/none
+           200 GET /v1/catalog/node-services/db
+           200 GET /v1/catalog/node-services/none
            200 GET /v1/catalog/datacenters
            200 GET /v1/sd/prometheus?service=web
            200 POST /v3/discovery:endpoints {"resource_names": ["web"]}

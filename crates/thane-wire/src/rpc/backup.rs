@@ -57,6 +57,8 @@ pub struct RestoreReport {
     pub revision: Option<u64>,
     /// The number of keys that were restored to the store.
     pub store_keys: Option<u64>,
+    /// The number of external nodes, services and checks that were restored.
+    pub catalog_entries: Option<u64>,
     /// The number of topics that now have the backup's history.
     pub topics: Option<u64>,
     /// The number of messages that were published to them.
@@ -125,6 +127,7 @@ wire! {
     map RestoreBackup { above: "Above", only: "Only" }
     map RestoreStatus { activity: "Activity", report: "Report" if set }
     map RestoreReport {
+        catalog_entries: "CatalogEntries" if set,
         consistent_keys: "ConsistentKeys" if set, kept_topics: "KeptTopics", messages: "Messages" if set,
         revision: "Revision" if set, store_keys: "StoreKeys" if set, topics: "Topics" if set,
     }

@@ -13,6 +13,8 @@ pub(crate) struct RestoreDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
     store_keys: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    catalog_entries: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     topics: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     messages: Option<u64>,
@@ -21,7 +23,15 @@ pub(crate) struct RestoreDocument {
 
 impl RestoreDocument {
     pub(crate) fn of(report: RestoreReport) -> Self {
-        let RestoreReport { consistent_keys, revision, store_keys, topics, messages, kept_topics } = report;
-        Self { consistent_keys, revision, store_keys, topics, messages, kept_topics }
+        let RestoreReport {
+            consistent_keys,
+            revision,
+            store_keys,
+            catalog_entries,
+            topics,
+            messages,
+            kept_topics,
+        } = report;
+        Self { consistent_keys, revision, store_keys, catalog_entries, topics, messages, kept_topics }
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use thane::consistent::{ConsistentKv, KeysBackup};
 use thane::kv::Kv;
+use thane::services::external;
 use thane::{Error, ErrorKind, Node};
 use thane_wire::rpc::{RestoreBackup, RestoreReport, RestoreStatus};
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -11,12 +12,12 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::{error, info};
 
-use super::{OpenConsistentKeys, OpenTopics, Reserve, has_voters, in_background, store, topics};
+use super::{OpenCatalog, OpenConsistentKeys, OpenTopics, Reserve, has_voters, in_background, store, topics};
 use crate::api::store::InspectStore;
 use crate::api::{Caller, Consistency};
 use crate::backup::{self, Backup, StoreKey, TopicHistory};
 
-const SECTIONS: [&str; 3] = ["consistent", "store", "topics"];
+const SECTIONS: [&str; 4] = ["consistent", "store", "topics", "catalog"];
 /// Maximum size of a file. Compression adds a little to data that it cannot shrink.
 const FILE_BYTES_MAX: u64 = backup::BYTES_MAX + backup::BYTES_MAX / 16;
 
@@ -72,6 +73,7 @@ struct Plan {
     consistent: Option<(ConsistentKv, KeysBackup)>,
     above: u64,
     store: Option<(Kv, Vec<StoreKey>)>,
+    catalog: Option<(Kv, Vec<StoreKey>)>,
     topics: Option<(Node, Vec<TopicHistory>)>,
 }
 
@@ -112,15 +114,16 @@ impl Caller {
         let mut plan = Plan::default();
         if let Some(keys) = backup.store {
             match self.call_if_enabled(InspectStore(Kv::clone)).await? {
-                // The restore could not delete keys that only the other members have.
-                Some(kv) if matches!(kv.freshness(), thane::Freshness::Stale { .. }) => {
-                    return Err(Error::unavailable(
-                        "this agent is cut off from other members, so the restore would be incomplete; use another agent, or remove members that are gone permanently with 'thane force-leave'",
-                    ));
-                }
-                Some(kv) => plan.store = Some((kv, keys)),
+                Some(kv) => plan.store = Some((connected(kv)?, keys)),
                 None if keys.is_empty() => {}
                 None => return Err(unsupported("keys of the store", "this agent runs with disable_kv")),
+            }
+        }
+        if let Some(keys) = backup.catalog {
+            match self.call_if_enabled(OpenCatalog).await? {
+                Some(system) => plan.catalog = Some((connected(system)?, keys)),
+                None if keys.is_empty() => {}
+                None => return Err(unsupported("external services", "this agent runs without services")),
             }
         }
         let node = self.call_if_enabled(OpenTopics).await?;
@@ -147,6 +150,16 @@ impl Caller {
     }
 }
 
+/// Rejects a stale store, because the restore could not delete the keys that only other members have.
+fn connected(kv: Kv) -> Result<Kv, Error> {
+    if matches!(kv.freshness(), thane::Freshness::Stale { .. }) {
+        return Err(Error::unavailable(
+            "this agent is cut off from other members, so the restore would be incomplete; use another agent, or remove members that are gone permanently with 'thane force-leave'",
+        ));
+    }
+    Ok(kv)
+}
+
 pub(super) fn unsupported(contents: &str, reason: &str) -> Error {
     Error::conflict(format!(
         "the backup contains {contents}, but {reason}; fix that, or restore the other sections with -only"
@@ -155,7 +168,12 @@ pub(super) fn unsupported(contents: &str, reason: &str) -> Error {
 
 /// Drops the sections that were not requested.
 fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
-    let present = [backup.consistent.is_some(), backup.store.is_some(), backup.topics.is_some()];
+    let present = [
+        backup.consistent.is_some(),
+        backup.store.is_some(),
+        backup.topics.is_some(),
+        backup.catalog.is_some(),
+    ];
     for name in only {
         match SECTIONS.iter().position(|section| section == name) {
             Some(at) if present[at] => {}
@@ -165,11 +183,12 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
             }
         }
     }
-    let [consistent, store, topics] =
+    let [consistent, store, topics, catalog] =
         SECTIONS.map(|section| only.is_empty() || only.iter().any(|name| name == section));
     backup.consistent.take_if(|_| !consistent);
     backup.store.take_if(|_| !store);
     backup.topics.take_if(|_| !topics);
+    backup.catalog.take_if(|_| !catalog);
     Ok(())
 }
 
@@ -200,7 +219,11 @@ impl Plan {
         if let Some((kv, keys)) = &self.store {
             store::mark_incomplete(kv).await?;
             let progress = |percent| show(format!("Restoring the store: {percent}%"));
-            report.store_keys = Some(store::restore(kv, keys, progress).await?);
+            report.store_keys = Some(store::restore(kv, "", keys, progress).await?);
+        }
+        if let Some((system, keys)) = &self.catalog {
+            let progress = |percent| show(format!("Restoring external services: {percent}%"));
+            report.catalog_entries = Some(store::restore(system, external::PREFIX, keys, progress).await?);
         }
         if let Some((node, saved)) = &self.topics {
             topics::restore(node, saved, report, show).await?;

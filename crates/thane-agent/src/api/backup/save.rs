@@ -1,11 +1,14 @@
 //! Taking a backup.
 
 use thane::kv::Kv;
+use thane::services::external;
 use thane::{Error, Freshness};
 use thane_wire::rpc::BackupPart;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics};
+use super::{
+    OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics,
+};
 use crate::api::export::ReadAtOneMoment;
 use crate::api::store::InspectStore;
 use crate::api::{Caller, Consistency};
@@ -32,13 +35,16 @@ impl Caller {
         let mut backup = Backup { manifest, ..Backup::default() };
 
         let node = self.call_if_enabled(OpenTopics).await?;
-        if let Some(kv) = self.call_if_enabled(InspectStore(Kv::clone)).await? {
-            if consistency == Consistency::Linearizable && matches!(kv.freshness(), Freshness::Stale { .. }) {
-                return Err(Error::unavailable(
-                    "this agent is cut off from other members, so its data may be incomplete; use another agent, or save what it has with -stale",
-                ));
-            }
-            store::wait_for_restore(&kv).await?;
+        let kv = self.call_if_enabled(InspectStore(Kv::clone)).await?;
+        let system = self.call_if_enabled(OpenCatalog).await?;
+        let is_stale = |kv: &Kv| matches!(kv.freshness(), Freshness::Stale { .. });
+        if consistency == Consistency::Linearizable && kv.iter().chain(&system).any(is_stale) {
+            return Err(Error::unavailable(
+                "this agent is cut off from other members, so its data may be incomplete; use another agent, or save what it has with -stale",
+            ));
+        }
+        if let Some(kv) = &kv {
+            store::wait_for_restore(kv).await?;
         }
         if let Some(node) = &node
             && has_voters(node).await?
@@ -52,7 +58,12 @@ impl Caller {
         if let Some(node) = &node {
             backup.topics = Some(topics::saved(node, consistency).await?);
         }
-        if backup.store.is_none() && backup.topics.is_none() {
+        if let Some(system) = &system {
+            let mut entries = ReadAtOneMoment(vec![external::PREFIX.to_owned()]).read(system).await?;
+            entries.values_mut().for_each(external::resolve_conflict);
+            backup.catalog = Some(store::saved(entries)?);
+        }
+        if backup.store.is_none() && backup.topics.is_none() && backup.catalog.is_none() {
             return Err(Error::disabled(
                 "this agent has no data to back up: it runs with disable_kv and disable_topics",
             ));

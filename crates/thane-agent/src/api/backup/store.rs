@@ -52,15 +52,20 @@ pub(super) async fn mark_complete(kv: &Kv) -> Result<(), Error> {
     Ok(kv.delete(MARKER).await?)
 }
 
-/// Makes the store equal to `keys`, and returns how many of them have not expired. Keys that already match are not written, so their
-/// watchers and handlers stay quiet.
-pub(super) async fn restore(kv: &Kv, keys: &[StoreKey], progress: impl Fn(usize)) -> Result<u64, Error> {
+/// Makes the keys under `prefix` equal to `keys`, and returns how many of them have not expired. Keys that already match are not
+/// written, so their watchers and handlers stay quiet.
+pub(super) async fn restore(
+    kv: &Kv,
+    prefix: &str,
+    keys: &[StoreKey],
+    progress: impl Fn(usize),
+) -> Result<u64, Error> {
     let started = now();
     let keys: Vec<&StoreKey> = keys.iter().filter(|key| key.expires.is_none_or(|at| at > started)).collect();
     let wanted: BTreeSet<&str> = keys.iter().map(|key| &*key.key).chain([MARKER]).collect();
     let mut batch = Batch { kv, edits: Vec::new(), bytes: 0 };
     // Deleting first makes room in a store that is nearly full.
-    for (index, entry) in kv.list("").enumerate() {
+    for (index, entry) in kv.list(prefix).enumerate() {
         if !wanted.contains(&*entry.key) {
             let delete =
                 Edit { key: entry.key.to_string(), action: Action::Delete, expects: None, lasts: None };
@@ -165,7 +170,7 @@ mod tests {
         let lease = |name, at| StoreKey { expires: Some(at), ..key(name, Value::Register("web-1".into())) };
         let all =
             [lasting.clone(), vec![lease("ttl/over", 1), lease("ttl/running", now() + 3_600_000)]].concat();
-        assert_eq!(restore(&kv, &all, drop).await, Ok(5));
+        assert_eq!(restore(&kv, "", &all, drop).await, Ok(5));
 
         let mut found = saved(entries(&kv)).unwrap();
         let running = found.pop().unwrap();
@@ -178,7 +183,7 @@ mod tests {
         let node = Node::builder().name("a").bind("127.0.0.1:0").kv(true).start().await.unwrap();
         let kv = node.kv();
         mark_incomplete(&kv).await.unwrap();
-        restore(&kv, &[], drop).await.unwrap();
+        restore(&kv, "", &[], drop).await.unwrap();
         assert_eq!(saved(entries(&kv)).unwrap_err().kind(), ErrorKind::Conflict);
         mark_complete(&kv).await.unwrap();
         assert_eq!(saved(entries(&kv)), Ok(Vec::new()));

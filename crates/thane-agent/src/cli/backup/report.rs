@@ -11,7 +11,7 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
     if format == Format::Json {
         return Ok(output.line(&as_json(summary)?)?);
     }
-    let Summary { manifest, revision, consistent, store, topics } = summary;
+    let Summary { manifest, revision, consistent, store, topics, catalog } = summary;
     let cell = manifest.cell.as_ref().map(|cell| format!(" in cell {cell}")).unwrap_or_default();
     let stale = if manifest.stale { ", without contacting the voters" } else { "" };
     let consistent = consistent.as_ref().zip(*revision).map(|(section, revision)| {
@@ -24,12 +24,16 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
         let bytes = size(topics.iter().map(|topic| topic.bytes).sum());
         format!("{}, {messages}, {bytes}", count(topics.len() as u64, "topic"))
     });
+    let catalog = catalog
+        .as_ref()
+        .map(|section| format!("{}, {}", count(section.keys, "external record"), size(section.bytes)));
     let rows = [
         ("created", Some(format!("{} by {}{cell}{stale}", manifest.created, manifest.member))),
         ("format", Some(format!("{} (Thane {})", manifest.format, manifest.release))),
         ("consistent", consistent),
         ("store", store),
         ("topics", topics),
+        ("catalog", catalog),
     ];
     let rows = rows.map(|(name, text)| [name.to_owned(), text.unwrap_or_else(|| ABSENT.to_owned())]);
     Ok(output.table(&rows, 1, |_column, _cell| None)?)
@@ -42,6 +46,9 @@ pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> Result<()
     }
     if let Some(keys) = report.store_keys {
         lines.push(format!("Restored {} to the store.", count(keys, "key")));
+    }
+    if let Some(entries) = report.catalog_entries {
+        lines.push(format!("Restored {} to the catalog.", count(entries, "external record")));
     }
     if let Some((topics, messages)) = report.topics.zip(report.messages) {
         lines.push(format!(
