@@ -1,4 +1,4 @@
-//! A program without async: the node runs on a thread of its own, and any other thread talks to it.
+//! A synchronous application: the node runs on a background thread, and any other thread can call it.
 //!
 //! ```text
 //! cargo run -p thane --example blocking
@@ -12,12 +12,12 @@ use thane::{Event, Node};
 use tokio::runtime::Builder;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // One worker is enough. It must be a runtime with workers: others run only while somebody is in their `block_on`.
+    // One worker is enough, but there must be one: a runtime without workers makes progress only inside `block_on`.
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let started = runtime.block_on(Node::builder().name("plain").bind("127.0.0.1:0").start_with_events());
     let (node, mut events) = started?;
 
-    // A thread that waits for events, as it would for lines of a file.
+    // This thread blocks on events, as it would on lines from a file.
     let handle = runtime.handle().clone();
     let listener = thread::spawn(move || {
         while let Some(event) = handle.block_on(events.next()) {

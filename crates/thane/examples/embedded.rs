@@ -5,7 +5,7 @@
 //! NODE_NAME=b BIND_ADDR=127.0.0.1 SERF_PORT=7947 JOIN_ADDR=127.0.0.1:7946 cargo run -p thane --example embedded
 //! ```
 //!
-//! Ctrl-C, `docker stop` and systemd end it in good order, within a second.
+//! It shuts down gracefully, within a second, on Ctrl-C, `docker stop` or a systemd stop.
 #![allow(clippy::print_stdout, reason = "it is what the example is for")]
 
 use std::env;
@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use thane::{Event, Node};
 
-/// How long the others may take to hear that we leave. Whom it does not reach sees us go, and has heard from others why.
+/// Maximum time to wait for the leave to propagate. Members that it does not reach directly learn of it from the
+/// others.
 const LEAVE_MAX: Duration = Duration::from_millis(700);
 
 #[tokio::main(flavor = "current_thread")]
@@ -40,7 +41,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
         builder = builder.name(name);
     }
     if let Ok(seeds) = env::var("JOIN_ADDR") {
-        // Tried until one answers: it may come up later than we do.
+        // Seeds are retried until one responds, because they may start after this node.
         builder = builder.seeds(seeds.split(','));
     }
     let (node, mut events) = builder.start_with_events().await?;
@@ -63,7 +64,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Ends when somebody wants us to end: Ctrl-C, or TERM, which nothing but this handles if we are process 1 of a container.
+/// Completes on Ctrl-C or SIGTERM. As PID 1 of a container, the process would ignore SIGTERM without this handler.
 #[cfg(unix)]
 fn asked_to_stop() -> io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
@@ -76,7 +77,7 @@ fn asked_to_stop() -> io::Result<impl Future<Output = ()>> {
     })
 }
 
-/// Ends at Ctrl-C.
+/// Completes on Ctrl-C.
 #[cfg(not(unix))]
 fn asked_to_stop() -> io::Result<impl Future<Output = ()>> {
     Ok(async { drop(tokio::signal::ctrl_c().await) })

@@ -1,4 +1,4 @@
-//! The sample of README.md, which has all of this but the first lines.
+//! The sample in README.md, which contains everything below this header.
 #![allow(clippy::print_stdout, reason = "it is what the sample is for")]
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Addresses as people write them.
+//! Parsing and resolution of user-supplied addresses.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -12,16 +12,16 @@ use crate::error::StartError;
 use crate::resolve::{self, Place, Resolver};
 use crate::sockets;
 
-/// Serf's port. (Serf: `agent/config.go`, `DefaultBindPort`.)
+/// Serf's default port. (Serf: `agent/config.go`, `DefaultBindPort`.)
 pub const DEFAULT_PORT: u16 = 7946;
 
-/// The field of an address to listen on.
+/// The name of the listen address setting.
 pub(crate) const BIND: &str = "bind";
 
-/// The number of parallel look-ups. Each may occupy a thread.
+/// Maximum number of concurrent lookups. Each may occupy a thread.
 const LOOKUPS_MAX: usize = 16;
 
-/// How long names are waited for while others have been found.
+/// How long to wait for the remaining lookups once some names have resolved.
 const TIME_FOR_OTHERS: Duration = Duration::from_secs(10);
 
 /// The host name, which is the default name of a node. It comes from a system call, since not every machine has
@@ -36,14 +36,14 @@ pub(crate) fn host_name() -> Result<String, StartError> {
         .into_iter()
         .flatten()
         .map(|name| name.trim().to_owned())
-        // The kernel's word for none.
+        // The kernel reports `(none)` if no host name is set.
         .find(|name| !name.is_empty() && name != "(none)")
         .ok_or_else(|| StartError::NoName { problem: "neither the system nor HOSTNAME tells it".to_owned() })
 }
 
-/// Reads an address to listen on or to announce, `host`, `host:port`, `[v6]` or `[v6]:port`, and resolves its host. One to
-/// announce may also choose among those of the machine ([`advertise::machine_ip`]). An empty host is `0.0.0.0`. Of several
-/// addresses an IPv4 one is preferred, as in Go.
+/// Parses a bind or advertise address (`host`, `host:port`, `[v6]` or `[v6]:port`) and resolves its host. An advertise
+/// address may also select one of the machine's addresses ([`advertise::machine_ip`]). An empty host means `0.0.0.0`.
+/// As in Go, IPv4 is preferred if the host has several addresses.
 pub(crate) async fn resolve_listen(
     field: &'static str,
     text: &str,
@@ -51,7 +51,7 @@ pub(crate) async fn resolve_listen(
 ) -> Result<SocketAddr, StartError> {
     let wrong = |problem: String| StartError::Address { field, value: text.to_owned(), problem };
     let (host, port) = split_listen(text.trim(), default_port).map_err(wrong)?;
-    // Port 0 listens on any free port, and the node announces that one.
+    // Binding to port 0 picks a free port, so advertising port 0 means the port that was picked.
     let port = if port == 0 && field != BIND { default_port } else { port };
     if field != BIND
         && let Some(ip) = advertise::machine_ip(&host).map_err(wrong)?
@@ -77,8 +77,8 @@ fn split_listen(text: &str, default_port: u16) -> Result<(String, u16), String> 
     Ok((host, port.unwrap_or(default_port)))
 }
 
-/// Splits `host[:port]`. Text that begins with a bracket has a port if a colon follows the last closing one; other text
-/// has one if there is exactly one colon. (memberlist: `util.go`, hasPort and ensurePort.)
+/// Splits `host[:port]`. A string that starts with a bracket has a port if a colon follows the last closing bracket.
+/// Any other string has a port if it contains exactly one colon. (memberlist: `util.go`, hasPort and ensurePort.)
 fn split_port(text: &str) -> Result<(String, Option<u16>), String> {
     let colon = match text.strip_prefix('[') {
         Some(_) => text.rfind(']').and_then(|end| text[end..].find(':').map(|colon| end + colon)),
@@ -100,7 +100,7 @@ fn split_port(text: &str) -> Result<(String, Option<u16>), String> {
     Ok((host.to_owned(), port))
 }
 
-/// An address to join, and the index of the text that it comes from.
+/// An address to join, and the string that it was resolved from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JoinTarget {
     pub(crate) addr: SocketAddr,
@@ -108,9 +108,9 @@ pub(crate) struct JoinTarget {
 }
 
 impl JoinTarget {
-    /// The failures of a join under the texts that the user gave.
+    /// Pairs each join failure with the string that the user supplied.
     pub(crate) fn blame(targets: &[Self], failures: &[JoinFailure]) -> Vec<(String, String)> {
-        // Two texts may stand for one address: each failure takes the next text that is left.
+        // Two strings may resolve to the same address, so each failure consumes the next unused match.
         let mut left: Vec<&Self> = targets.iter().collect();
         let mut blamed = Vec::with_capacity(failures.len());
         for failure in failures {
@@ -122,8 +122,8 @@ impl JoinTarget {
     }
 }
 
-/// Resolves the texts of a join, in order. Returns the addresses, and the unresolved texts with their errors. A node
-/// that has an address to join does not wait for the remaining look-ups as long as one that has none.
+/// Resolves join addresses, in order. Returns the targets, and the unresolved strings with their errors. Once there is
+/// an address to join, the remaining lookups get a shorter timeout.
 pub(crate) async fn resolve_join(
     resolver: &Resolver,
     given: &[String],

@@ -1,24 +1,25 @@
-//! Conversions of addresses: text, or the types of [`std::net`].
+//! Conversions from strings and [`std::net`] types to addresses.
 //!
-//! Each trait has a parameter that callers never name. It separates implementations that could overlap otherwise: as
-//! far as the compiler knows, `SocketAddr` could become a string some day.
+//! Each trait has a type parameter that callers never name. It separates implementations that would otherwise overlap:
+//! as far as the compiler knows, `SocketAddr` could implement the string conversions one day.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::sync::Arc;
 
-/// Kinds of what is given; see the module.
+/// Marker for addresses given as strings; see the module documentation.
 #[derive(Debug)]
 pub enum Text {}
-/// As [`Text`], for the types of [`std::net`].
+/// Like [`Text`], but for [`std::net`] types.
 #[derive(Debug)]
 pub enum Numeric {}
-/// As [`Text`], for several of one kind.
+/// Like [`Text`], but for a list of addresses of one kind.
 #[derive(Debug)]
 pub struct List<Kind>(PhantomData<Kind>);
 
-/// An address of this machine: text such as `"127.0.0.1:7946"` or `"eth0"`, a [`SocketAddr`], or an [`IpAddr`] for the usual port.
+/// An address of this machine: a string such as `"127.0.0.1:7946"` or `"eth0"`, a [`SocketAddr`], or an [`IpAddr`] to
+/// use the default port.
 ///
 /// ```
 /// use std::net::{Ipv4Addr, SocketAddr};
@@ -34,7 +35,7 @@ pub struct List<Kind>(PhantomData<Kind>);
     note = "give text such as \"127.0.0.1:7946\", a SocketAddr or an IpAddr"
 )]
 pub trait OwnAddress<Kind> {
-    /// As text, which is how all of them are read.
+    /// Converts the address to a string, so that all forms share one parser.
     #[doc(hidden)]
     fn into_text(self) -> String;
 }
@@ -45,14 +46,14 @@ impl<T: Into<String>> OwnAddress<Text> for T {
     }
 }
 
-/// An address of another member: text such as `"seed.example:7946"`, a [`SocketAddr`], an [`IpAddr`] for the usual port, or a pair of
-/// host and port.
+/// The address of another member: a string such as `"seed.example:7946"`, a [`SocketAddr`], an [`IpAddr`] to use the
+/// default port, or a host and port pair.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is no address",
     note = "give text such as \"10.0.0.7:7946\", a SocketAddr, an IpAddr or a pair of host and port"
 )]
 pub trait PeerAddress<Kind> {
-    /// As text, which is how all of them are read.
+    /// Converts the address to a string, so that all forms share one parser.
     #[doc(hidden)]
     fn to_text(&self) -> String;
 }
@@ -63,7 +64,7 @@ impl<T: AsRef<str>> PeerAddress<Text> for T {
     }
 }
 
-/// One [`PeerAddress`], or anything that can be gone through and gives them: an array, a vector, an iterator.
+/// A single [`PeerAddress`], or any iterable of them, such as an array, a vector or an iterator.
 ///
 /// ```no_run
 /// # async fn run(node: thane::Node, other: thane::Node) -> Result<(), thane::JoinError> {
@@ -79,7 +80,7 @@ impl<T: AsRef<str>> PeerAddress<Text> for T {
     note = "give text such as \"10.0.0.7:7946\", a SocketAddr, or several of them in an array, a vector or an iterator"
 )]
 pub trait PeerAddresses<Kind> {
-    /// All addresses as text.
+    /// Converts all addresses to strings.
     #[doc(hidden)]
     fn into_texts(self) -> Vec<String>;
 }
@@ -94,8 +95,8 @@ where
     }
 }
 
-/// Implementations for single texts. Each type has its own, because a type of another crate may be both a text and a
-/// list, and counts as a list then.
+/// Implements the trait for single strings. Each type is listed explicitly, because a type from another crate may be
+/// both a string and an iterable, in which case it is treated as a list.
 macro_rules! texts {
     ($($type:ty),*) => {$(
         impl PeerAddresses<Text> for $type {
@@ -155,7 +156,7 @@ numeric! {
     (Ipv6Addr, u16) => |pair| SocketAddr::from(pair).to_string();
 }
 
-/// An address without a port. An IPv6 address is in brackets, so that its colons do not look like a port.
+/// Formats an address without a port. IPv6 addresses are bracketed, so that their colons are not mistaken for a port.
 fn host(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => ip.to_string(),
@@ -168,7 +169,7 @@ macro_rules! named {
         impl PeerAddress<Numeric> for ($type, u16) {
             fn to_text(&self) -> String {
                 let (host, port) = self;
-                // An IPv6 address in text has colons of its own.
+                // An IPv6 literal contains colons, so it needs brackets.
                 match host.parse() {
                     Ok(ip) => SocketAddr::new(ip, *port).to_string(),
                     Err(_name) => format!("{host}:{port}"),

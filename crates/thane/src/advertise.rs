@@ -1,4 +1,4 @@
-//! Which of the machine's addresses to listen on and to announce.
+//! Selects the local addresses to bind to and advertise.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
@@ -6,9 +6,8 @@ use if_addrs::Interface;
 
 use crate::error::StartError;
 
-/// The IP to announce by default: the one that the node listens on. For `0.0.0.0` it is a private address of this
-/// machine, preferably of the interface with the default route. (memberlist: `net_transport.go`,
-/// `FinalAdvertiseAddr`.)
+/// Returns the default advertise IP, which is the bound IP. For `0.0.0.0`, picks a private address of this machine,
+/// preferably on the interface with the default route. (memberlist: `net_transport.go`, `FinalAdvertiseAddr`.)
 pub(crate) fn ip_for(listening: IpAddr) -> Result<IpAddr, StartError> {
     if !listening.is_unspecified() {
         return Ok(listening);
@@ -24,18 +23,18 @@ pub(crate) fn ip_for(listening: IpAddr) -> Result<IpAddr, StartError> {
         .ok_or_else(|| no_address("No private IP address found, and explicit IP not provided".to_owned()))
 }
 
-/// Selects an address of this machine: `10.0.0.0/8` is the first one in that network, `eth1` the first usable one of
-/// that interface. `None` if the text is neither a network nor the name of an interface.
+/// Selects an address of this machine: `10.0.0.0/8` selects the first address in that network, and `eth1` the first
+/// usable address on that interface. Returns `None` if `text` is neither a network nor an interface name.
 ///
 /// # Errors
-/// If the network is malformed, or the machine has no such address. The error lists the addresses that it has.
+/// If the network is malformed, or the machine has no matching address. The error lists the available addresses.
 pub fn machine_ip(text: &str) -> Result<Option<IpAddr>, String> {
     if text.is_empty() || text.parse::<IpAddr>().is_ok() {
         return Ok(None);
     }
     let interfaces = match if_addrs::get_if_addrs() {
         Ok(interfaces) => interfaces,
-        // The text may be a host name, which needs no interfaces.
+        // The string may be a host name, which can be resolved without the interface list.
         Err(_unreadable) if !text.contains('/') => return Ok(None),
         Err(error) => return Err(format!("the network interfaces cannot be read: {error}")),
     };
@@ -60,17 +59,17 @@ fn choose_of_machine(interfaces: &[Interface], text: &str) -> Result<Option<IpAd
     choose_on_interface(interfaces, text, (Ipv4Addr::UNSPECIFIED, 0).into()).map(|addr| Some(addr.ip()))
 }
 
-/// The name of the interface that has this address. The system puts an address's label in its place, such as `eth0:1`.
+/// The device name of an interface. The system may report an address label instead, such as `eth0:1`.
 fn device(interface: &Interface) -> &str {
     interface.name.split(':').next().unwrap_or_default()
 }
 
-/// Whether an address is the one with this label, or is on the interface of this name.
+/// Whether `name` matches the address's label or its device.
 fn is_on(interface: &Interface, name: &str) -> bool {
     interface.name == name || device(interface) == name
 }
 
-/// Whether an address begins with the same bits.
+/// Whether `ip` is in the network `network/prefix`.
 fn is_within(ip: IpAddr, network: IpAddr, prefix: u32) -> bool {
     match (ip, network) {
         (IpAddr::V4(ip), IpAddr::V4(network)) => {
@@ -94,7 +93,8 @@ fn private_ip(interfaces: &[Interface], default_route: Option<Ipv4Addr>) -> Opti
             _ => None,
         })
     };
-    // The address that the default route would use; else another one of its interface (which may also have a public one).
+    // Prefer the default route's source address. That may be public, so fall back to another address on the same
+    // interface.
     let interface = default_route
         .and_then(|route| interfaces.iter().find(|interface| interface.ip() == IpAddr::V4(route)))
         .map(device);
@@ -105,7 +105,7 @@ fn private_ip(interfaces: &[Interface], default_route: Option<Ipv4Addr>) -> Opti
         .map(|(_, ip)| ip)
 }
 
-/// Addresses of RFC 6890 that are forwarded but not global: private use, shared (carrier NAT), benchmarking.
+/// Whether `ip` is forwardable but not global according to RFC 6890: private use, shared (carrier NAT) or benchmarking.
 fn is_private(ip: Ipv4Addr) -> bool {
     let [a, b, ..] = ip.octets();
     ip.is_private() || (a == 100 && (64..128).contains(&b)) || (a == 198 && (b & !1) == 18)
@@ -127,8 +127,8 @@ pub(crate) fn is_public(ip: IpAddr) -> bool {
     }
 }
 
-/// The source address that the default route would give a packet. Nothing is sent: connecting a UDP socket only asks the
-/// routing table. The destination is a documentation address (RFC 5737), which only a default route leads to.
+/// The source address of the default route. Nothing is sent: connecting a UDP socket only consults the routing table.
+/// The destination is a documentation address (RFC 5737), which matches only a default route.
 fn default_route_ip() -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
@@ -138,8 +138,8 @@ fn default_route_ip() -> Option<Ipv4Addr> {
     }
 }
 
-/// The address to listen on when an interface is asked for: its first usable one for `0.0.0.0`, else `bind`, which must
-/// be one of the interface's. (Serf: `agent/command.go`, setupAgent.)
+/// Returns the address to bind to on the named interface. For `0.0.0.0` this is the interface's first usable address.
+/// Otherwise it is `bind`, which must belong to the interface. (Serf: `agent/command.go`, setupAgent.)
 pub(crate) fn on_interface(name: &str, bind: SocketAddr) -> Result<SocketAddr, StartError> {
     let failed = |problem| StartError::Interface { interface: name.to_owned(), problem };
     let interfaces = if_addrs::get_if_addrs()

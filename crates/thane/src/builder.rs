@@ -1,4 +1,4 @@
-//! From settings to a running node.
+//! Configures and starts a node.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -28,19 +28,19 @@ use crate::snapshot;
 use crate::sockets;
 use crate::storage::{self, Begun, Storage};
 
-/// memberlist's presets: how fast, and how patient.
+/// memberlist's timing presets for gossip and failure detection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Profile {
-    /// Members in one data centre: [`Config::lan`].
+    /// For members in one datacenter: [`Config::lan`].
     #[default]
     Lan,
-    /// Members far apart: [`Config::wan`].
+    /// For members on a wide area network: [`Config::wan`].
     Wan,
-    /// Members on one machine: [`Config::local`].
+    /// For members on one machine: [`Config::local`].
     Local,
 }
 
-/// Settings for a node. Everything has a default; in most machines `Node::builder().start()` works.
+/// Settings for a node. Every setting has a default, so `Node::builder().start()` works on most machines.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -96,125 +96,127 @@ pub struct Builder {
 type Configure = Box<dyn FnOnce(&mut Config) + Send>;
 
 impl Builder {
-    /// The node's name, its identity in the cluster: unique, and the same after a restart. Default: the host name.
+    /// Sets the node's name, which identifies it in the cluster. The name must be unique, and stable across restarts.
+    /// Default: the host name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
     }
 
-    /// Where to listen: `host`, `host:port`, `[v6]` or `[v6]:port`. Port 0 takes a port that is free for both UDP and TCP.
-    /// A [`SocketAddr`] will do as well. Default: `0.0.0.0:7946`.
+    /// Sets the address to listen on: `host`, `host:port`, `[v6]`, `[v6]:port` or a [`SocketAddr`]. Port 0 picks a port
+    /// that is free for both UDP and TCP. Default: `0.0.0.0:7946`.
     pub fn bind<Kind>(mut self, addr: impl OwnAddress<Kind>) -> Self {
         self.bind = Some(addr.into_text());
         self
     }
 
-    /// The address that the node announces, in the same forms. The port defaults to the bound one. `10.0.0.0/8` is
-    /// the machine's address in that network, `eth1` that of this interface. Default: the address that the node
-    /// listens on, or a private address of the machine if that is `0.0.0.0`.
+    /// Sets the address that the node advertises, in the same forms as `bind`. The port defaults to the bound port.
+    /// `10.0.0.0/8` selects the machine's address in that network, and `eth1` the address of that interface. Default:
+    /// the bound address, or a private address of the machine if the node is bound to `0.0.0.0`.
     pub fn advertise<Kind>(mut self, addr: impl OwnAddress<Kind>) -> Self {
         self.advertise = Some(addr.into_text());
         self
     }
 
-    /// Adds a network of this node. Members that have a network of the same name send to this address. All others,
-    /// Serf's agents among them, send to the advertised one. `addr` has the forms of [`Builder::advertise`]; `None`
-    /// is the advertised address, for a node that has no other. If two members share several networks, the first one
-    /// that this node names is used. At most [`crate::NETWORKS_MAX`]; they are announced in a tag
-    /// ([`crate::NETWORKS_TAG`]).
+    /// Adds a named network to this node. Members on a network of the same name use this address to reach the node. All
+    /// other members, including Serf agents, use the advertised address. `addr` takes the same forms as
+    /// [`Builder::advertise`]; `None` means the advertised address, for a node that has only one. If two members share
+    /// several networks, the first in this node's list is used. A node can have up to [`crate::NETWORKS_MAX`] networks,
+    /// which it publishes in a tag ([`crate::NETWORKS_TAG`]).
     ///
-    /// To be reachable on all of them, the node listens on `0.0.0.0`, or the addresses are mapped to the one that it
-    /// listens on.
+    /// To be reachable on all its networks, the node must listen on `0.0.0.0`, or their addresses must be mapped to the
+    /// bound address.
     pub fn network(mut self, name: impl Into<String>, addr: Option<String>) -> Self {
         self.networks.push((name.into(), addr));
         self
     }
 
-    /// Listens on this network interface: on its first address if `bind` is `0.0.0.0`, else `bind` must be one of its
-    /// addresses.
+    /// Listens on this network interface. If `bind` is `0.0.0.0`, the interface's first address is used. Otherwise
+    /// `bind` must be one of its addresses.
     pub fn interface(mut self, name: impl Into<String>) -> Self {
         self.interface = Some(name.into());
         self
     }
 
-    /// Adds a tag, or replaces it.
+    /// Adds or replaces a tag.
     pub fn tag(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.tags.insert(key.into(), value.into());
         self
     }
 
-    /// Replaces all tags. Encoded they may have 512 bytes.
+    /// Replaces all tags. Their encoded size is limited to 512 bytes.
     pub fn tags(mut self, tags: Tags) -> Self {
         self.tags = tags;
         self
     }
 
-    /// The preset to begin with. All members of a cluster should use the same. Default: [`Profile::Lan`].
+    /// Sets the timing preset. All members of a cluster should use the same preset. Default: [`Profile::Lan`].
     pub fn profile(mut self, profile: Profile) -> Self {
         self.profile = profile;
         self
     }
 
-    /// Encrypts with this key and accepts nothing else. Replaces a keyring given before.
+    /// Encrypts with this key and accepts no other key. Replaces any keyring set earlier.
     pub fn key(mut self, key: Key) -> Self {
         self.keyring = Keyring::new([key]);
         self
     }
 
-    /// Encrypts with the ring's primary key and accepts all its keys. An empty ring turns encryption off, the default.
+    /// Encrypts with the keyring's primary key and accepts all its keys. An empty keyring, the default, disables
+    /// encryption.
     pub fn keyring(mut self, keyring: Keyring) -> Self {
         self.keyring = keyring;
         self
     }
 
-    /// Encrypts with the keys in this file, of which the first one is the primary. The node rewrites the file
-    /// whenever a member changes the cluster's keys ([`Node::install_key`]). It is a JSON array of keys in base64, as
-    /// in Serf, and must exist and have a key. It replaces [`Builder::key`] and [`Builder::keyring`], and cannot be
-    /// combined with them.
+    /// Loads the keyring from this file. As in Serf, the file is a JSON array of base64 keys with the primary key
+    /// first. It must exist and contain at least one key. The node rewrites it whenever a member changes the cluster's
+    /// keys ([`Node::install_key`]). Cannot be combined with [`Builder::key`] or [`Builder::keyring`].
     pub fn keyring_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.keyring_file = Some(path.into());
         self
     }
 
-    /// Writes a snapshot to this file, in Serf's format: the live members, and the Lamport clocks. After a restart
-    /// the node looks for these members until it finds one, delivers no event or query twice, and refutes at once
-    /// that it is dead. After a [`Node::leave`] it starts alone. The file is created if there is none. Default: none.
+    /// Persists the live members and the Lamport clocks to this snapshot file, in Serf's format. After a restart, the
+    /// node contacts these members until one responds, does not redeliver events or queries, and immediately refutes
+    /// claims that it is dead. After a [`Node::leave`], it restarts alone. The file is created if it does not exist.
+    /// Default: none.
     ///
-    /// A file that is no snapshot is refused and not changed, and so is one that another node uses. If the file
-    /// cannot be written while the node runs, that is logged, and tried again.
+    /// A file that is not a snapshot, or that another node is using, is rejected and left unchanged. Write failures
+    /// while the node is running are logged and retried.
     pub fn snapshot_path(mut self, path: impl Into<PathBuf>) -> Self {
         self.snapshot_path = Some(path.into());
         self
     }
 
-    /// Whether to look for the members in the snapshot even if the node left them on purpose. Default: no.
+    /// Whether to rejoin the members in the snapshot even after a graceful leave. Default: no.
     pub fn rejoin_after_leave(mut self, on: bool) -> Self {
         self.rejoin_after_leave = on;
         self
     }
 
-    /// Records all inputs of this node with their times in this file. A replay makes the same decisions again, and
-    /// shows why ([`crate::recording`], `thane sim replay`). Only the owner can read the file, and it should stay so:
-    /// it has the keys, the seed of all nonces, and every message. An existing recording is renamed, with `.1` at the
-    /// end. Default: none.
+    /// Records all of the node's inputs, with timestamps, to this file. A replay reproduces the node's decisions and
+    /// explains them ([`crate::recording`], `thane sim replay`). The file is readable only by its owner. Keep it that
+    /// way: it contains the keys, the seed for all nonces, and every message. An existing recording is renamed with the
+    /// suffix `.1`. Default: none.
     ///
-    /// The node never waits for the disk. If the disk is too slow, or fails, or the file has reached its limit, the
-    /// recording ends with a line in the log, and the node goes on. A node with a [`Builder::delegate`] cannot be
-    /// recorded.
+    /// The node never blocks on the disk. If the disk is too slow or fails, or the file reaches its size limit, the
+    /// node logs a message, stops recording and keeps running. A node with a [`Builder::delegate`] cannot be recorded.
     pub fn record(mut self, path: impl Into<PathBuf>) -> Self {
         self.record = Some(path.into());
         self
     }
 
-    /// The size in bytes at which a recording ends. Default: 256 MiB, which lasts a quiet cluster of a hundred for days.
+    /// Maximum size of a recording, in bytes. Default: 256 MiB, which lasts for days in a quiet cluster of 100 members.
     pub fn record_limit(mut self, bytes: u64) -> Self {
         self.record_limit = Some(bytes);
         self
     }
 
-    /// Names for discovery, in the forms of [`Node::join`]. They are tried from the start until a member answers, and
-    /// again whenever the node knows no other live member. Each time they are resolved again, with pauses from 1 s to
-    /// 2 min, without an end. So a node that was cut off finds a cluster that has moved. Default: none.
+    /// Sets the seed addresses for discovery, in the same forms as [`Node::join`]. The node tries them at startup until
+    /// a member responds, and again whenever it knows no other live member. It retries indefinitely, with a backoff of
+    /// 1 s to 2 min. Every attempt re-resolves the names, so an isolated node can find a cluster that has moved.
+    /// Default: none.
     pub fn seeds<I, Kind>(mut self, names: I) -> Self
     where
         I: PeerAddresses<Kind>,
@@ -231,12 +233,13 @@ impl Builder {
         self
     }
 
-    /// DNS servers for the names of members, instead of the system's: IP addresses, with a port if it is not 53, such as
-    /// Consul's `127.0.0.1:8600`; at most 8. The first is asked first, the others if it does not help. They are not asked for names
-    /// without a dot (`localhost`), and the system's hosts file and search domains do not count for the others.
+    /// Resolves member addresses with these DNS servers instead of the system's. Takes up to 8 IP addresses, each with
+    /// a port unless it is 53, such as Consul's `127.0.0.1:8600`. The first server is queried first, and the rest are
+    /// fallbacks. Names without a dot (`localhost`) are not sent to these servers. All other names bypass the system's
+    /// hosts file and search domains.
     ///
-    /// Default: none, which leaves host names to the system's resolver, and asks the servers in `/etc/resolv.conf` for
-    /// services. Without the `dns` feature, [`Builder::start`] rejects a list that is not empty.
+    /// Default: none, so host names go to the system resolver and service lookups go to the servers in
+    /// `/etc/resolv.conf`. Without the `dns` feature, [`Builder::start`] rejects a nonempty list.
     pub fn dns_servers<I, Kind>(mut self, servers: I) -> Self
     where
         I: PeerAddresses<Kind>,
@@ -245,7 +248,7 @@ impl Builder {
         self
     }
 
-    /// The cluster's label: packets of clusters with another one are refused. Default: none.
+    /// Sets the cluster label. Packets with a different label are rejected. Default: none.
     pub fn label(mut self, label: impl Into<String>) -> Self {
         self.label = label.into();
         self
@@ -267,7 +270,7 @@ impl Builder {
     /// [`CommandError::Typed`](crate::CommandError::Typed), which has a [kind](crate::ErrorKind). Otherwise they report
     /// [`CommandError::Layer`](crate::CommandError::Layer), which has only a message.
     ///
-    /// New programs should turn this on. Default: no, so that programs that match on `Layer` keep working.
+    /// New applications should enable this. Default: no, so that applications that match on `Layer` keep working.
     ///
     /// ```
     /// use thane::{ErrorKind, Node};
@@ -285,53 +288,56 @@ impl Builder {
         self
     }
 
-    /// Whether the node takes part in [topics](crate::topics): named streams of messages. Default: no, and it costs nothing.
+    /// Enables [topics](crate::topics), which are named streams of messages. Default: disabled, with no overhead.
     pub fn topics(mut self, on: bool) -> Self {
         self.topics = on;
         self
     }
 
-    /// Whether the node has the [catalog of services](crate::services) of the cluster, and lists its own there. Default: no, and it
-    /// costs nothing.
+    /// Enables the cluster's [service catalog](crate::services), in which the node also lists its own services.
+    /// Default: disabled, with no overhead.
     pub fn services(mut self, on: bool) -> Self {
         self.services = on;
         self
     }
 
-    /// Whether the node has the [store](crate::kv) of keys and values that all members share. Default: no, and it costs nothing.
+    /// Enables the [key-value store](crate::kv) that all members share. Default: disabled, with no overhead.
     pub fn kv(mut self, on: bool) -> Self {
         self.kv = on;
         self
     }
 
-    /// Puts the node into a [cell](crate::cells): `eu-1`, or `edge/200` for one of 200 that its name chooses. Its
-    /// [seeds](Self::seeds) may then be in any cell of the fleet. Default: none.
+    /// Assigns the node to a [cell](crate::cells): either a name such as `eu-1`, or `edge/200` to pick one of 200 cells
+    /// based on the node's name. Its [seeds](Self::seeds) may then be in any cell of the fleet. Default: none.
     pub fn cell(mut self, spec: impl Into<String>) -> Self {
         self.cell = Some(spec.into());
         self
     }
 
-    /// The fleet of the node's cell. Cells of different fleets never talk. Default: the one without a name.
+    /// Sets the fleet of the node's cell. Cells in different fleets never communicate. Default: the unnamed fleet.
     pub fn fleet(mut self, name: impl Into<String>) -> Self {
         self.fleet = name.into();
         self
     }
 
-    /// Makes the node a gateway. If a cell has any, only they connect to other cells, and relay the calls of the rest.
+    /// Makes the node a gateway. If a cell has gateways, only they connect to other cells, and they relay calls for the
+    /// other members.
     pub fn cell_gateway(mut self, on: bool) -> Self {
         self.cell_gateway = on;
         self
     }
 
-    /// Where the node keeps its topics, their messages, its store of keys and values, and its key, so that they are there again after a restart. The crate `thane-storage` has one for
-    /// a folder. Default: in memory, and each start is that of another member to those who check keys.
+    /// Sets where the node persists its topics and their messages, its key-value store and its signing key across
+    /// restarts. The `thane-storage` crate provides a directory-backed implementation. Default: in memory, so members
+    /// that verify signing keys see each restart as a different member.
     pub fn storage(mut self, storage: impl Storage) -> Self {
         self.layers.storage = Some(Box::new(storage));
         self
     }
 
-    /// Gives the application a say: who may be in one cluster with us, who is told of a name that two claim, how long members that
-    /// failed or left are remembered. (Serf: `MergeDelegate` and `ReconnectTimeoutOverride`.) Default: none.
+    /// Sets application hooks that decide which members may join the cluster, handle name conflicts, and control how
+    /// long failed or departed members are remembered. (Serf: `MergeDelegate` and `ReconnectTimeoutOverride`.) Default:
+    /// none.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -343,7 +349,7 @@ impl Builder {
     /// struct Production;
     ///
     /// impl Delegate for Production {
-    ///     // Nobody merges the test cluster into this one by joining a wrong address.
+    ///     // Prevent a join to the wrong address from merging in the test cluster.
     ///     fn admit_member(&self, member: &Candidate<'_>) -> Result<(), Veto> {
     ///         if member.tags().get("env").is_some_and(|env| env == "production") {
     ///             return Ok(());
@@ -371,18 +377,21 @@ impl Builder {
         self
     }
 
-    /// Puts a layer on the node: a state machine of the application's own that spreads messages, compares state with other members, and
-    /// keeps records. See [`crate::layer`]. Each layer has a number of its own, the same on all members. Default: none.
+    /// Adds a layer: an application-defined state machine that gossips messages, compares state with other members, and
+    /// persists records. See [`crate::layer`]. Each layer has a unique number, which must be the same on all members.
+    /// Default: none.
     ///
-    /// A layer that has kept records before should be made from them: the node gives none back.
+    /// The node does not read records back, so the application should rebuild the layer from any records that it
+    /// persisted earlier.
     pub fn layer(mut self, layer: impl Layer + 'static) -> Self {
         self.layers.all.push(Box::new(layer));
         self
     }
 
-    /// Where layers have their records kept ([`crate::layer::LayerContext::keep`]). The store is called on a thread of its own, so it may wait for a
-    /// disk. It gets all records that wait, in order, and can write and flush them together; what it gives back counts for all of them.
-    /// When the node stops, it waits for the store for 5 s at most. Default: none, and each record is refused.
+    /// Sets the callback that persists layer records ([`crate::layer::LayerContext::keep`]). It runs on a dedicated
+    /// thread, so it may block on disk I/O. Each call receives all pending records in order, so that it can write and
+    /// flush them as a batch, and its result applies to the whole batch. On shutdown, the node waits up to 5 s for the
+    /// callback. Default: none, so every record is rejected.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -409,12 +418,13 @@ impl Builder {
         self
     }
 
-    /// Runs the node on a thread of its own, with a tokio runtime of its own, instead of the caller's runtime. Then an application that is
-    /// busy, or blocks its runtime, holds up no gossip, and is not taken for failed. Both end when the node stops. Default: no.
+    /// Runs the node on a dedicated thread with its own tokio runtime, instead of on the caller's runtime. An
+    /// application that is busy or blocks its runtime then cannot delay gossip and be declared failed. The thread and
+    /// runtime exit when the node stops. Default: no.
     ///
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// // Any executor will do.
+    /// // Works with any executor.
     /// let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     /// let node = runtime.block_on(thane::Node::builder().name("web").bind("127.0.0.1:0").own_thread().start())?;
     /// drop(runtime);
@@ -427,35 +437,35 @@ impl Builder {
         self
     }
 
-    /// Changes anything else of the settings. This is applied last, in the order given, when all the rest is known.
+    /// Modifies any other setting. These callbacks run in the order given, after all other settings have been applied.
     pub fn configure(mut self, change: impl FnOnce(&mut Config) + Send + 'static) -> Self {
         self.configure.push(Box::new(change));
         self
     }
 
-    /// Opens the sockets and starts the node, alone in a cluster of its own. It runs on the present tokio runtime,
-    /// which needs its time and I/O drivers enabled, and stops with it. ([`Builder::own_thread`] gives it another
-    /// one.)
+    /// Opens the sockets and starts the node as a single-member cluster. The node runs on the current tokio runtime,
+    /// which must have its time and I/O drivers enabled, and stops with that runtime. (Use [`Builder::own_thread`] for
+    /// a separate runtime.)
     ///
-    /// If the future is dropped, nothing is left behind.
+    /// Dropping the future releases all resources.
     ///
     /// # Errors
-    /// If a setting is invalid, or an address is in use. The error says which, and what to do. Outside a tokio
-    /// runtime [`StartError::Runtime`].
+    /// If a setting is invalid or an address is in use. The error names the problem and the fix. Returns
+    /// [`StartError::Runtime`] outside a tokio runtime.
     pub async fn start(self) -> Result<Node, StartError> {
-        // The first subscription ends here, before it could be read.
+        // The caller does not need the initial subscription.
         self.start_with_events().await.map(|(node, _events)| node)
     }
 
-    /// As [`Builder::start`], with a subscription that misses nothing: it begins with the node's own join.
+    /// Like [`Builder::start`], but also returns a subscription to all events, starting with the node's own join.
     ///
     /// # Errors
-    /// As [`Builder::start`].
+    /// See [`Builder::start`].
     pub async fn start_with_events(self) -> Result<(Node, Events), StartError> {
         if self.own_thread { own_thread::start(self).await } else { self.start_here().await }
     }
 
-    /// Starts the node on the runtime that this is called in.
+    /// Starts the node on the current runtime.
     pub(crate) async fn start_here(mut self) -> Result<(Node, Events), StartError> {
         check_runtime()?;
         let name = match self.name.take() {
@@ -483,7 +493,7 @@ impl Builder {
         self.configure.insert(0, Box::new(|config| config.cell = cell));
         let mut config = self.config(name, advertise, networks, sockets.addr.port());
         config.persist_keyring |= keyring.is_some();
-        // Before an earlier recording is moved out of the way for nothing.
+        // Validate first, so that a failed start does not rename an earlier recording.
         config.validate().map_err(StartError::Config)?;
         if let Some(path) = &record {
             recorder::check(path, &config)?;
@@ -533,7 +543,7 @@ impl Builder {
         servers.collect::<Result<_, _>>().map(Resolver::new)
     }
 
-    /// Reads the key ring from its file, if there is one. Returns the age of the file.
+    /// Loads the keyring file, if one is configured. Returns the age of the file.
     async fn load_keyring(&mut self) -> Result<Duration, StartError> {
         let Some(path) = self.keyring_file.clone() else { return Ok(Duration::ZERO) };
         if !self.keyring.is_empty() {
@@ -556,7 +566,7 @@ impl Builder {
         blocking(move || snapshot::open(path, rejoin_after_leave)).await.map(Some)
     }
 
-    /// The address to announce, given the one that the node listens on.
+    /// Returns the address to advertise, given the bound address.
     async fn advertise_addr(&self, listening: SocketAddr) -> Result<SocketAddr, StartError> {
         match &self.advertise {
             Some(text) => addr::resolve_listen("advertise", text, listening.port()).await,
@@ -601,7 +611,7 @@ impl Builder {
     }
 }
 
-/// Whether a node can live here.
+/// Checks that the current runtime can run a node.
 fn check_runtime() -> Result<(), StartError> {
     if Handle::try_current().is_err() {
         let problem = "there is no tokio runtime here: await this in a function under #[tokio::main], or in the block_on of a runtime \
@@ -611,8 +621,8 @@ fn check_runtime() -> Result<(), StartError> {
     with_drivers(|| drop(tokio::time::sleep(Duration::ZERO)))
 }
 
-/// Runs something that needs the runtime's drivers. tokio only reports a missing one by a panic, which it also prints
-/// on standard error.
+/// Runs a closure that needs the runtime's drivers. tokio reports a missing driver only by panicking, which also prints
+/// to standard error.
 fn with_drivers<T>(act: impl FnOnce() -> T) -> Result<T, StartError> {
     std::panic::catch_unwind(AssertUnwindSafe(act)).map_err(|_panic| {
         let problem = "this tokio runtime cannot run a node, as it has no I/O or no time: call enable_all() on the runtime's builder";
@@ -629,13 +639,13 @@ async fn open_recording(
     blocking(move || recorder::open(path, limit)).await.map(Some)
 }
 
-/// Runs file operations on a thread for blocking work.
+/// Runs file operations on the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // Only the end of the runtime cancels the task, and then nothing polls this future any more.
+            // Only runtime shutdown cancels the task, and then this future is never polled again.
             Err(_cancelled) => std::future::pending().await,
         },
     }
@@ -643,7 +653,8 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 fn seed() -> Result<Seed, StartError> {
     let mut bytes = [0; 32];
-    // The system's own: a library's generator would first gather chance of its own, for longer than all the rest of a start.
+    // Use the OS directly: a library generator would first gather its own entropy, which takes longer than the rest of
+    // startup.
     getrandom::fill(&mut bytes).map_err(|_unavailable| StartError::NoRandomness)?;
     Ok(Seed(bytes))
 }

@@ -1,11 +1,11 @@
-//! Calls: a member's application asks that of another one something, over the port and with the encryption of the node.
+//! Calls: requests and responses between applications on different members, using the node's port and encryption.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use std::time::Duration;
 //!
-//! /// The same on all members.
+//! /// Must be the same on all members.
 //! const ECHO: u8 = 40;
 //! let start = async |name: &str| thane::Node::builder().name(name).bind("127.0.0.1:0").topics(true).start().await;
 //! let (web, db) = (start("web").await?, start("db").await?);
@@ -23,7 +23,7 @@
 //! # }
 //! ```
 //!
-//! Members with [`Builder::topics`](crate::Builder::topics) have them.
+//! Calls are available on members that enable [`Builder::topics`](crate::Builder::topics).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -40,7 +40,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::driver;
 use crate::node::{Inner, Node};
 
-/// Calls that wait for a service. Whoever calls then is told that it is busy.
+/// Maximum number of calls queued for one service. Further callers receive a busy error.
 pub const QUEUE_MAX: usize = 256;
 
 /// The service for changes to the catalog that one agent forwards to another.
@@ -51,26 +51,26 @@ pub const FORMER_CATALOG_SERVICE: u8 = 8;
 /// Bytes that are told of what another member gives as its reason.
 const REASON_BYTES_MAX: usize = 512;
 
-/// Why a call has no answer.
+/// The reason that a call received no response.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// It was not sent: nobody of this name is there who takes calls, or too many calls wait.
+    /// The request was not sent: no reachable member with this name accepts calls, or too many calls are pending.
     #[error("{0}")]
     NotSent(String),
-    /// The other member takes no more at the moment.
+    /// The other member is not accepting more calls right now.
     #[error("{0} has too much to do at the moment")]
     Busy(String),
-    /// The other member has no such service, or not yet.
+    /// The other member does not provide this service, or has not started it yet.
     #[error("{0} does not answer such calls")]
     NoService(String),
-    /// The connection ended, or no answer came in time. The question may have arrived.
+    /// The connection closed or the call timed out. The request may have been delivered.
     #[error("{0} did not answer")]
     NoAnswer(String),
 }
 
 impl CallError {
-    /// Whether the other member's service has not got the question, and never will.
+    /// Whether it is certain that the other member's service did not receive the request and never will.
     pub fn is_certain(&self) -> bool {
         !matches!(self, Self::NoAnswer(_))
     }
@@ -88,24 +88,25 @@ impl From<CallError> for crate::Error {
     }
 }
 
-/// A question of another member.
+/// A request from another member.
 #[derive(Debug)]
 pub struct Call {
-    /// The member that asks, as it says. For Thane's own services, up to 31, it has proven it, unless its version cannot.
+    /// The name that the caller claims. For Thane's own services (numbers up to 31), the caller has proven it, unless
+    /// its version does not support that.
     pub by: String,
-    /// The question.
+    /// The request body.
     pub body: Bytes,
     back: Option<Back>,
 }
 
-/// The way of an answer.
+/// The return path for a response.
 enum Back {
     Member {
         node: Weak<Inner>,
         stream: u64,
         id: u64,
     },
-    /// A member may ask itself.
+    /// A member can call itself.
     Own(oneshot::Sender<(Status, Bytes)>),
 }
 
@@ -116,7 +117,7 @@ impl fmt::Debug for Back {
 }
 
 impl Call {
-    /// Answers it. A call that is dropped without an answer tells the caller that this member is busy.
+    /// Sends the response. Dropping a call without responding sends the caller a busy error.
     pub fn answer(mut self, body: impl Into<Bytes>) {
         self.end(Status::Answered, body.into());
     }
@@ -145,18 +146,19 @@ impl Drop for Call {
     }
 }
 
-/// The questions to one service of this member.
+/// The incoming requests for one of this member's services.
 #[derive(Debug)]
 pub struct Questions(mpsc::Receiver<Call>);
 
 impl Questions {
-    /// The next one; `None` when the node has stopped, or somebody else answers this service by now. Cancel-safe.
+    /// Waits for the next request. Returns `None` once the node has stopped or another handler has taken over the
+    /// service. Cancel-safe.
     pub async fn next(&mut self) -> Option<Call> {
         self.0.recv().await
     }
 }
 
-/// Who waits for what.
+/// Tracks pending calls and registered services.
 #[derive(Debug, Default)]
 pub(crate) struct Desk(Mutex<State>);
 
@@ -172,12 +174,12 @@ impl Desk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes what the core has told.
+    /// Handles a message from the core.
     pub(crate) fn told(&self, what: &Bytes, node: &Weak<Inner>) {
         match Told::decode(what) {
             Ok(Told::Ended { id, status, body }) => {
                 let waiting: Option<oneshot::Sender<(Status, Bytes)>> = self.state().waiting.remove(&id);
-                // Whoever has given up does not hear it.
+                // The send fails if the caller has given up.
                 waiting.map(|reply| reply.send((status, body)));
             }
             Ok(Told::Called { stream, id, service, by, body }) => {
@@ -190,7 +192,7 @@ impl Desk {
         }
     }
 
-    /// The node has stopped: nobody gets an answer or a question any more.
+    /// Closes all pending calls and services when the node stops.
     pub(crate) fn end(&self) {
         let mut state: MutexGuard<'_, State> = self.state();
         state.waiting.clear();
@@ -222,12 +224,13 @@ fn addressee(service: u8, body: &[u8]) -> u8 {
 }
 
 impl Node {
-    /// Asks the service of this number at a member, and waits for its answer. Calls of one service to one member arrive in their order.
+    /// Calls the service with this number on a member, and waits for the response. Calls to the same service on the
+    /// same member arrive in order.
     ///
-    /// Numbers from 32 on are for applications.
+    /// Service numbers 32 and above are for applications.
     ///
     /// # Errors
-    /// When there is no answer: the error says whether the question may have arrived.
+    /// If there is no response. The error indicates whether the request may have been delivered.
     pub async fn call(
         &self,
         member: &str,
@@ -238,10 +241,11 @@ impl Node {
         self.call_on(service, member, service, question.into(), patience).await
     }
 
-    /// As [`Node::call`], over a second connection: for long questions, so that short ones do not wait behind them. Those of [`Node::call`] may overtake it.
+    /// Like [`Node::call`], but uses a second connection, so that large requests do not delay small ones. Requests sent
+    /// with [`Node::call`] may overtake this one.
     ///
     /// # Errors
-    /// As [`Node::call`].
+    /// See [`Node::call`].
     pub async fn call_apart(
         &self,
         member: &str,
@@ -290,7 +294,7 @@ impl Node {
         match answered {
             Some((Status::Answered, body)) => Ok(body),
             Some((Status::Busy, _)) => Err(CallError::Busy(member)),
-            // It says why it does not take the call.
+            // The body holds the reason for the rejection.
             Some((Status::NoService, why)) if !why.is_empty() => Err(CallError::NotSent(
                 String::from_utf8_lossy(&why[..why.len().min(REASON_BYTES_MAX)]).into(),
             )),
@@ -302,11 +306,11 @@ impl Node {
 
     /// Starts to rejoin one of these members, at most once per second.
     pub(crate) async fn reconnect(&self, members: Vec<String>) {
-        // It only fails if the node has stopped, which the caller's next call reports.
+        // This fails only if the node has stopped, which the caller's next call reports.
         _ = self.command_layer(thane_core::calls::NUMBER, Reconnect { members }.encode()).await;
     }
 
-    /// Answers calls to the service of this number from now on. Whoever did so before gets no more.
+    /// Starts handling calls to the service with this number, replacing any previous handler.
     pub fn answer_calls(&self, service: u8) -> Questions {
         let (calls, questions) = mpsc::channel(QUEUE_MAX);
         self.inner.calls.state().services.insert(service, calls);
@@ -314,7 +318,7 @@ impl Node {
     }
 }
 
-/// A call that waits. When nobody waits any more, nothing of it is left.
+/// Guard that unregisters a pending call when dropped.
 struct Waits<'a> {
     desk: &'a Desk,
     id: u64,

@@ -1,7 +1,7 @@
 //! Cells: a fleet of clusters that know of each other, for 100,000 members and more.
 //!
-//! A member with a [cell](crate::Builder::cell) lists only that cell. It reaches the others through [`Node::cells`],
-//! and has keys in common with them in [`Node::shared`].
+//! A member with a [cell](crate::Builder::cell) lists only the members of that cell. It reaches other cells through
+//! [`Node::cells`], and shares keys with them through [`Node::shared`].
 //!
 //! ```no_run
 //! use thane::{Coalesce, Node};
@@ -41,33 +41,33 @@ pub use self::switchboard::Serving;
 pub(crate) use self::switchboard::Switchboard;
 use crate::node::Node;
 
-/// The numbers of services that cells ask of each other. Those from 32 on are for applications.
+/// Service numbers for calls between cells. Numbers 32 and above are for applications.
 pub mod service {
     pub(super) const EVENTS: u8 = 1;
     pub(super) const MEMBERS: u8 = 2;
     pub(super) const KEYS: u8 = 3;
-    /// Commands of the agent's RPC.
+    /// Agent RPC commands.
     pub const RPC: u8 = 4;
-    /// Requests of Consul's HTTP API.
+    /// Consul HTTP API requests.
     pub const HTTP: u8 = 5;
-    /// Questions of DNS.
+    /// DNS queries.
     pub const DNS: u8 = 6;
 }
 
-/// The longest wait for an answer of the library's own services. A cell that cannot be reached fails sooner.
+/// Timeout for calls to the library's own services. A call to an unreachable cell fails sooner.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The longest wait of a newcomer for the directory, and how often it looks.
+/// Maximum time that a new member waits for the cell directory, followed by the polling interval.
 const PLACING_MAX: Duration = Duration::from_secs(8);
 const PLACING_CHECK: Duration = Duration::from_millis(50);
 
-/// Why a node cannot name the cells of its fleet.
+/// The reason that a node cannot list the cells of its fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum FleetError {
     /// The node was started without a cell.
     #[error("this member has no cell")]
     NoCell,
-    /// The node has no directory yet.
+    /// The node has not received the cell directory yet.
     #[error("this member has not found its fleet yet; check its seeds, and try again")]
     NotFound,
 }
@@ -87,13 +87,13 @@ pub struct Cells {
     node: Node,
 }
 
-/// One answer for each cell that was asked, in the order of their arrival. Dropping it gives up the rest.
+/// One response from each cell that was called, in arrival order. Dropping this cancels the remaining calls.
 #[derive(Debug)]
 #[must_use = "the calls end when this is dropped"]
 pub struct Answers<T>(JoinSet<(String, Result<T, CallError>)>);
 
 impl<T: 'static> Answers<T> {
-    /// The next cell with its answer; `None` after the last one. Cancel safe.
+    /// Waits for the next cell's response. Returns `None` after the last one. Cancel-safe.
     pub async fn next(&mut self) -> Option<(String, Result<T, CallError>)> {
         self.0.join_next().await?.ok()
     }
@@ -107,17 +107,17 @@ impl Node {
 }
 
 impl Cells {
-    /// The cell of this node.
+    /// This node's cell.
     pub fn own(&self) -> Option<&Cell> {
         self.node.inner.cell.as_ref()
     }
 
-    /// The directory as this node has it now, ordered by name.
+    /// Lists the cells in this node's current directory, ordered by name.
     pub fn list(&self) -> Vec<Listing> {
         self.directory().all(self.node.now()).collect()
     }
 
-    /// One cell of the directory.
+    /// Looks up a cell in the directory.
     pub fn get(&self, cell: &str) -> Option<Listing> {
         self.directory().get(cell, self.node.now())
     }
@@ -130,15 +130,17 @@ impl Cells {
         self.own().is_some_and(|own| own.name == cell)
     }
 
-    /// Whether a seed or a join has led to another cell of the fleet. Such a join is refused, and the node finds its own cell by itself.
+    /// Whether a seed or a join has reached a different cell of the fleet. Such a join is rejected, and the node then
+    /// finds its own cell automatically.
     pub async fn has_met_other_cell(&self) -> bool {
         self.node.read(thane_core::Node::has_met_other_cell).await.unwrap_or_default()
     }
 
-    /// The names of all cells, in order. A newcomer first waits for the directory, so that "all" does not mean its own cell alone.
+    /// Returns the names of all cells, sorted. A new member first waits for the directory, so that it does not return
+    /// only its own cell.
     ///
     /// # Errors
-    /// If this node has no cell, or no directory after eight seconds.
+    /// If this node has no cell, or still has no directory after eight seconds.
     pub async fn all(&self) -> Result<Vec<String>, FleetError> {
         let own = self.own().ok_or(FleetError::NoCell)?;
         let placed = async {
@@ -157,10 +159,10 @@ impl Cells {
         self.node.within(PLACING_MAX, placed).await.flatten().ok_or(FleetError::NotFound)
     }
 
-    /// Has one contact of a cell execute a request, at most once. In the own cell, this node does.
+    /// Executes a request, at most once, on one contact of a cell. A request for the local cell runs on this node.
     ///
     /// # Errors
-    /// Each tells whether the request may have been executed.
+    /// If the call fails. The error indicates whether the request may have been executed.
     pub async fn call(
         &self,
         cell: &str,
@@ -173,7 +175,7 @@ impl Cells {
         Ok(self.send(request, patience).await?.0)
     }
 
-    /// [Calls](Self::call) all these cells at once.
+    /// [Calls](Self::call) all these cells concurrently.
     pub fn ask(
         &self,
         cells: impl IntoIterator<Item = impl Into<String>>,
@@ -188,8 +190,9 @@ impl Cells {
         })
     }
 
-    /// Executes the requests of a [service] until the result is dropped, each in a task of the present runtime. Any member can
-    /// become a contact, so all should serve. Callers pass over contacts that do not.
+    /// Handles requests for a [service] until the returned guard is dropped. Each request runs in a task on the current
+    /// runtime. Any member can become a contact, so every member should provide the service. Callers skip contacts that
+    /// do not.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -200,7 +203,7 @@ impl Cells {
         self.node.inner.switchboard.register(service, Arc::new(move |body| Box::pin(execute(body))))
     }
 
-    /// Measures the round trip to each of these other cells, and asks for its present size.
+    /// Measures the round-trip time to each of these remote cells, and fetches its current size.
     pub fn ping(
         &self,
         cells: impl IntoIterator<Item = impl Into<String>>,

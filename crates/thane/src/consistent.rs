@@ -1,26 +1,28 @@
-//! Consistent keys, locks and leaders: one truth for all members, decided by the voters of a [total order](crate::topics::authority).
+//! Strongly consistent keys, locks and leader election, replicated by the voters of a [total
+//! order](crate::topics::authority).
 //!
 //! ```no_run
 //! # async fn run(node: thane::Node) -> Result<(), Box<dyn std::error::Error>> {
 //! use thane::consistent::Lock;
 //!
 //! let lock = Lock::acquire(&node, "backup").await?;
-//! // The storage refuses writes with a lower number than the highest that it has seen.
+//! // The storage rejects writes with a lower token than the highest that it has seen.
 //! println!("write with the fencing number {}", lock.fence());
 //! lock.release().await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! * A [`Lock`] has one holder at a time, in the whole cluster. It renews its lease by itself, and says when it is [lost](Lock::lost).
-//! * An [`Election`] chooses one leader, and tells all members who that is.
+//! * A [`Lock`] has one holder at a time across the cluster. It renews its lease automatically, and reports when it is
+//!   [lost](Lock::lost).
+//! * An [`Election`] chooses one leader, and lets all members observe the result.
 //! * [`ConsistentKv`] reads and writes keys with compare-and-set and transactions.
 //!
 //! Writes need a majority of the voters. Each member that uses consistent keys keeps a replica and reads from it, even while it is cut off.
 //! [`ConsistentKv::freshness`] reports whether that replica is current, and [`ConsistentKv::catch_up`] makes the next read linearizable. For keys
 //! that must stay writable in a partition, use [`kv`](crate::kv).
 //!
-//! Voters run the crate `thane-order`. Other members only need [`Builder::topics`](crate::Builder::topics).
+//! Voters run the `thane-order` crate. Other members only need [`Builder::topics`](crate::Builder::topics).
 
 mod acquire;
 mod contender;
@@ -65,28 +67,29 @@ pub use self::view::{Link, View};
 /// How long a read or a write waits for this member's replica.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Why consistent keys have not done what was asked.
+/// An error from an operation on consistent keys.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ConsistentError {
-    /// The voters have refused it, and nothing has changed. There is a reason for each step of a transaction that has failed.
+    /// The voters rejected the request, and nothing changed. Contains one reason for each failed step of the
+    /// transaction.
     #[error("{}", .0.first().map_or_else(|| "it was refused".to_owned(), |it| it.why.to_string()))]
     Refused(Vec<Refusal>),
-    /// The voters could not decide it. The text says if it may have been done all the same.
+    /// The voters could not decide the request. The message states whether it may have been applied anyway.
     #[error(transparent)]
     Undecided(#[from] CommandError),
-    /// It was decided, but this member does not know the outcome: its replica is too far behind.
+    /// The request was committed, but this member's replica is too far behind to know the outcome.
     #[error(
         "the request was committed, but its result has not reached this member; read the key to find out"
     )]
     Unheard,
-    /// The lock was not free in time.
+    /// The lock did not become free before the timeout.
     #[error("the lock was not free within {0:?}")]
     TimedOut(Duration),
 }
 
 impl ConsistentError {
-    /// The reason of the first refusal.
+    /// The reason for the first rejected step.
     pub fn refusal(&self) -> Option<Why> {
         match self {
             Self::Refused(refusals) => refusals.first().map(|it| it.why),

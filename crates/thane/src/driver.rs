@@ -1,12 +1,12 @@
 //! The driver: one task that owns the core and the sockets.
 //!
-//! The driver follows the core's contract: pass one input, take all outputs, wait for the next input or the next deadline. It
-//! makes no decisions about the protocol.
+//! The driver follows the core's contract: pass one input, drain all outputs, then wait for the next input or deadline.
+//! It makes no protocol decisions.
 //!
-//! The order matters in one place. A node that was busy, or paused, finds packets and an expired timeout at the same
-//! time, and the packets may have the very ack that the timeout is about. So after each wake-up the driver first
-//! takes the packets and stream events that are there, and only then handles timeouts. It takes them up to a limit, so
-//! that a flood cannot stop the clock.
+//! Ordering matters in one place. A node that was busy or paused wakes up to both pending packets and an expired
+//! timeout, and the packets may include the very ack that the timeout was waiting for. So after each wakeup, the driver
+//! first processes pending packets and stream events, and only then handles timeouts. It processes a bounded number, so
+//! that a flood cannot starve the timers.
 
 mod command;
 
@@ -57,76 +57,77 @@ use crate::storage::{self, Begun, Storage};
 use crate::streams::{self, StreamEvent, Streams, What};
 use crate::topics::orderer::Orderer;
 
-/// Commands that wait for the driver; further callers wait their turn.
+/// Maximum number of commands queued for the driver. Additional callers wait.
 const COMMANDS_MAX: usize = 64;
-/// Commands that take time and are under way; the driver takes no further ones then.
+/// Maximum number of long-running commands in progress. At this limit, the driver stops accepting commands.
 const PENDING_MAX: usize = 1024;
-/// Packets taken between two looks at the clock.
+/// Maximum number of packets processed between timer checks.
 const PACKETS_AT_ONCE_MAX: usize = 64;
-/// After this many events no further packet is taken before the application could read them: a packet may cause
-/// dozens, and a subscriber's queue takes [`crate::EVENT_QUEUE_MAX`].
+/// Maximum number of events published before the driver stops reading packets to let subscribers catch up. One packet
+/// may cause dozens of events, and a subscriber's queue holds only [`crate::EVENT_QUEUE_MAX`].
 const EVENTS_AT_ONCE_MAX: u64 = 128;
-/// How long the driver waits for subscribers on other threads after so many events.
+/// Maximum time that the driver then waits for subscribers on other threads.
 const READERS_TURN: Duration = Duration::from_millis(10);
-/// How often it looks meanwhile whether they have read.
+/// How often the driver checks their progress while it waits.
 const READERS_CHECK: Duration = Duration::from_millis(1);
-/// Stream events taken between two looks at the clock.
+/// Maximum number of stream events processed between timer checks.
 const STREAM_EVENTS_AT_ONCE_MAX: usize = 64;
-/// The largest UDP payload there is.
+/// Maximum size of a UDP payload.
 const PACKET_BYTES_MAX: usize = 65_535;
-/// Failures to send or write that are reported to the core after one input.
+/// Maximum number of send or write failures reported to the core after one input.
 const FAILURES_AT_ONCE_MAX: usize = 64;
-/// The most idle gossip rounds that are measured after one time of sleep.
+/// Maximum number of idle gossip rounds measured after one sleep.
 const ROUNDS_MEASURED_MAX: u64 = 1000;
-/// The longest sleep: long enough to cost nothing, short enough for every timer implementation.
+/// Maximum sleep time: long enough to cost nothing, and short enough for every timer implementation.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
-/// Timers that are this much overdue are a sign of a pause or of starvation. Those of the runtime are exact to a
-/// millisecond or two.
+/// A timer that is this late indicates a pause or starvation. The runtime's timers are accurate to a millisecond or
+/// two.
 const LATE: Duration = Duration::from_millis(5);
-/// The least time between two writes of what topics keep.
+/// Minimum interval between two writes of topic records.
 const STORAGE_GAP: Duration = Duration::from_millis(10);
-/// How long the end of the node waits for what its topics have to keep.
+/// Maximum time that shutdown waits for topic records to be persisted.
 const STORAGE_FINISH_MAX: Duration = Duration::from_secs(5);
-/// First and longest pause after a socket reported an error of its own, such as too many open files.
+/// Initial and maximum backoff after a local socket error, such as too many open files.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Counts of what happened between the operating system and the protocol. Each only grows.
+/// Counters for the I/O between the operating system and the protocol. All are monotonic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct IoCounters {
-    /// Packets dropped because the operating system had no room to send them.
+    /// Packets dropped because the operating system's send buffer was full.
     pub packets_unsent: u64,
     /// Packets that the operating system refused to send.
     pub send_errors: u64,
-    /// Errors when receiving packets; most are late news of earlier ones that could not be delivered.
+    /// Errors when receiving packets. Most are delayed reports that an earlier packet could not be delivered.
     pub receive_errors: u64,
     /// Errors when accepting streams, such as too many open files.
     pub accept_errors: u64,
-    /// Streams closed because there were too many, or because too much waited to be written.
+    /// Streams closed because too many were open, or because too much data was waiting to be written.
     pub streams_overflowed: u64,
-    /// Lines of the snapshot that were left out because the disk was slow. The whole state is written afterwards.
+    /// Snapshot lines dropped because the disk was slow. The full state is written afterward.
     pub snapshot_records_lost: u64,
-    /// Events left out because a subscriber did not read, one for each such subscriber.
+    /// Events dropped because a subscriber was not reading, counted once per affected subscriber.
     pub events_missed: u64,
-    /// Inputs of the core that came after the recording had ended: at its size limit, or because the disk was slow or failed.
+    /// Core inputs that arrived after the recording had stopped, because it reached its size limit or the disk was slow
+    /// or failed.
     pub inputs_unrecorded: u64,
-    /// Records of layers that were not kept.
+    /// Layer records that were not persisted.
     pub records_lost: u64,
 }
 
-/// The files that a node keeps.
+/// The files that a node maintains.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
-    /// Where changes of the key ring are written.
+    /// The file to which keyring changes are written.
     pub(crate) keyring: Option<PathBuf>,
-    /// How long ago they last were, when the node started.
+    /// The age of that file when the node started.
     pub(crate) keyring_age: Duration,
     /// The restored snapshot, and its writer.
     pub(crate) snapshot: Option<snapshot::Opened>,
 }
 
-/// Names for discovery, and their resolver.
+/// Seed names and their resolver.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     pub(crate) resolver: Resolver,
@@ -134,7 +135,7 @@ pub(crate) struct Names {
     pub(crate) seeds: Vec<String>,
 }
 
-/// Starts a node on sockets that are open.
+/// Starts a node on sockets that are already open.
 pub(crate) fn start(
     begun: Begun,
     sockets: Sockets,
@@ -244,7 +245,7 @@ pub(crate) fn start(
     Ok((node, events))
 }
 
-/// Tells the core what the snapshot of an earlier process has, and goes on writing it.
+/// Passes the previous run's snapshot to the core, and starts the snapshot writer.
 fn restore_snapshot(
     core: &mut RecordedNode,
     opened: Option<snapshot::Opened>,
@@ -259,8 +260,8 @@ fn restore_snapshot(
 fn write_behind(mut storage: Box<dyn Storage>) -> Keep {
     let mut last = None;
     Box::new(move |records: &[Record]| {
-        // Further records share the next write, so that a busy topic does not keep the disk from others. Writes to the
-        // store and to services are awaited by a caller.
+        // Batch topic records into the next write, so that a busy topic does not monopolize the disk. Store and service
+        // writes are not delayed, because a caller is waiting for them.
         if records.iter().all(|record| record.layer == topics::NUMBER) {
             let since = last.map(|last: std::time::Instant| last.elapsed());
             std::thread::sleep(since.map_or(Duration::ZERO, |since| STORAGE_GAP.saturating_sub(since)));
@@ -271,14 +272,14 @@ fn write_behind(mut storage: Box<dyn Storage>) -> Keep {
     })
 }
 
-/// Serf warns of this too. (memberlist: `memberlist.go`, `setAlive`.)
+/// Warns about a public address without encryption, as Serf does. (memberlist: `memberlist.go`, `setAlive`.)
 fn warn_of_openness(config: &Config) {
     if config.keyring.is_empty() && advertise::is_public(config.advertise.ip()) {
         tracing::warn!(target: "thane::memberlist", kind = "public_unencrypted", "{} is a public address and encryption is off: anybody who reaches it can join this cluster; give all nodes a key", config.advertise);
     }
 }
 
-/// Runs the driver in a task of its own, so that a panic, which is a bug in Thane, ends this node and nothing else.
+/// Runs the driver in a separate task, so that a panic (a bug in Thane) stops only this node.
 ///
 /// The driver is boxed because a future reserves space for several copies of its arguments, and spawning copies the
 /// future across the stack several times. Those stack pages would stay resident for the life of the thread.
@@ -326,7 +327,7 @@ impl Drop for Ending {
     }
 }
 
-/// The task's state.
+/// The state of the driver task.
 struct Driver {
     core: RecordedNode,
     /// Zero on the core's clock.
@@ -336,33 +337,33 @@ struct Driver {
     packet: Vec<u8>,
     streams: Streams,
     commands: mpsc::Receiver<Command>,
-    /// Given to each query that is delivered, for its answer.
+    /// Attached to each delivered query, so that the application can respond.
     commands_in: mpsc::Sender<Command>,
     stop: watch::Receiver<bool>,
     hub: Arc<Hub>,
-    /// Callers that wait for the end of a command.
+    /// Callers waiting for a command to complete.
     pending: BTreeMap<OpId, Reply<Told>>,
-    /// Callers that wait for replies to a query.
+    /// Callers waiting for replies to a query.
     askers: BTreeMap<QueryId, Asker>,
     /// Notified when such a caller may have stopped waiting.
     abandoned: Arc<Notify>,
     keyring: Option<KeyringWriter>,
     snapshot: Option<SnapshotWriter>,
-    /// Where records of the application's layers go.
+    /// Persists the records of application layers.
     keeper: Keeper,
-    /// Where those of Thane's own go.
+    /// Persists the records of Thane's own layers.
     storage: Keeper,
-    /// Wakes those who wait for messages to topics.
+    /// Wakes subscribers that are waiting for topic messages.
     topic_news: watch::Sender<()>,
-    /// Publishes the progress of the disk to callers that write to the store.
+    /// Publishes persistence progress to callers that write to the store.
     store_kept: watch::Sender<OnDisk>,
     /// The same for services.
     services_kept: watch::Sender<OnDisk>,
     /// A view of the store.
     view: View,
-    /// A view of the directory of services.
+    /// A view of the service directory.
     services: services::View,
-    /// Callers that wait for answers of other members, and services that answer.
+    /// Pending calls to other members, and the local services that handle calls.
     calls: Arc<Desk>,
     shared: View,
     shared_kept: watch::Sender<OnDisk>,
@@ -372,18 +373,18 @@ struct Driver {
     /// The node's handle for responders. It does not keep the node running.
     handles: Weak<Inner>,
     names: Names,
-    /// The seeds that are being looked up: one task at most.
+    /// The seed lookup in progress, if any.
     lookups: JoinSet<Found>,
-    /// The last addresses of the seeds.
+    /// The most recently resolved seed addresses.
     found: Found,
-    /// Failures while handling outputs. They become inputs of the core afterwards.
+    /// Failures that occurred while handling outputs. They are passed to the core as inputs afterward.
     failures: Failures,
-    /// The UDP socket accepted no more packets at the last attempt, and is not writable again yet.
+    /// Whether the UDP socket was full at the last send and has not become writable since.
     sends_held: bool,
     io: IoCounters,
-    /// The number of events so far.
+    /// The number of events published so far.
     told: u64,
-    /// The number of events when the subscribers last had their turn.
+    /// The value of `told` when subscribers last had a chance to catch up.
     told_before_turn: u64,
     /// The driver's own measurements; `None` until the first request.
     measurements: Option<Measurements>,
@@ -392,11 +393,11 @@ struct Driver {
     must_stop: Option<Stopped>,
 }
 
-/// The addresses of the seeds.
+/// The result of resolving the seeds.
 #[derive(Debug, Default)]
 struct Found {
     targets: Vec<JoinTarget>,
-    /// Seeds that stand for nothing, and why.
+    /// Seeds that could not be resolved, with the reasons.
     unresolved: Vec<(String, String)>,
 }
 
@@ -413,26 +414,26 @@ enum Failure {
         token: u64,
         result: Result<(), String>,
     },
-    /// No store is configured for a record.
+    /// A record could not be queued for storage.
     Record(Kept),
-    /// The UDP socket takes no more packets for now.
+    /// The UDP socket is temporarily full.
     SendsHeld,
 }
 
-/// Failures that the core does not know yet.
+/// Failures that have not been reported to the core yet.
 #[derive(Default)]
 struct Failures {
-    /// The UDP socket takes no more packets for now.
+    /// The UDP socket is temporarily full.
     sends_held: bool,
     others: VecDeque<Failure>,
 }
 
 impl Failures {
-    /// The next failure to report, if `told` were reported after this input.
+    /// Returns the next failure to report, given that `told` failures were already reported after this input.
     ///
-    /// A full socket is reported in any case, and so before it can be reported as free again: the core would
-    /// otherwise wait for that for ever. The other failures have to wait for the next input at some point, since
-    /// handling the core's outputs may fail over and over.
+    /// A full socket is always reported, which guarantees that the core learns of it before the socket is reported
+    /// writable again. Otherwise the core would wait forever. Other failures beyond the limit wait for the next input,
+    /// because handling the core's outputs could keep failing indefinitely.
     fn next(&mut self, told: usize) -> Option<Failure> {
         if std::mem::take(&mut self.sends_held) {
             return Some(Failure::SendsHeld);
@@ -443,13 +444,13 @@ impl Failures {
 
 impl Driver {
     async fn run(mut self: Box<Self>) -> (Stopped, Last) {
-        // A fresh socket counts as not writable until the runtime has looked; the first packets would be dropped.
+        // A new socket is considered unwritable until the runtime has polled it, so the first packets would be dropped.
         if let Err(error) = self.sockets.udp.writable().await {
             tracing::debug!(target: "thane::driver", kind = "udp_writable", %error, "the UDP socket is not ready");
         }
         self.drain();
         let stopped = self.serve().await;
-        // The callers get no answer any more.
+        // Pending callers will get no response.
         self.askers.clear();
         self.calls.end();
         self.view.close();
@@ -474,7 +475,7 @@ impl Driver {
         (stopped, Last { core: self.core.finish().await, io: self.io })
     }
 
-    /// Writes the remaining records of topics to the disk, if that does not take too long.
+    /// Flushes the remaining topic records to disk, within a time limit.
     async fn finish_storage(&mut self) {
         let until: Instant = Instant::now() + STORAGE_FINISH_MAX;
         while self.storage.is_busy()
@@ -498,13 +499,13 @@ impl Driver {
                     self.take_waiting_commands();
                     return if requested.is_ok() { Stopped::Requested } else { Stopped::Dropped };
                 }
-                // The packets are read below, whatever event has woken the loop.
+                // Packets are read below, regardless of what woke the loop.
                 ready = self.sockets.udp.readable(), if self.receive_pause.is_over() => {
                     if let Err(error) = ready {
                         self.receive_failed(&error);
                     }
                 }
-                // After an error, packets are tried again too. The next error then says what is wrong.
+                // Resume sending even after an error. The next send then reports the actual problem.
                 _ready = self.sockets.udp.writable(), if self.sends_held => {
                     self.sends_held = false;
                     self.core.handle(self.now(), Input::SendsResumed);
@@ -536,9 +537,9 @@ impl Driver {
                 () = &mut sleep => {}
             }
             if self.now().since(self.core.poll_timeout()) >= LATE {
-                // A process that continues after a stop sees its timers first, and its sockets only at the next turn
-                // of the runtime (the stop interrupts its wait). Acks that have arrived meanwhile must count before
-                // the timeouts.
+                // A process that resumes after being stopped sees its timers first, and its sockets only on the
+                // runtime's next tick, because the stop interrupted its wait. Acks that arrived in the meantime must be
+                // processed before the timeouts.
                 tokio::task::yield_now().await;
             }
             let busy = self.receive_packets() | self.receive_stream_events();
@@ -547,15 +548,15 @@ impl Driver {
                 self.timeout(now);
             }
             if busy {
-                // A socket that always has more packets would keep this task running for ever, and the runtime's
-                // thread with it. The tasks of streams and of the application need their turn.
+                // A socket that always has more packets would let this task monopolize the runtime's thread. Yield to
+                // the stream and application tasks.
                 tokio::task::yield_now().await;
                 self.let_others_read().await;
             }
         }
     }
 
-    /// Subscribers on other threads have no turn when this task lets go of its own. So after many events it waits for them, but never long.
+    /// Waits briefly for subscribers after a burst of events. Yielding is not enough for subscribers on other threads.
     async fn let_others_read(&mut self) {
         if self.told - self.told_before_turn < EVENTS_AT_ONCE_MAX {
             return;
@@ -571,8 +572,8 @@ impl Driver {
         Time::from_start(self.start.elapsed())
     }
 
-    /// Has the core do what is due. What that took is a round of gossip's time if there was one: its packets are what is
-    /// sent then.
+    /// Runs the core's expired timers. If they include a gossip round, the elapsed time is attributed to that round,
+    /// because its packets are the ones sent here.
     fn timeout(&mut self, now: Time) {
         let rounds = self.core.counters().gossip_rounds;
         self.core.handle(now, Input::Timeout);
@@ -590,18 +591,18 @@ impl Driver {
         }
     }
 
-    /// The next moment at which something must be done by the clock.
+    /// The next time at which a timer is due.
     fn wake_at(&self) -> Instant {
         let now = Instant::now();
         let core = now + self.core.poll_timeout().since(self.now()).min(SLEEP_MAX);
-        // A pause that is over needs no waking; it is forgotten when the socket works again.
+        // An expired backoff needs no wakeup. It is reset once the socket works again.
         let pauses = [self.receive_pause.until, self.accept_pause.until].into_iter().flatten();
         pauses.filter(|until| *until > now).fold(core, Instant::min)
     }
 
     // ---- inputs ----
 
-    /// Takes the packets that are here; true if there may be more.
+    /// Processes pending packets. Returns true if there may be more.
     fn receive_packets(&mut self) -> bool {
         let told = self.told;
         for _ in 0..PACKETS_AT_ONCE_MAX {
@@ -636,7 +637,7 @@ impl Driver {
         }
     }
 
-    /// Takes the stream events that are here; true if there may be more.
+    /// Processes pending stream events. Returns true if there may be more.
     fn receive_stream_events(&mut self) -> bool {
         for _ in 0..STREAM_EVENTS_AT_ONCE_MAX {
             match self.streams.events.try_recv() {
@@ -648,7 +649,7 @@ impl Driver {
     }
 
     fn stream_event(&mut self, StreamEvent { stream, what }: StreamEvent) {
-        // The core may have closed it while this was on its way.
+        // The core may have closed the stream while this event was queued.
         if !self.streams.is_open(stream) {
             return;
         }
@@ -683,10 +684,10 @@ impl Driver {
             self.overflowed(from);
             return;
         }
-        // `None`: the core has logged the reason. The socket is closed without a reply.
+        // If the core rejects the stream, it logs the reason, and the socket is closed without a reply.
         let from = sockets::canonical(from);
         if let Some(stream) = self.core.accept(self.now(), Input::StreamAccepted { from }) {
-            // There is room, as checked above.
+            // Capacity was checked above.
             _ = self.streams.accept(stream, socket);
         }
         self.drain();
@@ -708,7 +709,7 @@ impl Driver {
         self.drain();
     }
 
-    /// Passes the result of a record to the core.
+    /// Passes the result of persisting a record to the core.
     fn kept(&mut self, Kept { layer, record, result }: Kept) {
         self.core.handle(self.now(), Input::Kept { layer, record, result });
     }
@@ -787,7 +788,7 @@ impl Driver {
                     self.failures.others.push_back(Failure::Record(refused));
                 }
             }
-            // Subscribers read at their own pace. They are only notified that there is something.
+            // Subscribers read at their own pace, so they are only notified that messages are available.
             Output::Told { layer: topics::NUMBER, .. } => self.topic_news.send_replace(()),
             Output::Told { layer: kv::NUMBER, what } => {
                 _ = self.store_kept.send_replace(OnDisk::decode(&what).unwrap_or_default());
@@ -868,7 +869,7 @@ impl Driver {
             tracing::error!(target: "thane::driver", kind = "lookup_failed", %error, "a lookup has stopped: a bug in thane, please report it");
             Found::default()
         });
-        // An unknown name is logged once, however often it is tried.
+        // Log an unresolved name only once, however often it is retried.
         if found.unresolved != self.found.unresolved {
             for (_given, why) in &found.unresolved {
                 tracing::warn!(target: "thane::serf", kind = "seed_unresolved", "{why}");
@@ -891,7 +892,7 @@ impl Driver {
     }
 }
 
-/// The result of the key ring's writer. Without a writer it never returns.
+/// Waits for the keyring writer's next result. Never returns if there is no writer.
 async fn written(keyring: &mut Option<KeyringWriter>) -> Option<(u64, Result<(), String>)> {
     match keyring {
         Some(keyring) => keyring.written().await,
@@ -899,7 +900,7 @@ async fn written(keyring: &mut Option<KeyringWriter>) -> Option<(u64, Result<(),
     }
 }
 
-/// A pause after errors of a socket, doubled from one to the next.
+/// Exponential backoff after socket errors.
 #[derive(Debug, Default)]
 struct Pause {
     until: Option<Instant>,
@@ -912,12 +913,12 @@ impl Pause {
         self.until = Some(Instant::now() + self.length);
     }
 
-    /// Whether there is none, or it has passed.
+    /// Whether no backoff is in effect.
     fn is_over(&self) -> bool {
         self.until.is_none_or(|until| until <= Instant::now())
     }
 
-    /// The socket works again.
+    /// Resets the backoff once the socket works again.
     fn clear(&mut self) {
         *self = Self::default();
     }

@@ -1,4 +1,4 @@
-//! Errors: one small enum for each operation, and how each converts into the classified [`crate::Error`].
+//! One small error enum per operation, and their conversions to the classified [`crate::Error`].
 
 use std::fmt;
 use std::io;
@@ -14,7 +14,7 @@ use crate::node::Node;
 #[derive(Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// An address of the builder cannot be read, or its name cannot be resolved.
+    /// An address given to the builder cannot be parsed or resolved.
     #[error("{field} address {value:?} cannot be used: {problem}")]
     Address {
         /// `bind`, `advertise`, `network` or `DNS server`.
@@ -31,11 +31,11 @@ pub enum StartError {
         addr: SocketAddr,
         /// `TCP` or `UDP`.
         protocol: &'static str,
-        /// The operating system's reason.
+        /// The operating system error.
         #[source]
         error: io::Error,
     },
-    /// The network interface that was asked for cannot be used.
+    /// The requested network interface cannot be used.
     #[error("{problem}")]
     Interface {
         /// The interface's name.
@@ -43,7 +43,7 @@ pub enum StartError {
         /// The problem, and what to do.
         problem: String,
     },
-    /// The node listens on all addresses of the machine, and none of them is an obvious one to announce.
+    /// The node listens on all of the machine's addresses, and none is an obvious choice to advertise.
     #[error(
         "Failed to get final advertise address: {problem}; we listen on {bind}, so name the address that the other members reach us at with Builder::advertise"
     )]
@@ -58,29 +58,29 @@ pub enum StartError {
         "the host name of this machine cannot be determined ({problem}); name the node with Builder::name"
     )]
     NoName {
-        /// The attempts.
+        /// The sources that were tried.
         problem: String,
     },
-    /// The key ring file cannot be used. Shown in Serf's words.
+    /// The keyring file cannot be used. The message matches Serf's.
     #[error("{problem}")]
     KeyringFile {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
         /// The problem.
         problem: String,
     },
-    /// The snapshot file cannot be opened or read. Shown in Serf's words.
+    /// The snapshot file cannot be opened or read. The message matches Serf's.
     #[error("Failed to setup snapshot: failed to open snapshot: {problem}")]
     Snapshot {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
         /// The problem.
         problem: String,
     },
-    /// Nothing can be recorded there.
+    /// The recording cannot be started.
     #[error("cannot record: {problem}")]
     Recording {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
         /// The problem, and what to do.
         problem: String,
@@ -91,21 +91,22 @@ pub enum StartError {
         /// The problem.
         problem: String,
     },
-    /// Settings that cannot be used, all of them.
+    /// The configuration is invalid. Contains every problem found.
     #[error("the node cannot start with these settings: {}", join_lines(.0))]
     Config(Vec<ConfigError>),
-    /// No node can run here: there is no tokio runtime, or one without I/O or time.
+    /// There is no tokio runtime, or its I/O or time driver is disabled.
     #[error("{problem}")]
     Runtime {
-        /// The missing part, and what to do.
+        /// What is missing, and how to fix it.
         problem: String,
     },
-    /// The operating system gave no random bytes.
+    /// The operating system did not provide random bytes.
     #[error("the operating system gave no random bytes, without which nothing can be encrypted safely")]
     NoRandomness,
 }
 
-/// A `main` that returns an error shows its `Debug`, as do `unwrap` and `expect`. So that is the sentence, on one line.
+/// Implements `Debug` as the error message on one line, because that is what `unwrap`, `expect` and a failing `main`
+/// print.
 macro_rules! shown_as_sentences {
     ($($name:ident),*) => {$(
         impl fmt::Debug for $name {
@@ -126,7 +127,7 @@ shown_as_sentences!(
     KeysError
 );
 
-/// The lists of Serf's layout ([`MultiError`]) without their heads and bullets.
+/// Flattens a message to one line, removing the header and bullets of Serf's list format ([`MultiError`]).
 fn on_one_line(text: &str) -> String {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let items: Vec<&str> = lines.clone().filter_map(|line| line.strip_prefix("* ")).collect();
@@ -152,16 +153,16 @@ fn join_lines(errors: &[ConfigError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-/// The reason why a join has failed. The node goes on as before, alone or in its cluster.
+/// Why a join failed. The node keeps running as before, alone or in its cluster.
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// No state exchange has succeeded. Each address comes as it was given, with a sentence about its error.
+    /// No state exchange succeeded. Contains each address as it was given, with its error message.
     ///
-    /// It is shown as in Serf: the number of errors on a line, then one line for each.
+    /// Displayed as in Serf: a line with the number of errors, then one line per error.
     #[error("{}", MultiError(.0))]
     NoneContacted(Vec<(String, String)>),
-    /// The node is leaving or has left: start a new one.
+    /// The node is leaving or has left. Start a new node instead.
     #[error("{}", CommandError::JoinAfterLeave)]
     AfterLeave,
     /// The node has stopped.
@@ -169,7 +170,7 @@ pub enum JoinError {
     Stopped,
 }
 
-/// The layout that Serf's users and scripts know from its RPC.
+/// Formats several errors the way that Serf's RPC does, which users and scripts expect.
 struct MultiError<'a>(&'a [(String, String)]);
 
 impl fmt::Display for MultiError<'_> {
@@ -185,47 +186,47 @@ impl fmt::Display for MultiError<'_> {
     }
 }
 
-/// Why a leave did not begin.
+/// Why a leave did not start.
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum LeaveError {
-    /// An earlier leave is still under way; it goes on.
+    /// An earlier leave is still in progress, and will continue.
     #[error("{}", CommandError::LeaveInProgress)]
     InProgress,
-    /// The node has stopped, without having left unless an earlier leave succeeded.
+    /// The node has stopped. It has left the cluster only if an earlier leave succeeded.
     #[error("{}", CommandError::Stopped)]
     Stopped,
 }
 
-/// The reason why a force-leave has failed, or may not have reached all members.
+/// Why a force-leave failed, or may not have reached all members.
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ForceLeaveError {
-    /// It was refused. Nothing has changed.
+    /// The request was rejected, and nothing changed.
     #[error(transparent)]
     Refused(#[from] CommandError),
-    /// It has taken effect on this member, but may not have reached the others.
+    /// The force-leave took effect on this member, but may not have reached the others.
     #[error(transparent)]
     NotSpread(#[from] BroadcastTimeout),
 }
 
-/// The reason why new tags were refused, or may not have reached all members.
+/// Why new tags were rejected, or may not have reached all members.
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum SetTagsError {
-    /// They were refused. The old ones stay.
+    /// The tags were rejected, and the old tags remain.
     #[error(transparent)]
     Refused(#[from] CommandError),
-    /// They are set, but may not have reached the others.
+    /// The tags are set, but may not have reached the other members.
     #[error(transparent)]
     NotSpread(#[from] BroadcastTimeout),
 }
 
-/// Why a question was not asked. Nothing was sent.
+/// Why a query was not sent.
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum QueryError {
-    /// It was refused.
+    /// The query was rejected.
     #[error(transparent)]
     Refused(#[from] CommandError),
     /// The node has stopped.
@@ -233,20 +234,20 @@ pub enum QueryError {
     Stopped,
 }
 
-/// Why an answer was not sent. The texts are Serf's where it has them.
+/// Why a query response was not sent. The messages match Serf's where it has an equivalent.
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RespondError {
-    /// The query was so long ago that it is forgotten.
+    /// The query is so old that the node no longer tracks it.
     #[error("{}", thane_core::RespondError::Unknown)]
     Unknown,
-    /// The query was answered before.
+    /// A response to this query was already sent.
     #[error("{}", thane_core::RespondError::AlreadySent)]
     AlreadySent,
     /// The deadline has passed.
     #[error("{}", thane_core::RespondError::Late)]
     Late,
-    /// The encoded answer is too large. A shorter one may be tried.
+    /// The encoded response is too large. The caller may retry with a shorter one.
     #[error("{}", thane_core::RespondError::TooLarge { limit: *limit })]
     TooLarge {
         /// The limit in bytes.
@@ -263,17 +264,17 @@ impl From<thane_core::RespondError> for RespondError {
             thane_core::RespondError::AlreadySent => Self::AlreadySent,
             thane_core::RespondError::Late => Self::Late,
             thane_core::RespondError::TooLarge { limit } => Self::TooLarge { limit },
-            // The core's enum may grow; what it has no query for is unknown.
+            // The core's enum is non-exhaustive, so treat any other variant as an unknown query.
             _ => Self::Unknown,
         }
     }
 }
 
-/// The reason why a query about keys could not be sent.
+/// Why a key query could not be sent.
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum KeysError {
-    /// It was refused.
+    /// The query was rejected.
     #[error(transparent)]
     Refused(#[from] CommandError),
     /// The node has stopped.
@@ -282,7 +283,7 @@ pub enum KeysError {
 }
 
 impl Node {
-    /// Wraps the failure of one of Thane's own layers in the variant that the application has chosen.
+    /// Wraps an error from one of Thane's own layers in the variant that the application has chosen.
     pub(crate) fn layer_error(&self, error: Error) -> CommandError {
         if self.inner.has_typed_errors {
             CommandError::Typed(error)

@@ -1,9 +1,9 @@
 //! Event subscriptions, with bounded queues that never slow down the node.
 //!
-//! The [`Hub`] is between the driver, which publishes, and any number of [`Events`], which read. A full queue counts
-//! what it misses. When its reader has emptied it, the reader requests a marker. The driver adds that, since only the
-//! driver knows the members at this very moment. So a queue never has more than one marker, and all events behind it
-//! happened after the state in it.
+//! The [`Hub`] connects the driver, which publishes, to any number of [`Events`] subscribers. A full queue counts the
+//! events that it drops. Once the subscriber has drained the queue, it requests a marker. The driver adds the marker,
+//! because only the driver knows the current member list. A queue therefore holds at most one marker, and every event
+//! after the marker is newer than the state in it.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -17,42 +17,43 @@ use crate::driver::Command;
 use crate::layer::Told;
 use crate::query::IncomingQuery;
 
-/// The size of a subscriber's queue. Further events are counted, not stored.
+/// Maximum number of events queued for one subscriber. Additional events are counted and dropped.
 pub const EVENT_QUEUE_MAX: usize = 1024;
-/// Least time between two log lines about subscribers that do not read.
+/// Minimum interval between warnings about subscribers that are not reading.
 const TELL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Something that happened in the cluster, in the order in which this node saw it.
+/// A cluster event. Events are delivered in the order in which this node observed them.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A member joined, or came back. The first event of all is the node's own.
+    /// A member joined or rejoined. The very first event is the node's own join.
     Joined(Change),
-    /// A member has left of its own accord, or by a force-leave.
+    /// A member left, either gracefully or through a force-leave.
     Left(Change),
     /// A member failed.
     Failed(Change),
     /// A member's tags, address or versions changed.
     Updated(Change),
-    /// A member was forgotten.
+    /// A member was removed from the member list.
     Reaped(Change),
-    /// A member is suspected to have failed; it has some seconds to refute.
+    /// A member is suspected of having failed. It has a few seconds to refute the suspicion.
     Suspected(Change),
-    /// A suspected member answered.
+    /// A suspect member refuted the suspicion.
     Refuted(Change),
     /// A user event.
     User(UserEvent),
-    /// A query, to be answered with [`IncomingQuery::respond`]. Several subscribers may get it; the first answer counts.
+    /// A query. Respond with [`IncomingQuery::respond`]. Several subscribers may receive it, but only the first
+    /// response is sent.
     Query(IncomingQuery),
-    /// A message of one of this node's layers: see [`crate::Builder::layer`].
+    /// A message from one of this node's layers: see [`crate::Builder::layer`].
     Told(Told),
-    /// This subscriber has read too slowly, and missed events.
+    /// This subscriber fell behind and missed events.
     Missed(Missed),
 }
 
 impl Event {
-    /// The core's event as the application sees it; `None` for a kind that this version of the library does not know. Answers
-    /// to queries go to the driver through `commands`.
+    /// Converts a core event for the application. Returns `None` for a kind that this version of the library does not
+    /// know. Query responses are sent to the driver through `commands`.
     pub(crate) fn from_core(event: thane_core::Event, commands: &mpsc::Sender<Command>) -> Option<Self> {
         use thane_core::Event as Core;
         Some(match event {
@@ -70,7 +71,7 @@ impl Event {
     }
 }
 
-/// Delays events, to merge several into one; see [`thane_core::Coalescer`].
+/// Delays events so that several can be merged into one; see [`thane_core::Coalescer`].
 pub type Coalescer = thane_core::Coalescer<Event>;
 
 /// An output of a [`Coalescer`].
@@ -90,18 +91,18 @@ impl From<Event> for Coalescable<Event> {
     }
 }
 
-/// The replacement for events that did not fit a subscriber's queue.
+/// A marker that replaces the events that did not fit in a subscriber's queue.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Missed {
     /// The number of missed events.
     pub count: u64,
-    /// The present members, ordered by name. Later events build on this list. Empty if the node has failed
+    /// The current members, ordered by name. Subsequent events are relative to this list. Empty if the node has failed
     /// ([`crate::Stopped::Failed`]).
     pub members: Vec<Member>,
 }
 
-/// A subscription. Dropping it ends it; it does not keep the node alive.
+/// An event subscription. Drop it to unsubscribe. It does not keep the node running.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -122,18 +123,18 @@ pub struct Events {
 }
 
 impl Events {
-    /// The next event, in order. `None` when the node has stopped and everything has been read.
+    /// Waits for the next event. Returns `None` once the node has stopped and all events have been read.
     ///
-    /// Cancel-safe: a future that is dropped has taken nothing.
+    /// Cancel-safe: dropping the future loses no event.
     pub async fn next(&mut self) -> Option<Event> {
         loop {
-            // Ask to be woken before looking, so that nothing published in between is slept through.
+            // Register for notification before checking, so that an event published in between is not missed.
             let woken = self.queue.readable.notified();
             match self.queue.take() {
                 Taken::Event(event) => return Some(event),
                 Taken::Ended => return None,
                 Taken::Nothing => {}
-                // The driver answers by publishing a marker to this queue.
+                // The driver responds by adding a marker to this queue.
                 Taken::MarkerWanted => self.hub.marker_wanted.notify_one(),
             }
             woken.await;
@@ -167,7 +168,7 @@ struct Queue {
 #[derive(Debug, Default)]
 struct QueueState {
     events: VecDeque<Event>,
-    /// Events left out since the queue was last full.
+    /// The number of events dropped since the queue filled up.
     missed: u64,
     marker_wanted: bool,
     ended: bool,
@@ -194,10 +195,10 @@ impl Queue {
         }
     }
 
-    /// Whether there was room for it.
+    /// Queues an event. Returns false if it was dropped.
     fn publish(&self, event: Event) -> bool {
         let mut state = lock(&self.state);
-        // Once something is missing, everything is left out until the marker, or the order would lie.
+        // After one event is dropped, drop all events until the marker, or the subscriber would see an unmarked gap.
         if state.missed > 0 || state.events.len() >= EVENT_QUEUE_MAX {
             state.missed += 1;
             return false;
@@ -208,7 +209,7 @@ impl Queue {
         true
     }
 
-    /// Puts the marker in if the reader waits for it, or in any case at the end.
+    /// Adds a marker for missed events if the subscriber has requested one, or if the subscription is ending.
     fn mark(&self, members: &mut dyn FnMut() -> Vec<Member>, at_the_end: bool) {
         let mut state = lock(&self.state);
         if state.missed > 0 && (state.marker_wanted || at_the_end) {
@@ -228,7 +229,7 @@ impl Queue {
 #[derive(Debug, Default)]
 pub(crate) struct Hub {
     inner: Mutex<HubInner>,
-    /// A subscriber has read its queue to the end and waits for its marker.
+    /// Notified when a subscriber has drained its queue and is waiting for a marker.
     pub(crate) marker_wanted: Notify,
 }
 
@@ -236,15 +237,15 @@ pub(crate) struct Hub {
 struct HubInner {
     queues: Vec<Arc<Queue>>,
     ended: bool,
-    /// Missed events of all subscribers so far, and how many of them were logged.
+    /// The total number of events missed by all subscribers, and how many of those have been logged.
     missed: u64,
     missed_told: u64,
-    /// When they were.
+    /// When missed events were last logged.
     told_at: Option<Instant>,
 }
 
 impl HubInner {
-    /// Counts missed events. Returns the number to log, if it is time.
+    /// Counts missed events. Returns the number to log, if a warning is due.
     fn count_missed(&mut self, count: u64, now: Instant) -> Option<u64> {
         self.missed += count;
         if self.told_at.is_some_and(|told| now.duration_since(told) < TELL_INTERVAL) {
@@ -256,7 +257,7 @@ impl HubInner {
 }
 
 impl Hub {
-    /// A subscription to everything that is published from now on.
+    /// Subscribes to all future events.
     pub(crate) fn subscribe(self: &Arc<Self>) -> Events {
         let queue = Arc::new(Queue::default());
         let mut inner = lock(&self.inner);
@@ -269,10 +270,10 @@ impl Hub {
         Events { queue, hub: Arc::clone(self) }
     }
 
-    /// Gives an event to every subscriber.
+    /// Sends an event to every subscriber.
     pub(crate) fn publish(&self, event: Event) {
         let mut inner = lock(&self.inner);
-        // The last one gets the event itself: with one subscriber, the usual case, nothing is cloned.
+        // Move the event into the last queue, so that the common case of one subscriber needs no clone.
         let Some((last, others)) = inner.queues.split_last() else { return };
         let full = others.iter().filter(|queue| !queue.publish(event.clone())).count();
         let full = full + usize::from(!last.publish(event));
@@ -294,19 +295,19 @@ impl Hub {
         })
     }
 
-    /// The number of missed events of all subscribers.
+    /// The total number of events missed by all subscribers.
     pub(crate) fn missed(&self) -> u64 {
         lock(&self.inner).missed
     }
 
-    /// Answers those who wait for their marker. `members` is asked only if there are any.
+    /// Adds a marker for each subscriber that is waiting for one. Calls `members` only when needed.
     pub(crate) fn mark(&self, members: &mut dyn FnMut() -> Vec<Member>) {
         for queue in &lock(&self.inner).queues {
             queue.mark(members, false);
         }
     }
 
-    /// Ends all subscriptions, once they are read, and those to come. Later calls do nothing.
+    /// Ends all current and future subscriptions. Queued events can still be read. Repeated calls have no effect.
     pub(crate) fn end(&self, members: &mut dyn FnMut() -> Vec<Member>) {
         let mut inner = lock(&self.inner);
         inner.ended = true;
@@ -316,7 +317,7 @@ impl Hub {
     }
 }
 
-/// The lists stay consistent between any two statements, so a panic elsewhere does not spoil them.
+/// Ignores poisoning: the data is consistent between any two statements, so a panic elsewhere cannot corrupt it.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

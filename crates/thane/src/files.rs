@@ -1,4 +1,4 @@
-//! Atomic file replacement, as the node uses it for its key ring and snapshot.
+//! Atomic file replacement, used for the node's keyring and snapshot.
 
 mod claim;
 pub(crate) mod foreign;
@@ -9,20 +9,22 @@ use std::path::{Path, PathBuf};
 
 pub use claim::{Claim, Taken};
 
-/// Thane overwrites no larger file in place.
+/// Maximum size of a file that Thane overwrites in place.
 const OVERWRITTEN_BYTES_MAX: u64 = 1 << 20;
 
-/// Links that are followed, one after the other; the system follows no more.
+/// Maximum length of a chain of symbolic links, the same as the system's limit.
 const LINKS_MAX: usize = 40;
 
-/// Replaces the content of a file: writes a file beside it (with `.thane.tmp` at the end of its name), brings it to the disk, and
-/// renames it over. Whoever reads, and whoever comes after a power failure, finds the old content or the new one. The mode
-/// stays, as does the owner where that is allowed, and a link stays a link; a new file is for its owner alone.
+/// Atomically replaces the contents of a file: writes a temporary file next to it (with the suffix `.thane.tmp`), syncs
+/// it to disk, and renames it over the original. Readers see either the old or the new contents, even after a power
+/// failure. The mode and symbolic links are preserved, as is the owner where permitted. A new file is accessible only
+/// to its owner.
 ///
-/// Where the directory does not let us (a single file that is mounted into a container), the file is overwritten in place.
+/// If the directory does not allow this, as with a single file mounted into a container, the file is overwritten in
+/// place.
 ///
 /// # Errors
-/// What the system says; the old content is still there then.
+/// Any I/O error. The old contents remain in that case.
 ///
 /// ```
 /// let path = std::env::temp_dir().join(format!("thane-replaced-{}", std::process::id()));
@@ -34,7 +36,7 @@ const LINKS_MAX: usize = 40;
 /// ```
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let path = target(path);
-    // Of a device or a pipe, a file would take the name.
+    // The rename would replace a device or pipe with a regular file.
     if fs::metadata(&path).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no plain file"));
     }
@@ -56,8 +58,8 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Puts new content over the old. If that does not work, a full disk being the usual reason, the old content is put back, for
-/// which there is room.
+/// Overwrites a file in place. On failure, usually because the disk is full, restores the old contents, which still
+/// fit.
 fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut old = Vec::new();
@@ -69,12 +71,12 @@ fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
         file.sync_all()
     };
     put(content).inspect_err(|_reason| {
-        // There is no other way.
+        // Best effort: there is no other fallback.
         drop(put(&old));
     })
 }
 
-/// Writes `beside`, new, with the mode and the owner of `model` if that exists, and brings it to the disk.
+/// Creates `beside` and syncs it to disk. It gets the mode and owner of `model`, if that file exists.
 pub(crate) fn write_beside(beside: &Path, model: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     match fs::remove_file(beside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -91,14 +93,15 @@ pub(crate) fn write_beside(beside: &Path, model: &Path, content: &[u8], mode: u3
     file.sync_all()
 }
 
-/// Renames and brings the directory to the disk.
+/// Renames a file and syncs its directory.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     sync_directory(to);
     Ok(())
 }
 
-/// Where a file is, or will be, that may be a link: what takes its place must not take that of the link.
+/// Follows symbolic links to the file's real path, which need not exist yet. A replacement must go there, or it would
+/// replace the link.
 pub(crate) fn target(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _link in 0..LINKS_MAX {
@@ -108,14 +111,15 @@ pub(crate) fn target(path: &Path) -> PathBuf {
     path
 }
 
-/// The path with more at its end.
+/// Appends a suffix to a path.
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
 }
 
-/// Not all file systems can do this, and the rename has happened; so a failure is no failure of the whole.
+/// Syncs the parent directory. Errors are only logged, because not all file systems support this and the rename has
+/// already happened.
 fn sync_directory(path: &Path) {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if let Err(error) = File::open(directory).and_then(|directory| directory.sync_all()) {
@@ -128,14 +132,15 @@ fn is_about_the_directory(error: &io::Error) -> bool {
     matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | ResourceBusy | CrossesDevices)
 }
 
-/// Gives a new file the owner and group of another one, as far as permitted. Returns the mode that it may have: that
-/// of the other, without the group's rights if the group differs.
+/// Gives a new file the owner and group of `model`, as far as permitted. Returns the mode to use: `model`'s mode,
+/// without the group permissions if the groups differ.
 #[cfg(unix)]
 fn with_owner(file: &File, model: &fs::Metadata) -> io::Result<fs::Permissions> {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 
     let new = file.metadata()?;
-    // By the open file, never by its name: that may be a link by now. Only the superuser may; for others the file becomes theirs.
+    // Use the file descriptor, because the path may have become a link by now. This needs superuser rights; otherwise
+    // the file stays with the current user.
     if new.gid() != model.gid() {
         drop(fchown(file, None, Some(model.gid())));
     }
@@ -146,19 +151,19 @@ fn with_owner(file: &File, model: &fs::Metadata) -> io::Result<fs::Permissions> 
     Ok(fs::Permissions::from_mode(model.mode() & kept))
 }
 
-/// Other systems have no such owners.
+/// Other systems have no Unix file owners.
 #[cfg(not(unix))]
 fn with_owner(_file: &File, model: &fs::Metadata) -> io::Result<fs::Permissions> {
     Ok(model.permissions())
 }
 
-/// The mode of a file to be created, before the umask.
+/// Sets the mode for a new file, before the umask is applied.
 #[cfg(unix)]
 pub(crate) fn set_mode(options: &mut OpenOptions, mode: u32) {
     std::os::unix::fs::OpenOptionsExt::mode(options, mode);
 }
 
-/// Other systems have no such modes.
+/// Other systems have no Unix file modes.
 #[cfg(not(unix))]
 pub(crate) fn set_mode(_options: &mut OpenOptions, _mode: u32) {}
 
@@ -186,7 +191,7 @@ mod tests {
         fs::remove_file(&path).unwrap();
     }
 
-    /// Does its work in the other test's child, where no file may grow beyond a kibibyte.
+    /// Runs only in the other test's child process, where files are limited to 1 KiB.
     #[test]
     fn on_a_full_disk() {
         let Some(path) = std::env::var_os(OVERWRITTEN) else { return };
@@ -232,7 +237,7 @@ mod tests {
         assert_eq!(replace(Path::new("/dev/null"), b"x").unwrap_err().to_string(), "it is no plain file");
     }
 
-    /// A single file that may be written in a directory that may not. (For the superuser it is another case of the usual way.)
+    /// A writable file in a read-only directory. (For the superuser, this exercises the normal path instead.)
     #[test]
     fn where_the_directory_cannot_be_written_the_file_is_overwritten() {
         use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,4 @@
-//! The key ring's file: read at the start, written anew after each change.
+//! The keyring file, which is read at startup and rewritten after each change.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,9 +13,9 @@ use crate::error::StartError;
 use crate::files::{self, Claim};
 use crate::streams::describe;
 
-/// Rings that wait to be written; the core keeps no more changes waiting.
+/// Maximum number of keyrings waiting to be written. The core never has more changes pending.
 const WAITING_MAX: usize = 64;
-/// First and longest pause before a ring that the disk did not take is tried again.
+/// Initial and maximum backoff before retrying a failed write.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
@@ -29,7 +29,7 @@ pub(crate) fn load(path: &Path) -> Result<Keyring, StartError> {
     keyring_file::parse(&content).map_err(|error| failed(error.to_string()))
 }
 
-/// The operating system's error in Go's words, where Serf's users know them.
+/// Formats an I/O error with Go's wording, for the cases that Serf users recognize.
 pub(crate) fn file_error(error: &std::io::Error) -> String {
     use std::io::ErrorKind::{FileTooLarge, IsADirectory, NotFound, ReadOnlyFilesystem, StorageFull};
     match error.kind() {
@@ -42,10 +42,10 @@ pub(crate) fn file_error(error: &std::io::Error) -> String {
     }
 }
 
-/// The task that writes the file, one ring after the other and away from the driver.
+/// A background task that writes keyrings to the file in order, without blocking the driver.
 ///
-/// The keys in use follow the cluster even when the disk does not take them: a member that kept to its old ones would be
-/// locked out. So a ring that could not be written is tried again until it is, or a later one takes its place.
+/// The node adopts the cluster's keys even if it cannot persist them, because a member that kept its old keys would be
+/// locked out. A failed write is therefore retried until it succeeds or a newer keyring supersedes it.
 #[derive(Debug)]
 pub(crate) struct KeyringWriter {
     to_write: mpsc::Sender<(u64, Keyring)>,
@@ -55,8 +55,8 @@ pub(crate) struct KeyringWriter {
 
 impl KeyringWriter {
     pub(crate) fn start(path: PathBuf) -> Self {
-        // All members of a cluster have the same keys, so several on one machine work with one file, but only until
-        // they rotate keys.
+        // All members of a cluster have the same keys, so several on one machine can share a file, but only until keys
+        // are rotated.
         let claim = Claim::take_at_once(&path)
             .inspect_err(|taken| {
                 tracing::warn!(target: "thane::serf", kind = "keyring_file_shared", "the key ring file {taken}: a change of keys may fail or get lost while they share it");
@@ -68,33 +68,33 @@ impl KeyringWriter {
         Self { to_write, written, task: tokio::spawn(writer.run(waiting, done)) }
     }
 
-    /// Has a ring written. An error comes back at once if too many wait, which the core does not let happen.
+    /// Queues a keyring for writing. Fails immediately if the queue is full, which the core prevents.
     pub(crate) fn write(&self, token: u64, ring: Keyring) -> Result<(), String> {
         self.to_write
             .try_send((token, ring))
             .map_err(|_full| "too many key rings wait to be written".to_owned())
     }
 
-    /// The next ring that has been written, or could not be.
+    /// Waits for the result of the next write.
     pub(crate) async fn written(&mut self) -> Option<(u64, Result<(), String>)> {
         self.written.recv().await
     }
 
-    /// Waits until everything is written, or has been tried once more.
+    /// Waits until all queued keyrings are written, retrying a failed write one last time.
     pub(crate) async fn finish(self) {
         drop(self.to_write);
         drop(self.written);
-        // The task ends by itself. It only panics by a bug, which was reported as such.
+        // The task exits on its own. A panic would be a bug, and has already been reported.
         _ = self.task.await;
     }
 }
 
-/// The task's state.
+/// The state of the writer task.
 struct Writer {
     path: PathBuf,
-    /// The latest ring, if the disk did not take it.
+    /// The latest keyring, if writing it failed.
     unwritten: Option<Keyring>,
-    /// Until it is tried again.
+    /// The delay before the next retry.
     pause: Duration,
     _claim: Option<Claim>,
 }
@@ -112,7 +112,7 @@ impl Writer {
                     Ok(next) => next,
                     Err(_elapsed) => {
                         let ring = ring.clone();
-                        // The requester already knows that it did not work at first.
+                        // The caller has already been notified that the first attempt failed.
                         _ = self.write(ring).await;
                         continue;
                     }
@@ -120,7 +120,7 @@ impl Writer {
             };
             let Some((token, ring)) = next else { break };
             let result = self.write(ring).await;
-            // Without a driver, the remaining rings are still written, and no result is needed.
+            // If the driver is gone, keep writing the remaining keyrings and discard the results.
             _ = done.send((token, result)).await;
         }
         if let Some(ring) = self.unwritten.take() {
@@ -128,13 +128,13 @@ impl Writer {
         }
     }
 
-    /// Writes a ring. Logs the first failure, and the recovery.
+    /// Writes a keyring. Logs the first failure, and the recovery.
     async fn write(&mut self, ring: Keyring) -> Result<(), String> {
         let path = self.path.clone();
         let writing = tokio::task::spawn_blocking(move || (write(&path, &ring), ring)).await;
         let (result, ring) = match writing {
             Ok((result, ring)) => (result, Some(ring)),
-            // A bug, or the end of the runtime.
+            // A bug, or runtime shutdown.
             Err(error) => (Err(error.to_string()), self.unwritten.clone()),
         };
         match &result {
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
     use crate::killed::{Victim, moments, orders, tell};
 
-    /// The ring of one step: all its keys are of that step.
+    /// The keyring for one step. Every key encodes the step number.
     fn ring_of(step: u64) -> Keyring {
         let key = |n: u8| {
             let mut bytes = [n; 32];
@@ -182,7 +182,7 @@ mod tests {
         Keyring::new((0..20 + (step % 7) as u8).map(key))
     }
 
-    /// The step of a ring, if it is complete and of this test.
+    /// The step of a keyring, if the keyring is complete and was written by this test.
     fn step_of(ring: &Keyring) -> Option<u64> {
         let first: [u8; 8] = ring.keys().first()?.as_bytes()[..8].try_into().ok()?;
         let step = u64::from_be_bytes(first);
@@ -198,7 +198,7 @@ mod tests {
         }
     }
 
-    /// Whenever a node is killed, its file has a complete ring: the last one that was confirmed, or the next.
+    /// No matter when a node is killed, its file holds a complete keyring: the last one confirmed, or the next.
     #[test]
     fn a_key_ring_is_replaced_whole_even_by_a_node_that_is_killed() {
         let path = std::env::temp_dir().join(format!("thane-keyring-killed-{}", std::process::id()));
@@ -212,7 +212,7 @@ mod tests {
             let (said, _) = victim.kill();
             let told = said.steps.last().map_or(last, |(step, _)| *step);
             let found = step_of(&load(&path).unwrap()).expect("a whole ring");
-            // The first step was taken out by `first_step`; it is no later than any other.
+            // `first_step` consumed the first step, which is no later than any other.
             assert!(
                 found == told || found == told + 1 || (said.steps.is_empty() && found > last),
                 "{found}, told {told}"

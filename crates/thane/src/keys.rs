@@ -1,4 +1,4 @@
-//! The keys of the whole cluster: installing, using, removing, listing.
+//! Cluster-wide key management: installing, using, removing and listing gossip keys.
 
 use std::time::Duration;
 
@@ -7,12 +7,14 @@ use thane_core::{CommandError, Input, Key, KeyCommand, KeyReport, KeyUse, Outcom
 use crate::error::KeysError;
 use crate::node::Node;
 
-/// Each asks all live members, this node included, and ends when all have answered or after a time that grows with the cluster.
-/// A report comes back even if members refused or kept silent: [`KeyReport::result`] says whether all did what was asked, and
-/// [`KeyReport::messages`] what each of the others complained of.
+/// Each operation queries all live members, including this node. It completes when all have responded, or after a
+/// timeout that scales with the cluster size. A report is returned even if members refuse or do not respond:
+/// [`KeyReport::result`] shows whether all succeeded, and [`KeyReport::messages`] holds the errors of those that
+/// failed.
 ///
-/// To change the key of a cluster: install the new one, use it, then remove the old one, each when the last step was reported a
-/// success. A member that was down meanwhile was not asked: it needs the new key in its key ring file, in front, before it comes back.
+/// To rotate the cluster's key, install the new key, use it, and then remove the old key, checking that each step
+/// succeeded before the next. A member that was down during the rotation misses it: put the new key first in its
+/// keyring file before restarting it.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -32,7 +34,7 @@ use crate::node::Node;
 /// # }
 /// ```
 impl Node {
-    /// Adds a key to the ring of every member. It decrypts from then on, but is not used to encrypt yet.
+    /// Adds a key to every member's keyring. The key is then accepted for decryption, but not yet used for encryption.
     ///
     /// # Errors
     /// If the query could not be sent.
@@ -40,9 +42,9 @@ impl Node {
         self.keys(KeyCommand::Install(key), 0).await
     }
 
-    /// Makes an installed key the primary one, with which every member encrypts. First it asks who has the key. It
-    /// changes nothing if a live member lacks it, has a truncated list without it, or does not answer, since that
-    /// member could no longer read the others' messages. The report then names those members.
+    /// Makes an installed key the primary key, which every member encrypts with. First checks which members have the
+    /// key. Nothing changes if a live member is missing the key, returns a truncated list without it, or does not
+    /// respond, because that member could no longer decrypt the others' messages. The report then names those members.
     ///
     /// # Errors
     /// If the query could not be sent.
@@ -50,9 +52,9 @@ impl Node {
         self.keys(KeyCommand::Use(key), 0).await
     }
 
-    /// Removes a key from the ring of every member. First it asks who encrypts with the key. It changes nothing if a
-    /// live member does, or does not answer, since the others could no longer read its messages. The report then
-    /// names those members.
+    /// Removes a key from every member's keyring. First checks which members encrypt with the key. Nothing changes if a
+    /// live member does so or does not respond, because the others could no longer decrypt its messages. The report
+    /// then names those members.
     ///
     /// # Errors
     /// If the query could not be sent.
@@ -60,8 +62,8 @@ impl Node {
         self.keys(KeyCommand::Remove(key), 0).await
     }
 
-    /// Lists the keys of all members. For the base64 text of each key, the report has the number of members that have
-    /// it, and of those that encrypt with it.
+    /// Lists the keys of all members. For each key, in base64, the report counts the members that have it and the
+    /// members that encrypt with it.
     ///
     /// # Errors
     /// If the query could not be sent.
@@ -69,31 +71,33 @@ impl Node {
         self.keys(KeyCommand::List, 0).await
     }
 
-    /// The use of each key by this node since it started, with the present one last. At most 16 keys are remembered.
-    /// Empty without encryption.
+    /// Returns this node's usage of each key since it started, with the current key last. At most 16 keys are tracked.
+    /// Empty if encryption is disabled.
     ///
-    /// All members together should encrypt no more than 2³² packets with one key: nonces are random, and may repeat
-    /// beyond that. A member sends about two packets a second, so a thousand members get there in 25 days.
+    /// The cluster as a whole should encrypt no more than 2³² packets with one key, because nonces are random and may
+    /// repeat beyond that. A member sends about two packets per second, so 1,000 members reach the limit in 25 days.
     pub async fn key_uses(&self) -> Vec<KeyUse> {
         self.read(|core| core.key_uses().to_vec()).await.unwrap_or_default()
     }
 
-    /// For how long the present key has been in use at least: since its key ring file was written
-    /// ([`crate::Builder::keyring_file`]), or since this node first sealed with it. `None` if it has sealed nothing.
+    /// Returns a lower bound on how long the current key has been in use: the time since the keyring file was written
+    /// ([`crate::Builder::keyring_file`]), or since this node first encrypted with the key. `None` if the node has not
+    /// encrypted anything.
     pub async fn key_age(&self) -> Option<Duration> {
         let uses = self.key_uses().await;
         let here = self.now().since(uses.last()?.since);
-        // Only the first key can be older than this life of the node.
+        // Only the first key can predate this run of the node.
         Some(if uses.len() == 1 { here + self.first_keyring_age() } else { here })
     }
 
-    /// Any of the four commands, with up to `relay_factor` relayed copies of each answer, against packet loss.
+    /// Runs any of the four key commands. Each response is also relayed through up to `relay_factor` members, to guard
+    /// against packet loss.
     ///
     /// If the future is dropped, the command still takes effect.
     ///
     /// # Errors
-    /// If the query could not be sent: too many queries of this node are running, the query is too large, or the node
-    /// has stopped.
+    /// If the query could not be sent: this node has too many queries running, the query is too large, or the node has
+    /// stopped.
     pub async fn keys(&self, command: KeyCommand, relay_factor: u8) -> Result<KeyReport, KeysError> {
         let report = self.carry_out(Input::Keys { command, relay_factor }, |outcome| match outcome {
             Outcome::Keys(report) => Ok(report),

@@ -1,7 +1,7 @@
 //! Processes that tests kill (`kill -9`) in the middle of their work.
 //!
-//! The victim is this very test program, started with one test that does nothing unless it is a victim. It prints a
-//! line for each completed step.
+//! The victim is this same test binary, started with a single test that does nothing unless it runs as a victim. It
+//! prints a line for each completed step.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 const PATH: &str = "THANE_TEST_VICTIM_PATH";
 const FROM: &str = "THANE_TEST_VICTIM_FROM";
-/// The prefix of a victim's lines, among those of the test program.
+/// The prefix that distinguishes a victim's lines from the test harness's output.
 const MARK: &str = "victim has done ";
 
-/// A running victim. It is killed when this goes away.
+/// A running victim. Dropping it kills the process.
 pub(crate) struct Victim {
     child: Child,
     steps: Receiver<(u64, Instant)>,
@@ -27,7 +27,7 @@ pub(crate) struct Said {
 }
 
 impl Said {
-    /// The last step that was printed this long before the end, by the clock of the reader.
+    /// The last step that was printed at least `margin` before `end`, by the reader's clock.
     pub(crate) fn before(&self, end: Instant, margin: Duration) -> u64 {
         let told = self.steps.iter().rev().find(|(_, at)| *at + margin <= end);
         told.map_or(0, |(step, _)| *step)
@@ -35,7 +35,7 @@ impl Said {
 }
 
 impl Victim {
-    /// Starts the test of this full name as a victim that works on `path` and counts its steps from `from`.
+    /// Starts the test with this full name as a victim that works on `path` and numbers its steps starting at `from`.
     pub(crate) fn start(test: &str, path: &Path, from: u64) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", test, "--nocapture"])
@@ -50,7 +50,7 @@ impl Victim {
         let (told, steps) = channel();
         std::thread::spawn(move || {
             for line in stdout.lines().map_while(Result::ok) {
-                // The name of the test comes first in the same line.
+                // The test name precedes the marker on the same line.
                 let step = line.split(MARK).nth(1).and_then(|step| step.parse().ok());
                 if step.is_some_and(|step| told.send((step, Instant::now())).is_err()) {
                     return;
@@ -60,17 +60,17 @@ impl Victim {
         Self { child, steps }
     }
 
-    /// Waits until the victim has begun.
+    /// Waits for the victim's first step.
     pub(crate) fn first_step(&self) -> (u64, Instant) {
         self.steps.recv_timeout(Duration::from_secs(60)).expect("the victim begins")
     }
 
-    /// Kills the victim. Returns its output, and the time.
+    /// Kills the victim. Returns its output and the time of the kill.
     pub(crate) fn kill(mut self) -> (Said, Instant) {
         let end = Instant::now();
         self.child.kill().unwrap();
         self.child.wait().unwrap();
-        // The sender ends with the pipe.
+        // The sender is dropped when the pipe closes.
         (Said { steps: self.steps.iter().collect() }, end)
     }
 }
@@ -83,21 +83,21 @@ impl Drop for Victim {
     }
 }
 
-/// For the victim: what it works on, and from which step; `None` in a process that is none.
+/// Returns the victim's path and first step, or `None` if this process is not a victim.
 pub(crate) fn orders() -> Option<(PathBuf, u64)> {
     Some((std::env::var_os(PATH)?.into(), std::env::var(FROM).ok()?.parse().ok()?))
 }
 
-/// For the victim: prints a step, and returns only when it is told to go on.
+/// Prints a completed step from the victim.
 pub(crate) fn tell(step: u64) {
     let mut stdout = std::io::stdout().lock();
-    // Without a reader, the victim ends.
+    // Exit if the parent has stopped reading.
     if writeln!(stdout, "{MARK}{step}").and_then(|()| stdout.flush()).is_err() {
         std::process::exit(0);
     }
 }
 
-/// Moments to kill at, drawn from a seed that is printed: each the time to wait after the victim has begun.
+/// Returns random delays between starting a victim and killing it. Prints the seed.
 pub(crate) fn moments(count: usize, longest: Duration) -> Vec<Duration> {
     let seed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().subsec_nanos();
     let seed = std::env::var("THANE_TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(seed);

@@ -11,7 +11,7 @@
 //! assert_eq!(kv.get("config/color").expect("it is there").value.bytes().unwrap(), "blue");
 //! assert_eq!(kv.count("visits", 2).await?, 2);
 //!
-//! // What is there, and then each change.
+//! // Yields the current entries, and then each change.
 //! let mut watch = kv.watch("config/")?;
 //! assert!(matches!(watch.next().await, Some(Update::Is(entry)) if &*entry.key == "config/color"));
 //! assert_eq!(watch.next().await, Some(Update::Complete));
@@ -21,11 +21,11 @@
 //! # }
 //! ```
 //!
-//! All members with [`Builder::kv`](crate::Builder::kv) have a replica, and a write reaches them within
-//! moments. Serf's members and those without a store are not affected.
+//! Every member that enables [`Builder::kv`](crate::Builder::kv) has a replica, and writes reach all replicas within
+//! moments. Serf members and members without a store are not affected.
 //!
-//! During a partition every member reads and writes on. Concurrent writes are merged afterwards: the last
-//! writer wins, and [`Entry::others`] has the other values. If all members must agree on one order, use
+//! Every member can still read and write during a partition. Concurrent writes are merged afterward: the last writer
+//! wins, and [`Entry::others`] holds the other values. If all members must agree on the order of writes, use
 //! [topics](crate::topics) with `order=total` instead.
 
 use std::sync::Arc;
@@ -48,36 +48,36 @@ use crate::node::Node;
 use crate::topics::now;
 use crate::{Error, Freshness};
 
-/// How long a write waits for a disk that does not answer.
+/// Maximum time that a write waits for the disk.
 const DISK_MAX: Duration = Duration::from_secs(10);
 
 /// What the handles of a node share to reach its store.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
     pub(crate) view: View,
-    /// What is durable.
+    /// The progress of persisting writes.
     pub(crate) kept: watch::Receiver<OnDisk>,
-    /// Whether the disk has refused a write, of the store or of topics.
+    /// Whether a disk write has failed, for either the store or topics.
     pub(crate) is_behind: Arc<AtomicBool>,
 }
 
-/// Why a write has failed.
+/// Why a write failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// Compare-and-set failed: the key has another version. Nothing was written.
+    /// Compare-and-set failed because the key has a different version. Nothing was written.
     #[error("the key {key:?} has changed meanwhile; read it again")]
     Differs {
-        /// The first such key.
+        /// The first key whose version differs.
         key: String,
     },
-    /// The value is written in memory, and is replicated, but it is not durable on this member.
+    /// The value was written in memory and is being replicated, but is not durable on this member.
     #[error("it is written in memory, but not on this member's disk: {reason}")]
     NotKept {
-        /// The error of the disk.
+        /// The disk error.
         reason: String,
     },
-    /// It was refused: nothing was written.
+    /// The write was rejected, and nothing was written.
     #[error(transparent)]
     Refused(#[from] CommandError),
 }
@@ -94,8 +94,8 @@ impl From<WriteError> for Error {
 
 /// A handle to the key-value store. Clones are cheap.
 ///
-/// Reads are local and take about a microsecond. Writes wait until the value is durable on this member, if it
-/// has a disk ([`Builder::storage`](crate::Builder::storage)). Replication does not wait for that.
+/// Reads are local and take about a microsecond. Writes wait until the value is durable on this member, if it has
+/// storage ([`Builder::storage`](crate::Builder::storage)). Replication does not wait for the disk.
 #[derive(Debug, Clone)]
 pub struct Kv {
     node: Node,
@@ -111,13 +111,14 @@ enum Which {
 }
 
 impl Node {
-    /// The key-value store. On a node without [`Builder::kv`](crate::Builder::kv) it is empty, and refuses
+    /// Returns the key-value store. On a node without [`Builder::kv`](crate::Builder::kv), it is empty and rejects
     /// writes.
     pub fn kv(&self) -> Kv {
         Kv { node: self.clone(), which: Which::Own }
     }
 
-    /// The small store that all [cells](crate::cells) of the fleet share. Without a cell it is empty, and refuses writes.
+    /// Returns the small store shared by all [cells](crate::cells) of the fleet. On a node without a cell, it is empty
+    /// and rejects writes.
     pub fn shared(&self) -> Kv {
         Kv { node: self.clone(), which: Which::Shared }
     }
@@ -134,7 +135,7 @@ impl Node {
 impl Kv {
     /// Returns whether the local replica is loading, current or stale. This takes no lock.
     ///
-    /// * `Loading` lasts from the start until the first copy from another member is complete. A node without
+    /// * `Loading` lasts from startup until the first copy from another member is complete. A node without
     ///   [seeds](crate::Builder::seeds) is `Current` until it meets another replica.
     /// * `Stale` means that the seeds were unreachable, or that this member has lost at least half of the replicas
     ///   in one outage. It ends with the next completed comparison after the partition has healed.
@@ -144,7 +145,7 @@ impl Kv {
         self.store().view.freshness(self.node.now())
     }
 
-    /// Waits until the local replica is no longer loading, for at most [`LOADING_WAIT_MAX`].
+    /// Waits up to [`LOADING_WAIT_MAX`] for the local replica to finish loading.
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the node has stopped.
@@ -172,53 +173,53 @@ impl Kv {
         ))
     }
 
-    /// The value of a key.
+    /// Returns the entry for a key.
     pub fn get(&self, key: &str) -> Option<Entry> {
         self.store().view.get(key)
     }
 
-    /// All entries with this prefix, ordered by key. They are read in batches, so concurrent changes may be
-    /// included or not.
+    /// Lists all entries with this prefix, ordered by key. Entries are read in batches, so concurrent changes may or
+    /// may not be included.
     pub fn list(&self, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
         self.store().view.all(prefix)
     }
 
-    /// At most `most` entries with this prefix, from behind the key `after`.
+    /// Lists up to `most` entries with this prefix, starting after the key `after`.
     pub fn list_after(&self, prefix: &str, after: Option<&str>, most: usize) -> Vec<Entry> {
         self.store().view.list(prefix, after, most)
     }
 
-    /// The present entries with this prefix, and then each change, without a gap. A slow reader gets the
-    /// latest value of each key, not each change.
+    /// Watches a prefix: yields the current entries and then every change, with no gap in between. A slow reader gets
+    /// the latest value of each key rather than every change.
     ///
     /// # Errors
-    /// When this member has [`limits::WATCHES_MAX`] watches.
+    /// If this member already has [`limits::WATCHES_MAX`] watches.
     pub fn watch(&self, prefix: &str) -> Result<Watch, CommandError> {
         begun(&self.node, self.store().view.watch(prefix))
     }
 
-    /// Only the changes of keys with this prefix, for actions that must run only on a change. It leaves out
-    /// the present entries, and those that this member copies when it joins.
+    /// Watches a prefix for changes only, for actions that must not run otherwise. Skips the current entries, and the
+    /// entries that this member copies when it joins.
     ///
     /// # Errors
-    /// As [`Kv::watch`].
+    /// See [`Kv::watch`].
     pub fn watch_changes(&self, prefix: &str) -> Result<Watch, CommandError> {
         begun(&self.node, self.store().view.watch_changes(prefix))
     }
 
-    /// Sets a value, whatever the key was.
+    /// Sets a value unconditionally.
     ///
     /// # Errors
-    /// [`WriteError`]. If the future is dropped, the value may be written or not, here and in the methods
-    /// below.
+    /// See [`WriteError`]. If the future is dropped, the value may or may not be written. The same applies to the
+    /// methods below.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<(), WriteError> {
         self.edit(key, Action::Put(value.into())).await.map(drop)
     }
 
-    /// Sets a value with a lease: it expires after this time on all members, whatever their clocks show.
+    /// Sets a value with a lease. It expires after this time on all members, even if their clocks disagree.
     ///
     /// # Errors
-    /// As [`Kv::put`], and when the lease is shorter than a millisecond.
+    /// If the lease is shorter than a millisecond. See also [`Kv::put`].
     pub async fn put_for(
         &self,
         key: &str,
@@ -231,12 +232,12 @@ impl Kv {
             .map(drop)
     }
 
-    /// Compare-and-set: sets the value only if the key still has this [version](Entry::version); 0: only if
-    /// it does not exist. Only this replica is checked. If another member writes at the same time, both
-    /// values are kept as concurrent ones.
+    /// Compare-and-set: sets the value only if the key still has this [version](Entry::version). Pass 0 to require that
+    /// the key does not exist. Only the local replica is checked: if another member writes at the same time, both
+    /// values are kept as concurrent values.
     ///
     /// # Errors
-    /// [`WriteError::Differs`] if the version differs, and as [`Kv::put`].
+    /// [`WriteError::Differs`] if the version differs. See also [`Kv::put`].
     pub async fn put_if(&self, key: &str, value: impl Into<Bytes>, version: u64) -> Result<(), WriteError> {
         let action = Action::Put(value.into());
         self.write(vec![Edit { key: key.to_owned(), action, expects: Some(version), lasts: None }])
@@ -244,18 +245,18 @@ impl Kv {
             .map(drop)
     }
 
-    /// Deletes a key. It need not exist.
+    /// Deletes a key. Deleting a key that does not exist is not an error.
     ///
     /// # Errors
-    /// As [`Kv::put`].
+    /// See [`Kv::put`].
     pub async fn delete(&self, key: &str) -> Result<(), WriteError> {
         self.edit(key, Action::Delete).await.map(drop)
     }
 
-    /// Adds to a counter, and returns its sum on this replica. Concurrent additions are all counted.
+    /// Adds to a counter, and returns its total on this replica. Concurrent additions are all counted.
     ///
     /// # Errors
-    /// As [`Kv::put`], and when the key has another type.
+    /// If the key has a different type. See also [`Kv::put`].
     pub async fn count(&self, key: &str, by: i64) -> Result<i64, WriteError> {
         let sums = self.edit(key, Action::Count(by)).await?;
         Ok(sums.first().copied().unwrap_or_default())
@@ -264,7 +265,7 @@ impl Kv {
     /// Adds an element to a set. If another member removes it at the same time, the addition wins.
     ///
     /// # Errors
-    /// As [`Kv::count`].
+    /// See [`Kv::count`].
     pub async fn insert(&self, key: &str, element: &str) -> Result<(), WriteError> {
         self.edit(key, Action::Insert(element.to_owned())).await.map(drop)
     }
@@ -272,7 +273,7 @@ impl Kv {
     /// Removes an element from a set.
     ///
     /// # Errors
-    /// As [`Kv::count`].
+    /// See [`Kv::count`].
     pub async fn remove(&self, key: &str, element: &str) -> Result<(), WriteError> {
         self.edit(key, Action::Remove(element.to_owned())).await.map(drop)
     }
@@ -280,7 +281,7 @@ impl Kv {
     /// Sets a field of a map. Members can write different fields at the same time.
     ///
     /// # Errors
-    /// As [`Kv::count`].
+    /// See [`Kv::count`].
     pub async fn put_field(&self, key: &str, field: &str, value: impl Into<Bytes>) -> Result<(), WriteError> {
         self.edit(key, Action::PutField(field.to_owned(), value.into())).await.map(drop)
     }
@@ -288,16 +289,16 @@ impl Kv {
     /// Removes a field from a map.
     ///
     /// # Errors
-    /// As [`Kv::count`].
+    /// See [`Kv::count`].
     pub async fn remove_field(&self, key: &str, field: &str) -> Result<(), WriteError> {
         self.edit(key, Action::RemoveField(field.to_owned())).await.map(drop)
     }
 
-    /// Applies up to [`limits::EDITS_MAX`] edits, atomically on this replica. Other replicas may apply them
-    /// one by one. Returns the sums of the counters.
+    /// Applies up to [`limits::EDITS_MAX`] edits, atomically on this replica. Other replicas may apply them one by one.
+    /// Returns the new totals of the edited counters.
     ///
     /// # Errors
-    /// As [`Kv::put`].
+    /// See [`Kv::put`].
     pub async fn write(&self, edits: Vec<Edit>) -> Result<Vec<i64>, WriteError> {
         let (number, sums) = self.write_to_memory(edits).await?;
         self.persisted(number).await?;
@@ -324,7 +325,7 @@ impl Kv {
     /// The state of this replica: its size, and whether it has caught up with the others.
     ///
     /// # Errors
-    /// [`CommandError::NoLayer`] on a node without a store, [`CommandError::Stopped`].
+    /// [`CommandError::NoLayer`] on a node without a store, or [`CommandError::Stopped`].
     pub async fn status(&self) -> Result<Status, CommandError> {
         match self.ask(KvCommand::Status).await? {
             KvAnswer::Status(mut status) => {
@@ -367,7 +368,8 @@ impl Kv {
     }
 }
 
-/// Group commit: the writes of many callers share an fsync. While the disk fails, nobody waits for a retry.
+/// Waits until a write is durable. Concurrent writes share an fsync (group commit). While the disk is failing, returns
+/// the error instead of waiting for a retry.
 pub(crate) async fn wait_for_disk(mut kept: watch::Receiver<OnDisk>, number: u64) -> Result<(), WriteError> {
     let answered = |kept: &OnDisk| kept.number >= number || !kept.reason.is_empty();
     let Ok(kept) = tokio::time::timeout(DISK_MAX, kept.wait_for(answered)).await else {
@@ -387,17 +389,19 @@ fn begun(node: &Node, watch: Option<thane_core::kv::Watch>) -> Result<Watch, Com
     watch.map(Watch).ok_or_else(refused)
 }
 
-/// An answer that does not belong to the command. That is a bug of ours, and must not stop the application.
+/// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
+/// application.
 fn unexpected(answer: &KvAnswer) -> CommandError {
     CommandError::Layer(format!("the store answered {answer:?}: a bug in thane, please report it"))
 }
 
-/// The present entries of a prefix, and then each change: [`Kv::watch`].
+/// A stream of the current entries under a prefix, followed by each change. See [`Kv::watch`].
 #[derive(Debug)]
 pub struct Watch(thane_core::kv::Watch);
 
 impl Watch {
-    /// The next update; `None` when the node has stopped. Cancel-safe: a dropped future loses no update.
+    /// Waits for the next update. Returns `None` once the node has stopped. Cancel-safe: dropping the future loses no
+    /// update.
     pub async fn next(&mut self) -> Option<Update> {
         std::future::poll_fn(|context| self.0.poll(context)).await
     }

@@ -1,7 +1,8 @@
-//! Layers on a running node: state machines of an application's own that ride on membership.
+//! Layers: application-defined state machines that run on top of membership.
 //!
-//! [`Builder::layer`](crate::Builder::layer) takes one, [`Node::command_layer`] asks it for something, and what it tells comes as
-//! [`Event::Told`](crate::Event::Told). Its records are for [`Builder::keep_records`](crate::Builder::keep_records).
+//! Register a layer with [`Builder::layer`](crate::Builder::layer), and send it commands with [`Node::command_layer`].
+//! Its messages to the application arrive as [`Event::Told`](crate::Event::Told), and its records go to
+//! [`Builder::keep_records`](crate::Builder::keep_records).
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -9,7 +10,7 @@
 //! use thane::layer::{Bytes, LayerContext, Layer};
 //! use thane::{Event, Node};
 //!
-//! /// Says everything back.
+//! /// Echoes every command.
 //! #[derive(Debug)]
 //! struct Echo;
 //!
@@ -40,7 +41,7 @@ mod keeper;
 
 pub use bytes::Bytes;
 pub use thane_core::layer::*;
-/// What layers hear of members ([`Layer::member_changed`]), and what they call a conversation.
+/// The member events that layers receive ([`Layer::member_changed`]), and the ID of a layer's stream.
 pub use thane_core::{Event, StreamId};
 
 use thane_core::{Answer, CommandError, Input};
@@ -51,13 +52,13 @@ use crate::storage::Storage;
 
 pub(crate) use self::keeper::{Keep, Keeper, Kept};
 
-/// A message of a layer to the application.
+/// A message from a layer to the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Told {
     /// The number of the layer.
     pub layer: u8,
-    /// In its own form.
+    /// The message, in the layer's own encoding.
     pub what: Bytes,
 }
 
@@ -67,16 +68,16 @@ pub struct Told {
 pub struct Record {
     /// The number of the layer.
     pub layer: u8,
-    /// In its own form.
+    /// The record, in the layer's own encoding.
     pub bytes: Bytes,
 }
 
-/// The layers of one node, and who keeps their records.
+/// A node's layers, and the storage for their records.
 #[derive(Default)]
 pub(crate) struct Layers {
     pub(crate) all: Vec<Box<dyn Layer>>,
     pub(crate) keep: Option<Keep>,
-    /// Where Thane's own layers have their records kept.
+    /// The storage for the records of Thane's own layers.
     pub(crate) storage: Option<Box<dyn Storage>>,
     /// See [`Builder::typed_errors`](crate::Builder::typed_errors).
     pub(crate) has_typed_errors: bool,
@@ -85,12 +86,12 @@ pub(crate) struct Layers {
 }
 
 impl Node {
-    /// Gives a layer a command, and gives back what it answers. See [`Builder::layer`](crate::Builder::layer).
+    /// Sends a command to a layer and returns its response. See [`Builder::layer`](crate::Builder::layer).
     ///
-    /// If the future is dropped the layer may or may not have got the command.
+    /// If the future is dropped, the layer may or may not have received the command.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] in the words of the layer, [`CommandError::NoLayer`], [`CommandError::Stopped`].
+    /// [`CommandError::Layer`] with the layer's error message, [`CommandError::NoLayer`] or [`CommandError::Stopped`].
     pub async fn command_layer(&self, layer: u8, command: impl Into<Bytes>) -> Result<Bytes, CommandError> {
         let input: Input = Input::Layer { layer, command: command.into() };
         match self.tell(input).await.ok_or(CommandError::Stopped)? {

@@ -1,5 +1,6 @@
-//! Cluster membership to embed: find the other members of a service, hear when one joins, leaves or fails, and tell all
-//! of them something. It lives in a [Serf](https://github.com/hashicorp/serf) cluster as an equal, beside Serf's agents.
+//! Embeddable cluster membership: discover the other members of a service, get notified when one joins, leaves or
+//! fails, and broadcast messages to all of them. A node can join a [Serf](https://github.com/hashicorp/serf) cluster as
+//! a full member, alongside Serf agents.
 //!
 //! ```no_run
 //! use thane::{Event, Node};
@@ -19,37 +20,43 @@
 //! # }
 //! ```
 //!
-//! * [`Node::builder`] has the settings; [`Config`] has all of them.
-//! * [`Builder::seeds`] finds the cluster, whoever starts first, and [`Node::joined`] waits for it. [`Node::join`] tries once, and says what
-//!   went wrong.
-//! * [`Node`] is a handle: [`Node::join`], [`Node::members`], [`Node::user_event`], [`Node::set_tags`], [`Node::leave`].
-//! * [`Node::query`] asks some or all members and gives their answers as they come; [`Event::Query`] is to be answered.
-//! * [`Node::install_key`] and its neighbours change the keys of the whole cluster.
-//! * [`Builder::delegate`] gives the application a say in who is admitted and how long the gone are remembered.
-//! * [`Builder::layer`] has a state machine of the application's own ride on membership: see [`layer`].
-//! * [`Builder::topics`] has the node take part in named streams of messages, with an order and a history: see [`topics`].
-//! * [`Builder::kv`] gives the node a store of keys and values that all members have: see [`kv`].
-//! * [`consistent`] has locks, leaders and keys with one truth for all members, which voters decide.
-//! * [`Builder::services`] has the node list its services, and find those of all members: see [`services`].
-//! * [`Node::call`] asks the application of one other member: see [`calls`].
-//! * [`Builder::snapshot_path`] has a restarted node find its cluster by itself; [`Builder::seeds`] has any node find it by
-//!   DNS names, looked up anew whenever nobody else is left.
-//! * [`Events`] is a subscription. Its queue is bounded: who does not read misses events and is told so, and never slows
-//!   the node.
+//! * [`Node::builder`] offers the common settings; [`Config`] has all of them.
+//! * [`Builder::seeds`] finds the cluster regardless of startup order, and [`Node::joined`] waits until it has.
+//!   [`Node::join`] tries once and reports any errors.
+//! * [`Node`] is the handle to a running node: [`Node::join`], [`Node::members`], [`Node::user_event`],
+//!   [`Node::set_tags`], [`Node::leave`].
+//! * [`Node::query`] queries some or all members and streams their responses. Incoming queries arrive as
+//!   [`Event::Query`].
+//! * [`Node::install_key`] and related methods rotate the gossip keys of the whole cluster.
+//! * [`Builder::delegate`] lets the application decide which members are admitted, and how long departed members are
+//!   remembered.
+//! * [`Builder::layer`] runs an application-defined state machine on top of membership: see [`layer`].
+//! * [`Builder::topics`] enables named message streams with ordering and history: see [`topics`].
+//! * [`Builder::kv`] enables a key-value store that is replicated to all members: see [`kv`].
+//! * [`consistent`] provides locks, leader election and strongly consistent keys, replicated by voters.
+//! * [`Builder::services`] lets the node register its services and discover those of other members: see [`services`].
+//! * [`Node::call`] sends a request to the application on one other member: see [`calls`].
+//! * [`Builder::snapshot_path`] lets a restarted node rejoin its cluster automatically. [`Builder::seeds`] lets any
+//!   node find it through DNS names, which are re-resolved whenever the node is alone.
+//! * [`Events`] is a subscription with a bounded queue. A subscriber that falls behind misses events and is notified of
+//!   the gap, but never slows the node.
 //!
 //! # Leaving, stopping, dropping
 //!
-//! [`Node::leave`] tells the cluster that the node goes on purpose; it stays up to answer the others. [`Node::shutdown`]
-//! stops it and frees its ports. Without a leave before it, the others see the node fail after some seconds, which is
-//! right for a crash and wrong for a deployment. Dropping the last handle is a shutdown that nobody waits for.
+//! [`Node::leave`] announces a graceful departure, after which the node stays up to respond to other members.
+//! [`Node::shutdown`] stops the node and frees its ports. Without a prior leave, the other members see the node fail
+//! after a few seconds, which is right for a crash but wrong for a deployment. Dropping the last handle starts a
+//! shutdown without waiting for it.
 //!
-//! A service should leave when it is asked to end: Docker and systemd send TERM, which a process 1 ignores unless it has a handler.
-//! [`tokio::signal`](https://docs.rs/tokio/latest/tokio/signal/unix/index.html) gives it one; the example `embedded` of this crate shows it. A leave takes two or
-//! three seconds until everybody has heard. Who has less time drops its future before that: by then most have.
+//! A service should leave when it is asked to stop. Docker and systemd send SIGTERM, which PID 1 ignores unless it has
+//! a handler. [`tokio::signal`](https://docs.rs/tokio/latest/tokio/signal/unix/index.html) installs one, as this
+//! crate's `embedded` example shows. A leave takes two or three seconds to reach every member. If you have less time,
+//! drop the future early: most members will have been notified by then.
 //!
 //! # Without async
 //!
-//! A program without async gives the node a runtime of its own, with a worker thread, and calls everything through `block_on`:
+//! A synchronous application gives the node a dedicated runtime with a worker thread, and makes every call through
+//! `block_on`:
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -62,22 +69,23 @@
 //! # }
 //! ```
 //!
-//! Any thread may do so; one that loops over [`Events::next`] hears of events. The node runs as long as the runtime lives. One made by
-//! `new_current_thread` has no worker: nothing runs there while nobody is in its `block_on`, and the others take the node for failed. The example `blocking` is a whole program.
+//! Any thread may do this. To receive events, loop over [`Events::next`]. The node runs for as long as the runtime
+//! exists. Do not use `new_current_thread`: that runtime has no worker, so the node stalls outside `block_on` and other
+//! members declare it failed. The `blocking` example is a complete program.
 //!
-//! Only [`Builder::start`] needs to be called in a tokio runtime. The node's other futures can be awaited in any executor.
+//! Only [`Builder::start`] must be called in a tokio runtime. The node's other futures can be awaited in any executor.
 //!
 //! # What runs
 //!
-//! One tokio task owns the protocol's state machine ([`thane_core`], which does no I/O) and both sockets; each TCP stream
-//! has a task of its own, and all of them end with the node. Current-thread and multi-thread runtimes both work, and
-//! several nodes may run in one process: there is no global state. Log lines go to [`tracing`] under the targets
+//! One tokio task owns the protocol state machine ([`thane_core`], which does no I/O) and both sockets. Each TCP stream
+//! has a separate task, and all tasks exit with the node. Both current-thread and multi-thread runtimes work. There is
+//! no global state, so several nodes can run in one process. Logs go to [`tracing`] under the targets
 //! `thane::memberlist`, `thane::serf` and `thane::driver`, with the fields `kind`, `member` and `suppressed`.
 //!
-//! [`Builder::own_thread`] gives a node a thread and a runtime of its own, which ends with it. Then nothing that the application does on its
-//! runtime holds the protocol up, and the node starts and runs also where there is no runtime.
+//! [`Builder::own_thread`] gives a node a dedicated thread and runtime, which exit with the node. Work on the
+//! application's runtime then cannot delay the protocol, and the node can start and run without an existing runtime.
 //!
-//! A bug of ours never takes the process down: the node stops, says why in one error line, and [`Node::stopped`] returns
+//! A bug in Thane never takes the process down: the node stops and logs one error, and [`Node::stopped`] returns
 //! [`Stopped::Failed`].
 //!
 //! # Cargo features
@@ -144,18 +152,18 @@ pub use thane_core::{
     USER_EVENT_BYTES_MAX, UnknownDetector, UserEvent, Versions, Veto, announced_tags, shared_network,
 };
 
-/// Causes of events in words.
+/// Human-readable descriptions of the causes of events.
 pub mod words {
     pub use thane_core::words::{Telling, span};
 }
 
-/// Recordings of nodes ([`Builder::record`]), to read and to replay. Their contents are in the core's terms.
+/// Reading and replaying node recordings ([`Builder::record`]). Recordings use the core's types.
 pub mod recording {
     pub use thane_core::recording::*;
     pub use thane_core::{Answer, Event, Input, Node, Outcome, Output};
 }
 
-/// The programs in the manual: each compiles, and runs unless it says otherwise.
+/// The code samples in the manual. Each is compiled, and run unless marked otherwise.
 #[cfg(doctest)]
 mod manual {
     #[doc = include_str!("../../../README.md")]

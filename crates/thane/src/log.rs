@@ -2,7 +2,7 @@
 
 use thane_core::{Level, Notice, Subsystem};
 
-/// Logs a notice. The macro needs target and level as constants, hence the table.
+/// Logs a notice. The `tracing` macro needs a constant target and level, hence the table.
 pub(crate) fn tell(notice: &Notice) {
     macro_rules! tell {
         ($target:literal, $level:ident) => {

@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use thane_core::{Member, Pattern};
 use thane_wire::tags;
 
-/// Regular expressions that must all match, from end to end. The default passes every member.
+/// Regular expressions that must all match. Each is anchored at both ends. The default filter matches every member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberFilter {
-    /// For the name, unless it is empty.
+    /// The pattern for the name. Ignored if empty.
     pub name: String,
-    /// For the status, unless it is empty.
+    /// The pattern for the status. Ignored if empty.
     pub status: String,
-    /// For the values of these tags. A missing tag counts as empty.
+    /// Patterns for tag values, by tag name. A missing tag is treated as empty.
     pub tags: BTreeMap<String, String>,
 }
 
 impl MemberFilter {
-    /// Returns the predicate.
+    /// Compiles the filter into a predicate.
     ///
     /// # Errors
-    /// With the first expression that is malformed.
+    /// If an expression is malformed. The error names the first such expression.
     pub fn compile(&self) -> Result<impl Fn(&Member) -> bool + use<>, String> {
         let compile = |expression: &str| {
             Pattern::anchored(expression)

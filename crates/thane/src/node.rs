@@ -1,7 +1,7 @@
-//! The handle of a running node, for applications.
+//! The application's handle to a running node.
 //!
-//! A handle has no state of the protocol. Each call is one message to the driver's task and one answer. No call takes
-//! a lock that gossip needs.
+//! A handle holds no protocol state. Each call is one message to the driver task and one response. No call takes a lock
+//! that gossip needs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,8 +35,8 @@ use crate::resolve::Resolver;
 use crate::services::Directory;
 use crate::topics::orderer::Orderer;
 
-/// A running member of a cluster. This is a handle: cloning it is cheap, and when the last clone is dropped the node
-/// stops, without leaving.
+/// A handle to a running cluster member. Clones are cheap. When the last clone is dropped, the node stops without
+/// leaving.
 ///
 /// Several nodes may run in one process; they share nothing.
 ///
@@ -58,31 +58,31 @@ pub struct Node {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// The state that all handles of one node share. It is dropped with the last handle. That closes the driver's
-/// channels, and ends the driver.
+/// The state shared by all handles of one node. Dropping it with the last handle closes the driver's channels, which
+/// stops the driver.
 pub(crate) struct Inner {
     pub(crate) name: String,
     pub(crate) local_addr: SocketAddr,
     pub(crate) advertise_addr: SocketAddr,
     pub(crate) networks: Vec<Network>,
     pub(crate) start: Instant,
-    /// Where the driver runs.
+    /// The runtime on which the driver runs.
     pub(crate) runtime: Handle,
-    /// The age of the key ring at the start, according to its file.
+    /// The age of the keyring file at startup.
     pub(crate) keyring_age: Duration,
-    /// How the node looked when it started: the answer about itself if it fails before it can give a better one.
+    /// The node's own member entry at startup, used as a fallback if the node fails.
     pub(crate) first_self: Member,
     /// See [`Node::revision`].
     pub(crate) revision: Arc<AtomicU64>,
     pub(crate) commands: mpsc::Sender<Command>,
     pub(crate) stop: watch::Sender<bool>,
     pub(crate) stopped: watch::Receiver<Option<Stopped>>,
-    /// The core at its end: what it knew can still be read.
+    /// The final state of the core, which remains readable after the node stops.
     pub(crate) last: Arc<OnceLock<Last>>,
     pub(crate) hub: Arc<Hub>,
     pub(crate) resolver: Resolver,
     pub(crate) turns: Turns,
-    /// Changes when there is something new to read in topics.
+    /// Notified when topics have new messages to read.
     pub(crate) topic_news: watch::Receiver<()>,
     pub(crate) store: Store,
     pub(crate) cell: Option<Cell>,
@@ -91,7 +91,7 @@ pub(crate) struct Inner {
     pub(crate) system: Store,
     pub(crate) switchboard: Arc<Switchboard>,
     pub(crate) directory: Directory,
-    /// Calls between members: who waits, and who answers.
+    /// Pending calls between members, and the services that handle them.
     pub(crate) calls: Arc<Desk>,
     /// The client of the authority.
     pub(crate) orderer: Orderer,
@@ -107,7 +107,7 @@ impl fmt::Debug for Inner {
     }
 }
 
-/// Callers that wait until the members can take more messages, in the order of their calls.
+/// FIFO queues of callers that are waiting until the cluster can absorb more messages.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     pub(crate) user_events: Mutex<()>,
@@ -116,10 +116,10 @@ pub(crate) struct Turns {
     pub(crate) external_services: Mutex<()>,
 }
 
-/// How long a user event or a query may wait until the members can take it.
+/// Maximum time that a user event or query waits until the cluster can absorb it.
 const TURN_MAX: Duration = Duration::from_secs(10);
 
-/// How often a node that waits for its cluster looks whether it is there.
+/// How often a node that is waiting to join checks its progress.
 const SEARCH_CHECK: Duration = Duration::from_millis(20);
 
 /// The last state of a stopped node.
@@ -136,14 +136,14 @@ pub enum Stopped {
     Requested,
     /// The last handle was dropped.
     Dropped,
-    /// The cluster voted that the node's name belongs to another node: the outcome of the vote.
+    /// The cluster voted that the node's name belongs to another node. Contains the result of the vote.
     NameConflict(String),
-    /// The node has failed, by a bug in Thane or because the tokio runtime has ended: the reason. Other members will
-    /// detect its failure.
+    /// The node failed, because of a bug in Thane or because the tokio runtime shut down. Contains the reason. Other
+    /// members will detect the failure.
     Failed(String),
 }
 
-/// A sentence's end: `the node has stopped: ...`.
+/// Completes the sentence `the node has stopped: ...`.
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -155,27 +155,27 @@ impl fmt::Display for Stopped {
     }
 }
 
-/// The result of a join that has reached at least one member.
+/// The result of a join that reached at least one member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct JoinReport {
     /// The number of addresses with which state was exchanged. A name with several addresses counts once for each.
     pub contacted: usize,
-    /// The other addresses, as they were given, with a sentence about each error.
+    /// The addresses that failed, as they were given, each with its error message.
     pub failed: Vec<(String, String)>,
 }
 
-/// Whether receivers may merge a user event with others of its name that they have not handled yet.
+/// Whether receivers may merge a user event with other pending events of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Coalesce {
-    /// Only the latest one of this name matters.
+    /// Only the latest event with this name matters.
     Yes,
-    /// Each one matters.
+    /// Every event matters.
     No,
 }
 
 impl Node {
-    /// Settings for a new node; [`Builder::start`] starts it.
+    /// Returns a builder for a new node. Start it with [`Builder::start`].
     pub fn builder() -> Builder {
         Builder::default()
     }
@@ -184,47 +184,49 @@ impl Node {
         Self { inner: Arc::new(inner) }
     }
 
-    /// The node's name, its identity in the cluster.
+    /// The node's name, which identifies it in the cluster.
     pub fn name(&self) -> &str {
         &self.inner.name
     }
 
-    /// The address it listens on, UDP and TCP alike. The IP may be a wildcard; the port is the real one.
+    /// The address that the node listens on for both UDP and TCP. The IP may be a wildcard; the port is the actual
+    /// port.
     pub fn local_addr(&self) -> SocketAddr {
         self.inner.local_addr
     }
 
-    /// The address that the node announces.
+    /// The address that the node advertises.
     pub fn advertise_addr(&self) -> SocketAddr {
         self.inner.advertise_addr
     }
 
-    /// The networks that it is on, with its address on each; see [`crate::Builder::network`].
+    /// The node's networks, with its address on each; see [`crate::Builder::network`].
     pub fn networks(&self) -> &[Network] {
         &self.inner.networks
     }
 
-    /// Now, on the clock of [`Member::state_since`] and of the times in [`Evidence`] and [`crate::Cause`]. It starts with
-    /// the node.
+    /// The current time on the node's clock, which starts with the node. [`Member::state_since`] and the times in
+    /// [`Evidence`] and [`crate::Cause`] use this clock.
     pub fn now(&self) -> Time {
         Time::from_start(self.inner.start.elapsed())
     }
 
-    /// Joins the cluster of these addresses. User events from before the join are not delivered.
+    /// Joins a cluster through these addresses. User events from before the join are not delivered.
     ///
-    /// Each address is `[name/]host[:port]`; the port defaults to this node's own. A host name stands for all its
-    /// addresses (at most 64). A name whose first label begins with an underscore (`_serf._tcp.example.com`), or that
-    /// is written `dnssrv+NAME`, is a service: it stands for the hosts and ports of its SRV records, best priority
-    /// first. Names are resolved at each call, see [`Builder::dns_servers`]. One address that answers is enough, but
-    /// all are tried. An empty list succeeds.
+    /// Each address has the form `[name/]host[:port]`, and the port defaults to this node's port. A host name expands
+    /// to all its addresses (at most 64). A name that starts with an underscore (`_serf._tcp.example.com`), or that is
+    /// written `dnssrv+NAME`, expands to the hosts and ports of its SRV records, in priority order. Names are resolved
+    /// on every call; see [`Builder::dns_servers`]. All addresses are tried, and the join succeeds if at least one
+    /// responds. An empty list also succeeds.
     ///
-    /// The argument can be a single address, and other types than text: see [`PeerAddresses`].
+    /// The argument can also be a single address, and need not be a string: see [`PeerAddresses`].
     ///
-    /// If the future is dropped, the join goes on once the names are resolved.
+    /// Once the names are resolved, the join continues even if the future is dropped.
     ///
     /// # Errors
-    /// [`JoinError::NoneContacted`] with every reason, [`JoinError::AfterLeave`], [`JoinError::Stopped`]. A service
-    /// that may start before the others should not end at the first: [`Builder::seeds`] keeps trying.
+    /// [`JoinError::NoneContacted`] with the error for each address, [`JoinError::AfterLeave`] or
+    /// [`JoinError::Stopped`]. A service that may start before its peers should not exit on the first of these; use
+    /// [`Builder::seeds`], which keeps retrying.
     pub async fn join<I, Kind>(&self, addrs: I) -> Result<JoinReport, JoinError>
     where
         I: PeerAddresses<Kind>,
@@ -232,10 +234,10 @@ impl Node {
         self.join_with(addrs, Replay::Ignore).await
     }
 
-    /// As [`Node::join`], with the choice of hearing the user events that the peers still remember.
+    /// Like [`Node::join`], but can replay the user events that the peers still remember.
     ///
     /// # Errors
-    /// As [`Node::join`].
+    /// See [`Node::join`].
     pub async fn join_with<I, Kind>(&self, addrs: I, replay: Replay) -> Result<JoinReport, JoinError>
     where
         I: PeerAddresses<Kind>,
@@ -244,7 +246,7 @@ impl Node {
     }
 
     async fn join_given(&self, given: Vec<String>, replay: Replay) -> Result<JoinReport, JoinError> {
-        // On the node's own runtime: the caller may have another one, or none.
+        // Resolve on the node's runtime, because the caller may have a different runtime or none.
         let (resolver, port) = (self.inner.resolver.clone(), self.inner.local_addr.port());
         let resolved = async move { addr::resolve_join(&resolver, &given, port).await };
         let (targets, mut failed) =
@@ -265,9 +267,9 @@ impl Node {
         Ok(JoinReport { contacted, failed })
     }
 
-    /// Waits until the node is in the cluster that its [seeds](Builder::seeds) lead to: one of its members has answered, and they have
-    /// exchanged their state, the definitions of topics included. Messages and keys may still be on their way. Returns at once if
-    /// the node has no seeds, or is the only seed itself.
+    /// Waits until the node has joined the cluster through its [seeds](Builder::seeds): a member has responded and the
+    /// two have exchanged state, including topic definitions. Messages and keys may still be in transit. Returns
+    /// immediately if the node has no seeds, or is its own only seed.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -284,8 +286,9 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`JoinError::NoneContacted`] if nobody has answered by the end of `patience`, with each seed and the reason. The node goes on looking, so the
-    /// first member of a cluster may pass over this. [`JoinError::AfterLeave`], [`JoinError::Stopped`].
+    /// [`JoinError::NoneContacted`], with the error for each seed, if no member responds within `patience`. The node
+    /// keeps trying, so the first member of a cluster can ignore this error. Also [`JoinError::AfterLeave`] or
+    /// [`JoinError::Stopped`].
     pub async fn joined(&self, patience: Duration) -> Result<(), JoinError> {
         let begun = Instant::now();
         loop {
@@ -305,8 +308,8 @@ impl Node {
         }
     }
 
-    /// Replaces the names for discovery that [`Builder::seeds`] sets at the start. Without names, there is no
-    /// discovery. It begins at once if the node knows no other live member.
+    /// Replaces the seeds that [`Builder::seeds`] set at startup. An empty list disables discovery. Discovery starts
+    /// immediately if the node knows no other live member.
     ///
     /// If the future is dropped, the change still takes effect. A node that has stopped ignores it.
     pub async fn set_seeds<I, Kind>(&self, names: I)
@@ -314,17 +317,17 @@ impl Node {
         I: PeerAddresses<Kind>,
     {
         let names = names.into_texts();
-        // `None`: it has stopped.
+        // There is nothing to do if the node has stopped.
         _ = self.ask(|reply| Command::SetSeeds { names, reply }).await;
     }
 
-    /// Leaves the cluster gracefully: announces it, and waits until that has spread. The node still runs afterwards,
-    /// to answer probes and queries; end it with [`Node::shutdown`]. It cannot join again.
+    /// Leaves the cluster gracefully: announces the leave and waits until it has propagated. The node keeps running
+    /// afterward to respond to probes and queries, so stop it with [`Node::shutdown`]. It cannot join again.
     ///
-    /// Does nothing if the node has left already. If the future is dropped, the leave goes on.
+    /// Does nothing if the node has already left. If the future is dropped, the leave continues.
     ///
     /// # Errors
-    /// [`LeaveError::InProgress`] while another leave is under way, [`LeaveError::Stopped`].
+    /// [`LeaveError::InProgress`] while another leave is in progress, or [`LeaveError::Stopped`].
     pub async fn leave(&self) -> Result<(), LeaveError> {
         let left = self.carry_out(Input::Leave, |outcome| match outcome {
             Outcome::Leave => Ok(()),
@@ -336,12 +339,13 @@ impl Node {
         })
     }
 
-    /// Announces that a failed member has left for good. [`Prune::Erase`] also removes it from the list at once.
+    /// Announces that a failed member has left permanently. [`Prune::Erase`] also removes it from the member list
+    /// immediately.
     ///
     /// If the future is dropped, the force-leave still takes effect.
     ///
     /// # Errors
-    /// If it is refused, or could not be spread in time.
+    /// If the request is rejected, or could not be broadcast in time.
     pub async fn force_leave(&self, name: &str, prune: Prune) -> Result<(), ForceLeaveError> {
         let spread =
             self.carry_out(Input::ForceLeave { name: name.to_owned(), prune }, |outcome| match outcome {
@@ -351,16 +355,16 @@ impl Node {
         Ok(spread.await??)
     }
 
-    /// Sends a user event to every member, this one included. Returns its Lamport time.
+    /// Sends a user event to every member, including this one. Returns its Lamport time.
     ///
-    /// Members forget events quickly when many arrive. So this waits while this node and others send more than
-    /// members can take, and callers take turns. An event that was sent reaches every live member.
+    /// Members forget events quickly when many arrive. This method therefore waits while the cluster is sending more
+    /// than members can absorb, and concurrent callers take turns. Once sent, an event reaches every live member.
     ///
     /// If the future is dropped, the event may or may not be sent.
     ///
     /// # Errors
-    /// If it is too large, it could not be sent for 10 s ([`CommandError::NotYet`]), or the node has stopped. Nothing
-    /// is sent then.
+    /// If the event is too large, it could not be sent within 10 s ([`CommandError::NotYet`]), or the node has stopped.
+    /// Nothing is sent in these cases.
     pub async fn user_event(
         &self,
         name: &str,
@@ -383,7 +387,7 @@ impl Node {
     /// If the future is dropped, the change still takes effect.
     ///
     /// # Errors
-    /// If they are too large (512 bytes encoded), or could not be spread in time.
+    /// If the tags are too large (over 512 bytes encoded), or could not be broadcast in time.
     pub async fn set_tags(&self, tags: Tags) -> Result<(), SetTagsError> {
         let spread = self.carry_out(Input::SetTags(tags), |outcome| match outcome {
             Outcome::SetTags(spread) => Ok(spread),
@@ -394,45 +398,46 @@ impl Node {
 
     /// The node's own tags.
     ///
-    /// This and the other questions below are answered from what the node knew last once it has stopped. Dropping their
+    /// Once the node has stopped, this method and the accessors below return its last known state. Dropping their
     /// futures has no effect.
     pub async fn tags(&self) -> Tags {
         self.read(|core| core.config().tags.clone()).await.unwrap_or_else(|| self.inner.first_self.tags())
     }
 
-    /// All known members in any status, ordered by name. This node is among them.
+    /// All known members in any status, including this node, ordered by name.
     pub async fn members(&self) -> Vec<Member> {
         self.read(|core| core.members().collect()).await.unwrap_or_default()
     }
 
-    /// A counter of everything that this node receives or does. While it stays the same, so do [`Node::members`] and
-    /// their statuses, so a frequent reader can cache them. Reading it does not involve the node's task.
+    /// A counter that increases whenever this node receives or does anything. While it is unchanged, so are
+    /// [`Node::members`] and their statuses, so a frequent reader can cache them. Reading it does not involve the
+    /// driver task.
     pub fn revision(&self) -> u64 {
         self.inner.revision.load(Ordering::Acquire)
     }
 
-    /// The member of this name.
+    /// The member with this name.
     pub async fn member(&self, name: &str) -> Option<Member> {
         let name = name.to_owned();
         self.read(move |core| core.member(&name)).await.flatten()
     }
 
-    /// This node itself.
+    /// This node's own entry in the member list.
     pub async fn local_member(&self) -> Member {
         self.read(Core::local).await.unwrap_or_else(|| self.inner.first_self.clone())
     }
 
-    /// A reading of its numbers.
+    /// The node's current statistics.
     pub async fn stats(&self) -> Stats {
         self.read(Core::stats).await.unwrap_or_default()
     }
 
-    /// Its counters.
+    /// The node's protocol counters.
     pub async fn counters(&self) -> Counters {
         self.read(Core::counters).await.unwrap_or_default()
     }
 
-    /// Counters of its sockets: what was lost on the way between the operating system and the protocol.
+    /// The node's I/O counters, which track what was lost between the operating system and the protocol.
     pub async fn io_counters(&self) -> IoCounters {
         match self.ask(|reply| Command::ReadIo { reply }).await {
             Some(counters) => counters,
@@ -440,28 +445,29 @@ impl Node {
         }
     }
 
-    /// Measurements since the last call: durations and sizes of single operations, for metrics that need more than a
-    /// sum. The first call starts them. Empty once the node has stopped.
+    /// Takes the measurements collected since the last call: durations and sizes of individual operations, for metrics
+    /// that need more than a sum. Collection starts with the first call. Empty once the node has stopped.
     ///
-    /// They are for one reader, since a call removes them. If the future is dropped, they may be lost.
+    /// Each call removes the measurements that it returns, so there should be only one reader. If the future is
+    /// dropped, they may be lost.
     pub async fn take_measurements(&self) -> Measurements {
         self.ask(|reply| Command::TakeMeasurements { reply }).await.unwrap_or_default()
     }
 
-    /// Why a member is in the state it is in: the last changes of its life as this node saw them, the oldest first. At
-    /// most eight are kept.
+    /// Explains a member's current state with its most recent state changes, as this node observed them, oldest first.
+    /// At most eight are kept.
     pub async fn evidence(&self, name: &str) -> Vec<Evidence> {
         let name = name.to_owned();
         self.read(move |core| core.evidence(&name)).await.unwrap_or_default()
     }
 
-    /// A member's last answer to a probe of this node. `None` if there was none.
+    /// A member's last response to a probe from this node, if any.
     pub async fn last_answer(&self, name: &str) -> Option<LastAnswer> {
         let name = name.to_owned();
         self.read(move |core| core.last_answer(&name)).await.flatten()
     }
 
-    /// The last answer of each member that has answered a probe of this node.
+    /// The last response from each member that has responded to a probe from this node.
     pub async fn last_answers(&self) -> BTreeMap<Arc<str>, LastAnswer> {
         let all = self.read(|core| {
             let of = |member: Member| Some((Arc::clone(&member.name), core.last_answer(&member.name)?));
@@ -470,44 +476,47 @@ impl Node {
         all.await.unwrap_or_default()
     }
 
-    /// The last comparison of the member list with that of another member: it comes with each periodic exchange of state. `None` before the
-    /// first one, and where all others run Serf.
+    /// The last comparison of this node's member list with another member's, which is part of each periodic state
+    /// exchange. `None` before the first comparison, or if all other members run Serf.
     pub async fn last_comparison(&self) -> Option<Comparison> {
         self.read(Core::last_comparison).await.flatten()
     }
 
-    /// The time at which a suspect will be declared dead, if it does not refute and no further member accuses it, on
-    /// the clock of [`Node::now`]. `None` for members that are not suspect.
+    /// The time, on the clock of [`Node::now`], at which a suspect will be declared dead if it does not refute and no
+    /// other member accuses it. `None` if the member is not a suspect.
     pub async fn suspicion_ends(&self, name: &str) -> Option<Time> {
         let name = name.to_owned();
         self.read(move |core| core.suspicion_ends(&name)).await.flatten()
     }
 
-    /// The last packet that could not be used: who sends with another key or label, or something else than gossip.
+    /// The last packet that was dropped as unusable. Helps to find a peer that uses a different key or label, or sends
+    /// something other than gossip.
     pub async fn last_dropped_packet(&self) -> Option<DroppedPacket> {
         self.read(|core| core.last_dropped_packet().cloned()).await.flatten()
     }
 
-    /// The present settings, with the present tags and keys. `None` if the node has failed without returning them.
+    /// The current configuration, including the current tags and keys. `None` if the node failed without preserving it.
     pub async fn config(&self) -> Option<Config> {
         self.read(|core| core.config().clone()).await
     }
 
-    /// Where the node lies in the network's space, in which distance is round trip time. `None` when coordinates are turned
-    /// off ([`crate::Config::coordinates`]).
+    /// The node's network coordinate. The distance between two coordinates estimates their round-trip time. `None` if
+    /// coordinates are disabled ([`crate::Config::coordinates`]).
     pub async fn coordinate(&self) -> Option<Coordinate> {
         self.read(Core::coordinate).await.flatten()
     }
 
-    /// The coordinate in a member's last ack to this node. `None` for a member that is unknown or was not probed yet.
+    /// The coordinate from a member's last ack to this node. `None` if the member is unknown or has not been probed
+    /// yet.
     pub async fn cached_coordinate(&self, name: &str) -> Option<Coordinate> {
         let name = name.to_owned();
         self.read(move |core| core.cached_coordinate(&name)).await.flatten()
     }
 
-    /// The estimated round trip between two members, of which this node may be one. `None` until both have a coordinate.
+    /// The estimated round-trip time between two members, either of which may be this node. `None` until both have a
+    /// coordinate.
     ///
-    /// Each member measures one round trip a probe interval, so an estimate takes some dozens of these to become good.
+    /// Each member measures one round trip per probe interval, so an estimate takes a few dozen intervals to converge.
     pub async fn rtt(&self, a: &str, b: &str) -> Option<Duration> {
         let (a, b) = (a.to_owned(), b.to_owned());
         let both = self.read(move |core| Some((core.cached_coordinate(&a)?, core.cached_coordinate(&b)?)));
@@ -524,8 +533,8 @@ impl Node {
         all.await.unwrap_or_default()
     }
 
-    /// The estimated round trips from a member to all others, and none to itself; see [`Node::rtt`]. Members without a coordinate are
-    /// missing.
+    /// The estimated round-trip time from a member to every member, with zero for itself; see [`Node::rtt`]. Members
+    /// without a coordinate are omitted.
     pub async fn round_trips(&self, from: &str) -> BTreeMap<Arc<str>, Duration> {
         let from = from.to_owned();
         let all = self.read(move |core| {
@@ -547,16 +556,17 @@ impl Node {
         self.read(Core::life_state).await.unwrap_or(LifeState::Alive)
     }
 
-    /// Subscribes to what happens from now on. For what happened before, [`Builder::start_with_events`] subscribes
-    /// before the first event, and [`Node::members`], called after this, gives the present.
+    /// Subscribes to future events. To get the current state as well, call [`Node::members`] after subscribing. To
+    /// receive every event from the start, use [`Builder::start_with_events`].
     pub fn events(&self) -> Events {
         self.inner.hub.subscribe()
     }
 
-    /// Stops the node at once, without leaving: the others will see it fail, unless [`Node::leave`] came before. When it
-    /// returns all its tasks have ended and its ports are free. Calling it again does nothing.
+    /// Stops the node immediately, without leaving. Other members will see it fail unless [`Node::leave`] was called
+    /// first. When this returns, all of the node's tasks have exited and its ports are free. Calling it again does
+    /// nothing.
     ///
-    /// If the future is dropped the node stops all the same.
+    /// If the future is dropped, the node still stops.
     pub async fn shutdown(&self) {
         self.inner.stop.send_replace(true);
         self.stopped().await;
@@ -567,7 +577,7 @@ impl Node {
         self.watch_stopped().await
     }
 
-    /// As [`Node::stopped`], without keeping the node alive.
+    /// Like [`Node::stopped`], but does not keep the node running.
     pub(crate) fn watch_stopped(&self) -> impl Future<Output = Stopped> + use<> {
         let mut stopped = self.inner.stopped.clone();
         async move {
@@ -580,7 +590,7 @@ impl Node {
         }
     }
 
-    /// The age of the key ring at the node's start; zero without a file.
+    /// The age of the keyring file at startup, or zero if there is no file.
     pub(crate) fn first_keyring_age(&self) -> Duration {
         self.inner.keyring_age
     }
@@ -590,8 +600,8 @@ impl Node {
         self.ask(|reply| Command::Tell { input, reply }).await
     }
 
-    /// Has the core do something that takes time, and waits for its end. `read` takes the kind of outcome that belongs to it, and gives
-    /// back any other.
+    /// Runs a long-running command in the core and waits for it to complete. `read` extracts the expected kind of
+    /// outcome, and returns any other as an error.
     pub(crate) async fn carry_out<T>(
         &self,
         command: Input,
@@ -604,14 +614,14 @@ impl Node {
         }
     }
 
-    /// Sends a command and waits for its answer; `None` if the node has stopped.
+    /// Sends a command and waits for its response. Returns `None` if the node has stopped.
     pub(crate) async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
         let (reply, answer) = oneshot::channel();
         self.inner.commands.send(command(reply)).await.ok()?;
         answer.await.ok()
     }
 
-    /// Tries to send something until the members can take it; `None` if the node has stopped.
+    /// Retries `send` until the cluster can absorb the message. Returns `None` if the node has stopped.
     pub(crate) async fn in_turn<T, F>(
         &self,
         turns: &Mutex<()>,
@@ -625,7 +635,7 @@ impl Node {
             Ok(turn) => Some(turn),
             Err(_taken) => tokio::select! {
                 turn = turns.lock() => Some(turn),
-                // A caller that had no turn in time gets one attempt.
+                // A caller whose turn did not come in time still gets one attempt.
                 _ = self.pause_until(deadline) => None,
             },
         };
@@ -641,36 +651,36 @@ impl Node {
         }
     }
 
-    /// Waits for this on the node's own runtime, but not longer than that.
+    /// Awaits a future with a timeout, which runs on the node's runtime.
     pub(crate) async fn within<T>(&self, patience: Duration, what: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(what);
         tokio::select! {
-            // The timer is a task, which a future that is ready does not need.
+            // Poll the future first, because the timer may have to spawn a task.
             biased;
             done = &mut what => Some(done),
             _ = self.pause_until(Instant::now() + patience) => None,
         }
     }
 
-    /// Waits on the node's own runtime, since the caller may have none; `None` if that has ended.
+    /// Sleeps on the node's runtime, because the caller may have none. Returns `None` if that runtime has shut down.
     pub(crate) async fn pause_until(&self, moment: Instant) -> Option<()> {
         if Handle::try_current().is_ok_and(|it| it.id() == self.inner.runtime.id()) {
             sleep_until(moment).await;
             return Some(());
         }
-        // The task ends with the set.
+        // Dropping the set aborts the task.
         let mut timer = JoinSet::new();
         timer.spawn_on(async move { sleep_until(moment).await }, &self.inner.runtime);
         timer.join_next().await?.ok()
     }
 
-    /// Hands the driver a command of a test's own.
+    /// Sends the driver a command constructed by a test.
     #[cfg(test)]
     pub(crate) async fn inject(&self, command: Command) {
         self.inner.commands.send(command).await.unwrap_or_else(|_stopped| panic!("the node has stopped"));
     }
 
-    /// Reads something from the core, or from what is left of it; `None` if nothing is.
+    /// Reads from the core, or from its final state if the node has stopped. Returns `None` if neither is available.
     pub(crate) async fn read<T, F>(&self, read: F) -> Option<T>
     where
         T: Send + 'static,
@@ -691,7 +701,7 @@ impl Node {
     }
 }
 
-/// The seeds that have failed, and those without any answer.
+/// Adds a timeout error for each seed that has neither responded nor failed.
 fn with_the_silent(
     seeds: Vec<String>,
     mut failed: Vec<(String, String)>,

@@ -1,4 +1,4 @@
-//! A node on a thread of its own, so that the application cannot delay gossip.
+//! Runs a node on a dedicated thread, so that the application cannot delay gossip.
 
 use std::io;
 use std::thread;
@@ -11,16 +11,15 @@ use crate::error::StartError;
 use crate::events::Events;
 use crate::node::Node;
 
-/// The thread's name.
 const NAME: &str = "thane-node";
 
-/// Starts the node on a new thread, which ends with it. If the future is dropped, so does the node.
+/// Starts the node on a new thread, which exits when the node stops. Dropping the future stops the node.
 pub(crate) async fn start(builder: Builder) -> Result<(Node, Events), StartError> {
     let (tell, told) = oneshot::channel();
     let life = move || {
         let runtime: runtime::Runtime = match runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
-            // The caller may have given up meanwhile, here and below.
+            // The caller may have stopped waiting, here and below.
             Err(error) => return drop(tell.send(Err(no_thread(&error)))),
         };
         // Unboxed, the future would be copied several times into stack frames that last as long as the thread.
@@ -35,7 +34,7 @@ pub(crate) async fn start(builder: Builder) -> Result<(Node, Events), StartError
                 Err(error) => drop(tell.send(Err(error))),
             }
         });
-        // Blocking work on a disk that does not answer is not waited for.
+        // Do not wait for blocking work, which may be stuck on an unresponsive disk.
         runtime.shutdown_background();
     };
     thread::Builder::new().name(NAME.to_owned()).spawn(life).map_err(|error| no_thread(&error))?;

@@ -1,4 +1,4 @@
-//! Questions to the members: asking them, and answering those of others.
+//! Sending queries to members, and responding to theirs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,10 +13,11 @@ use crate::driver::{Command, Told};
 use crate::error::{QueryError, RespondError};
 use crate::node::Node;
 
-/// The size of the queue for replies to one query. Further ones are dropped and counted ([`QueryReplies::dropped`]).
+/// Maximum number of replies queued for one query. Additional replies are dropped and counted
+/// ([`QueryReplies::dropped`]).
 pub const REPLY_QUEUE_MAX: usize = 4096;
 
-/// A question to some or all members of the cluster.
+/// A query to some or all members of the cluster.
 ///
 /// ```
 /// use std::time::Duration;
@@ -37,19 +38,20 @@ pub struct Query {
 }
 
 impl Query {
-    /// A question of this name to all members, without a payload. It ends as soon as all live members have answered, and at
-    /// the latest after a time that grows with the cluster. Names that begin with `_serf_` are the members' own.
+    /// Creates a query with this name, addressed to all members and without a payload. It ends as soon as all live
+    /// members have responded, or after a timeout that scales with the cluster size. Names that start with `_serf_` are
+    /// reserved for internal use.
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), payload: Bytes::new(), params: QueryParams::default() }
     }
 
-    /// The payload. The whole query may have 1024 bytes, encoded.
+    /// Sets the payload. The whole encoded query is limited to 1024 bytes.
     pub fn payload(mut self, payload: impl Into<Bytes>) -> Self {
         self.payload = payload.into();
         self
     }
 
-    /// Asks only members of these names, and of those given before.
+    /// Restricts the query to members with these names. Repeated calls add to the list.
     pub fn to_nodes<I>(mut self, names: I) -> Self
     where
         I: IntoIterator,
@@ -59,33 +61,34 @@ impl Query {
         self
     }
 
-    /// Asks only members whose tag matches this regular expression, in RE2's syntax and not anchored. Given several times, all
-    /// must match. A member that does not have the tag is taken as having it empty.
+    /// Restricts the query to members whose tag matches this regular expression (RE2 syntax, unanchored). If called
+    /// several times, all expressions must match. A missing tag is treated as empty.
     pub fn to_tag(mut self, key: impl Into<String>, expression: impl Into<String>) -> Self {
         self.params.filter_tags.push((key.into(), expression.into()));
         self
     }
 
-    /// Has each member acknowledge the query when it arrives, before it answers.
+    /// Requests that each member acknowledge the query on arrival, before it responds.
     pub fn acks(mut self) -> Self {
         self.params.request_ack = true;
         self
     }
 
-    /// Has up to this many other members pass on a copy of each reply, against lossy paths. Default: none.
+    /// Relays a copy of each reply through up to this many other members, to guard against packet loss. Default: none.
     pub fn relay_factor(mut self, copies: u8) -> Self {
         self.params.relay_factor = copies;
         self
     }
 
-    /// How long replies are taken. Zero stands for the default: `gossip_interval × query_timeout_mult × ceil(log10(n + 1))`,
-    /// 3.2 s for up to 9 members with the LAN profile.
+    /// Sets how long replies are accepted. Zero selects the default,
+    /// `gossip_interval × query_timeout_mult × ceil(log10(n + 1))`, which is 3.2 s for up to 9 members with the LAN
+    /// profile.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.params.timeout = Some(timeout);
         self
     }
 
-    /// Takes replies until the time is up, even when all members that are known have answered, as Serf does.
+    /// Accepts replies until the timeout, as Serf does, even after all known members have responded.
     pub fn until_deadline(mut self) -> Self {
         self.params.end = QueryEnd::AtDeadline;
         self
@@ -96,21 +99,21 @@ impl Query {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reply {
-    /// The query has arrived at a member.
+    /// A member received the query.
     Ack {
         /// The member's name.
         from: Arc<str>,
     },
-    /// A member's answer.
+    /// A member's response.
     Response {
         /// The member's name.
         from: Arc<str>,
-        /// What it said.
+        /// The response payload.
         payload: Bytes,
     },
 }
 
-/// The replies to a query, as they come. Dropping this ends the wait for more; the query itself cannot be taken back.
+/// The replies to a query, as they arrive. Dropping this stops collecting replies, but cannot recall the query.
 pub struct QueryReplies {
     replies: mpsc::Receiver<Reply>,
     dropped: Arc<AtomicU64>,
@@ -119,15 +122,15 @@ pub struct QueryReplies {
 }
 
 impl QueryReplies {
-    /// The next reply, in order of arrival. `None` when the query is over: all have answered, or the time is up, or the node
-    /// has stopped.
+    /// Waits for the next reply, in arrival order. Returns `None` once all members have responded, the query has timed
+    /// out, or the node has stopped.
     ///
-    /// Cancel-safe: a future that is dropped has taken nothing.
+    /// Cancel-safe: dropping the future loses no reply.
     pub async fn next(&mut self) -> Option<Reply> {
         self.replies.recv().await
     }
 
-    /// The number of replies that were dropped, because [`REPLY_QUEUE_MAX`] others were unread.
+    /// The number of replies that were dropped because [`REPLY_QUEUE_MAX`] replies were already unread.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
@@ -149,7 +152,7 @@ impl fmt::Debug for QueryReplies {
     }
 }
 
-/// The driver's end of [`QueryReplies`]. The query is over when this is dropped.
+/// The driver's end of [`QueryReplies`]. Dropping it ends the query.
 #[derive(Debug)]
 pub(crate) struct Asker {
     replies: mpsc::Sender<Reply>,
@@ -157,7 +160,7 @@ pub(crate) struct Asker {
 }
 
 impl Asker {
-    /// Both ends. `abandoned` is notified when the replies are dropped.
+    /// Creates both ends. `abandoned` is notified when the replies are dropped.
     pub(crate) fn new(abandoned: &Arc<Notify>) -> (Self, QueryReplies) {
         let (sender, replies) = mpsc::channel(REPLY_QUEUE_MAX);
         let dropped = Arc::new(AtomicU64::new(0));
@@ -165,7 +168,7 @@ impl Asker {
         (asker, QueryReplies { replies, dropped, abandoned: Arc::clone(abandoned) })
     }
 
-    /// Passes a reply on. Returns false at the last one, which only marks the end.
+    /// Forwards a reply. Returns false for the final one, which only marks the end of the query.
     pub(crate) fn tell(&self, reply: QueryReply) -> bool {
         let reply = match reply {
             QueryReply::Ack { from } => Reply::Ack { from },
@@ -184,19 +187,19 @@ impl Asker {
     }
 }
 
-/// A query of another member, or of this one, that asks for an answer. It may be cloned and answered from anywhere, also
-/// after a while; one answer is taken. Not to answer is fine.
+/// A query from another member or from this node. It can be cloned and responded to later, from anywhere. Only one
+/// response is accepted, and responding is optional.
 #[derive(Clone)]
 pub struct IncomingQuery {
-    /// Its name.
+    /// The name of the query.
     pub name: Arc<str>,
     /// The payload, possibly empty.
     pub payload: Bytes,
-    /// The name of the member that asks.
+    /// The name of the member that sent the query.
     pub source: Arc<str>,
     /// Lamport time on the query clock.
     pub ltime: u64,
-    /// Until when an answer is taken, on the clock of [`Node::now`].
+    /// The deadline for a response, on the clock of [`Node::now`].
     pub deadline: Time,
     token: QueryToken,
     commands: mpsc::Sender<Command>,
@@ -208,13 +211,13 @@ impl IncomingQuery {
         Self { name, payload, source, ltime, deadline, token, commands }
     }
 
-    /// Sends the answer to the member that has asked. It is sent once, without an acknowledgement.
+    /// Sends a response to the member that sent the query. It is sent once and is not acknowledged.
     ///
-    /// If the future is dropped, the answer may or may not be sent.
+    /// If the future is dropped, the response may or may not be sent.
     ///
     /// # Errors
-    /// If the query was answered before, the deadline has passed, the answer is too large (1024 bytes encoded), or
-    /// the node has stopped. After [`RespondError::TooLarge`] a shorter answer can be sent.
+    /// If a response was already sent, the deadline has passed, the response is too large (over 1024 bytes encoded), or
+    /// the node has stopped. After [`RespondError::TooLarge`], a shorter response can be sent.
     pub async fn respond(&self, payload: impl Into<Bytes>) -> Result<(), RespondError> {
         let (reply, answer) = oneshot::channel();
         let input = Input::Respond { query: self.token, payload: payload.into() };
@@ -230,7 +233,7 @@ impl IncomingQuery {
     }
 }
 
-/// The same query, seen by the same node.
+/// Two values are equal if they are the same query, received by the same node.
 impl PartialEq for IncomingQuery {
     fn eq(&self, other: &Self) -> bool {
         self.token == other.token && self.commands.same_channel(&other.commands)
@@ -250,8 +253,8 @@ impl fmt::Debug for IncomingQuery {
 }
 
 impl Node {
-    /// Asks a question of some or all members; this node is one of them. It reaches others through gossip, within a second or
-    /// so. Whoever has enough answers drops the replies.
+    /// Sends a query to some or all members, including this node. It reaches the others through gossip, in about a
+    /// second. Drop the replies once you have enough.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -261,7 +264,7 @@ impl Node {
     /// let (node, mut events) = Node::builder().name("web").bind("127.0.0.1:0").start_with_events().await?;
     /// let mut replies = node.query(Query::new("load").acks()).await?;
     ///
-    /// // Any member answers what it knows to answer.
+    /// // Each member responds to the queries that it recognizes.
     /// while let Some(event) = events.next().await {
     ///     if let Event::Query(query) = event {
     ///         query.respond("0.42").await?;
@@ -278,8 +281,9 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// When it is too large (1024 bytes encoded), or 1024 queries of this node are under way. Also when more are sent than the members take
-    /// in, and it had no turn for 10 s ([`thane_core::CommandError::NotYet`]). Nothing is sent then.
+    /// If the query is too large (over 1024 bytes encoded), or this node already has 1024 queries in progress. Also if
+    /// queries are being sent faster than members can absorb them and this one could not be sent within 10 s
+    /// ([`thane_core::CommandError::NotYet`]). Nothing is sent in these cases.
     pub async fn query(&self, query: Query) -> Result<QueryReplies, QueryError> {
         let send = async || {
             let Query { name, payload, params } = query.clone();

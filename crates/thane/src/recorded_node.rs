@@ -1,4 +1,4 @@
-//! The core with a single way in, so that every input can be recorded.
+//! Wraps the core in a single entry point, so that every input can be recorded.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::error::StartError;
 use crate::layer::Layer;
 use crate::recorder::{Opened, Recorder};
 
-/// A core, and the recorder of its inputs. It dereferences to the core for reading.
+/// A core and the recorder of its inputs. Dereferences to the core for read access.
 #[derive(Debug)]
 pub(crate) struct RecordedNode {
     /// Boxed, because its several kilobytes would otherwise be part of every future and stack frame that it moves through.
@@ -37,9 +37,10 @@ impl RecordedNode {
         self.core.use_typed_errors();
     }
 
-    /// Passes an input to the core. Its outputs must be taken next.
+    /// Passes an input to the core. The caller must drain the outputs next.
     pub(crate) fn handle(&mut self, now: Time, input: Input) -> Answer {
-        // The input is settled: of a virtual machine that is copied from here on, each copy does the same with it.
+        // Draw entropy only once the input is fixed. If a virtual machine is cloned after this point, every clone does
+        // the same thing with it.
         if self.core.wants_entropy(&input) {
             self.tell(now, Input::Entropy(entropy()));
         }
@@ -51,17 +52,17 @@ impl RecordedNode {
             recorder.input(now, &input);
         }
         let answer: Answer = self.core.handle(now, input);
-        // This comes before any output is visible, so that a caller that reacts to one sees a new revision.
+        // Increment before any output is visible, so that a caller reacting to an output sees a new revision.
         self.revision.fetch_add(1, Ordering::Release);
         answer
     }
 
-    /// A number that is another one after each input, to be read from anywhere.
+    /// A counter that changes with every input, and can be read from any thread.
     pub(crate) fn revision(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.revision)
     }
 
-    /// As [`RecordedNode::handle`], for [`Input::StreamAccepted`].
+    /// Like [`RecordedNode::handle`], but for [`Input::StreamAccepted`].
     pub(crate) fn accept(&mut self, now: Time, input: Input) -> Option<StreamId> {
         match self.handle(now, input) {
             Answer::Stream(stream) => stream,
@@ -69,7 +70,7 @@ impl RecordedNode {
         }
     }
 
-    /// The next task for the driver, if there is one.
+    /// The next output for the driver to handle, if any.
     pub(crate) fn poll_output(&mut self) -> Option<Output> {
         let output = self.core.poll_output();
         if let (Some(recorder), Some(output)) = (&mut self.recorder, &output) {
@@ -78,17 +79,17 @@ impl RecordedNode {
         output
     }
 
-    /// See [`Core::take_measurements`]; they decide nothing and are not recorded.
+    /// See [`Core::take_measurements`]. Measurements affect no decisions, so they are not recorded.
     pub(crate) fn take_measurements(&mut self) -> Measurements {
         self.core.take_measurements()
     }
 
-    /// The number of inputs after the end of the recording, if there was one.
+    /// The number of inputs since the recording stopped, if there was one.
     pub(crate) fn unrecorded(&self) -> u64 {
         self.recorder.as_ref().map_or(0, Recorder::unrecorded)
     }
 
-    /// The core alone, when all that was recorded is on the disk.
+    /// Flushes the recording to disk and returns the core.
     pub(crate) async fn finish(self) -> Box<Core> {
         if let Some(recorder) = self.recorder {
             recorder.finish().await;
@@ -97,12 +98,12 @@ impl RecordedNode {
     }
 }
 
-/// Fresh randomness of the operating system. It must not come from a generator or a cache in this process, since a
-/// copy of the machine's memory would have the same.
+/// Fresh randomness from the operating system. It must not come from a generator or cache in this process, because a
+/// clone of the machine's memory would produce the same bytes.
 fn entropy() -> Entropy {
     let mut bytes = [0; 16];
-    // The system has provided randomness for the seed, and does not stop to. If it did, the seed and the plaintext
-    // would still make nonces differ.
+    // The system already provided the seed, so this should not fail. Even if it did, the seed and the plaintext would
+    // still make nonces differ.
     _ = getrandom::fill(&mut bytes);
     Entropy(bytes)
 }

@@ -1,8 +1,8 @@
-//! The recorder: it writes every input of the core to a file, for a replay.
+//! Writes every input of the core to a file, for replay.
 //!
-//! As with the snapshot, a thread of its own does the writing. The core's task encodes entries, passes them on in
-//! pieces, and never waits. If the disk is too slow, the buffer grows up to a limit, and then the recording ends
-//! properly. It has no gaps, since a gap would make everything behind it worthless.
+//! As with the snapshot, a dedicated thread does the writing. The core's task encodes entries and hands them over in
+//! chunks, without ever blocking. If the disk is too slow, the buffer grows up to a limit and the recording then ends
+//! cleanly. A recording never has gaps, because everything after a gap would be useless.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -20,18 +20,18 @@ use crate::error::StartError;
 use crate::files::{self, Claim, foreign};
 use crate::keyring_file::file_error;
 
-/// Size that a recording may have unless another is given, in bytes.
+/// Default maximum size of a recording, in bytes.
 pub(crate) const LIMIT_DEFAULT: u64 = 256 << 20;
-/// Pieces that wait for the disk.
+/// Maximum number of chunks queued for the disk.
 const PIECES_MAX: usize = 64;
-/// A piece is handed over when it has this many bytes, or is this old.
+/// A chunk is handed over when it reaches this size or this age.
 const PIECE_BYTES: usize = 16 << 10;
 const PIECE_AGE: Duration = Duration::from_millis(200);
-/// The most bytes that wait for a slow disk on the core's side of the queue.
+/// Maximum number of bytes buffered on the core's side of the queue while the disk is slow.
 const WAITING_BYTES_MAX: usize = 8 << 20;
-/// The bytes at the beginning of a file that identify its kind.
+/// The number of leading bytes read to identify a file's kind.
 const BEGINNING_BYTES: u64 = 4096;
-/// How long a node that stops waits for the disk.
+/// Maximum time that shutdown waits for the disk.
 const FINISH_MAX: Duration = Duration::from_secs(5);
 
 /// A file that has been opened for a recording.
@@ -43,7 +43,7 @@ pub(crate) struct Opened {
     claim: Claim,
 }
 
-/// Returns an error if a node with these settings cannot be recorded. It is checked before an earlier recording is
+/// Returns an error if a node with this configuration cannot be recorded. Called before an earlier recording is
 /// renamed.
 pub(crate) fn check(path: &Path, config: &Config) -> Result<(), StartError> {
     if config.delegate.is_none() {
@@ -55,10 +55,10 @@ pub(crate) fn check(path: &Path, config: &Config) -> Result<(), StartError> {
     Err(StartError::Recording { path: path.to_owned(), problem })
 }
 
-/// Creates the file, readable by its owner only, since a recording has the keys. An earlier recording is renamed,
-/// with `.1` at the end, unless another node is writing it.
+/// Creates the file, readable only by its owner because a recording contains the keys. An earlier recording is renamed
+/// with the suffix `.1`, unless another node is writing to it.
 pub(crate) fn open(path: PathBuf, limit: u64) -> Result<Opened, StartError> {
-    // Where a link leads there may be the room that a recording needs.
+    // Follow links, which may point to a disk with enough space for the recording.
     let target = files::target(&path);
     let claimed = Claim::take(&path).map_err(|taken| taken.to_string());
     match claimed.and_then(|claim| Ok((make(&target)?, claim))) {
@@ -90,7 +90,7 @@ fn make(path: &Path) -> Result<File, String> {
     options.open(path).map_err(failed)
 }
 
-/// The kind of a file that is no recording. An empty file counts as one.
+/// Identifies a file that is not a recording. An empty file is treated as a recording.
 fn other_kind(path: &Path) -> io::Result<Option<&'static str>> {
     let found = path.metadata()?;
     if !found.is_file() {
@@ -112,7 +112,7 @@ impl Opened {
         let writer = Writer { path: path.clone(), file, failed: Arc::clone(&failed), _claim: claim };
         let body = move || {
             writer.run(&received);
-            // Without a runtime, nothing waits for this.
+            // The receiver is gone if the runtime has shut down.
             _ = done.send(());
         };
         std::thread::Builder::new().name("thane-recorder".to_owned()).spawn(body).map_err(|error| {
@@ -131,9 +131,9 @@ impl Opened {
 /// The core's end of the queue.
 #[derive(Debug)]
 pub(crate) struct Recorder {
-    /// `None` once it has ended.
+    /// `None` once the recording has ended.
     state: Option<State>,
-    /// The last of it, which is still to be handed over.
+    /// The final chunk, if it has yet to be handed over.
     ending: Option<(Vec<u8>, SyncSender<Vec<u8>>)>,
     finished: oneshot::Receiver<()>,
     unrecorded: u64,
@@ -143,14 +143,14 @@ pub(crate) struct Recorder {
 struct State {
     path: PathBuf,
     entries: recording::Recorder,
-    /// Entries that are not handed over yet.
+    /// Entries that have not been handed over yet.
     piece: Vec<u8>,
     piece_since: Time,
-    /// Bytes that were handed over.
+    /// The number of bytes handed over so far.
     bytes: u64,
     limit: u64,
     pieces: SyncSender<Vec<u8>>,
-    /// The writer cannot write.
+    /// Set when the writer has failed.
     failed: Arc<AtomicBool>,
 }
 
@@ -179,7 +179,7 @@ impl Recorder {
         }
     }
 
-    /// Takes note of what the core did.
+    /// Records an output of the core.
     pub(crate) fn output(&mut self, output: &Output) {
         if let Some(state) = &mut self.state {
             state.entries.output(output);
@@ -208,11 +208,12 @@ impl Recorder {
         }
     }
 
-    /// Ends the recording and waits, within a limit, until all is on the disk.
+    /// Ends the recording and waits until it is on disk, within a time limit.
     pub(crate) async fn finish(mut self) {
         self.end(End::Stopped);
         if let Some((piece, pieces)) = self.ending.take() {
-            // The disk is slow; it gets the time that is left. A task of the runtime's would keep that from ending.
+            // The disk is slow, so block for the remaining time on a plain thread. A runtime task would keep the
+            // runtime from shutting down.
             std::thread::spawn(move || pieces.send(piece));
         }
         let finished = std::mem::replace(&mut self.finished, oneshot::channel().1);
@@ -222,7 +223,7 @@ impl Recorder {
     }
 }
 
-/// If the core panics, what led to it is worth most.
+/// Flushes the last inputs, which are the most valuable if the core has panicked.
 impl Drop for Recorder {
     fn drop(&mut self) {
         if let Some(state) = self.state.take() {
@@ -233,7 +234,7 @@ impl Drop for Recorder {
 }
 
 impl State {
-    /// Hands over what waits, if it is much or old; false if too much waits.
+    /// Hands over the current chunk if it is large or old enough. Returns false if too much data is buffered.
     fn hand_over(&mut self, now: Time) -> bool {
         if self.piece.len() < PIECE_BYTES && now.since(self.piece_since) < PIECE_AGE {
             return true;
@@ -249,18 +250,18 @@ impl State {
                 self.piece = piece;
                 self.piece.len() < WAITING_BYTES_MAX
             }
-            // The writer has ended, and logged the reason.
+            // The writer has exited, and has logged the reason.
             Err(TrySendError::Disconnected(_)) => true,
         }
     }
 }
 
-/// The thread's state.
+/// The state of the writer thread.
 struct Writer {
     path: PathBuf,
     file: File,
     failed: Arc<AtomicBool>,
-    /// For as long as this thread may write.
+    /// Held for as long as this thread may write.
     _claim: Claim,
 }
 

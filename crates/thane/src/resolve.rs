@@ -1,10 +1,10 @@
 //! Name resolution, repeated for each join.
 //!
-//! A host name stands for all its A and AAAA records. A service name (its first label begins with an underscore, as
-//! in `_serf._tcp.example.com`, or it is written `dnssrv+NAME`) stands for the hosts and ports of its SRV records.
-//! Host names are resolved by the operating system, which also knows the hosts file. Services, which it cannot
-//! resolve, are queried at its DNS servers. If DNS servers are configured for the node, these are queried for both,
-//! except for names without a dot.
+//! A host name expands to all its A and AAAA records. A service name (one that starts with an underscore, such as
+//! `_serf._tcp.example.com`, or is written `dnssrv+NAME`) expands to the hosts and ports of its SRV records. The
+//! operating system resolves host names, which includes the hosts file. It cannot resolve services, so those are looked
+//! up directly on its DNS servers. If the node has its own DNS servers configured, they are used for both, except for
+//! names without a dot.
 //!
 //! Without the `dns` feature there is no DNS client: the operating system still resolves host names, but service names
 //! and configured DNS servers are rejected.
@@ -26,15 +26,15 @@ pub(crate) use self::problem::Problem;
 #[cfg(feature = "dns")]
 use self::servers::Servers;
 
-/// Marks a name as a service's: for those that have SRV records though none of their labels begins with an underscore, such
-/// as Consul's. Other programs that gossip have the same word (Thanos, Loki).
+/// Marks a service name that has SRV records but no leading underscore, as Consul's names do. Thanos and Loki, which
+/// also gossip, use the same prefix.
 const SERVICE_PREFIX: &str = "dnssrv+";
-/// Most addresses that one name may stand for; the rest is not tried.
+/// Maximum number of addresses that one name expands to. The rest are ignored.
 const ADDRESSES_MAX: usize = 64;
-/// Longest time that one name may take, with all servers and all hosts of a service. The system waits 5 s for a server that is
-/// dead, and that for each of its search domains.
+/// Maximum time to resolve one name, across all servers and all of a service's hosts. The system waits 5 s for a dead
+/// server, once per search domain.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);
-/// A little before that, hosts of a service that have not been found are done without, if others have.
+/// Shortly before that, a service's unresolved hosts are skipped, provided that others have resolved.
 #[cfg(feature = "dns")]
 const TARGETS_TIME_MAX: Duration = Duration::from_millis(29_500);
 /// Maximum number of configured DNS servers.
@@ -47,12 +47,12 @@ const DNS_PORT: u16 = 53;
 pub(crate) enum Place {
     /// An address, or a host name.
     Host { host: String, port: u16 },
-    /// The name of a service. The port is that of its records unless one was written.
+    /// A service name. The port comes from its SRV records, unless the user specified one.
     Service { name: String, port: Option<u16> },
 }
 
 impl Place {
-    /// A host and port, with the default port if there is none.
+    /// Classifies a name as a host or a service. A host without a port gets the default port.
     pub(crate) fn new(host: String, port: Option<u16>, default_port: u16) -> Self {
         match host.strip_prefix(SERVICE_PREFIX) {
             Some(name) => Self::Service { name: name.to_owned(), port },
@@ -62,20 +62,20 @@ impl Place {
     }
 }
 
-/// Looks names up. It keeps no answers: each question is asked anew.
+/// Resolves names. Results are not cached.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Resolver {
-    /// DNS servers to ask instead of the system; empty for none.
+    /// DNS servers to use instead of the system's. May be empty.
     servers: Vec<SocketAddr>,
 }
 
 impl Resolver {
-    /// A resolver that queries these servers, in this order; without any, those of the system.
+    /// Creates a resolver that queries these servers in order, or the system's servers if the list is empty.
     pub(crate) fn new(servers: Vec<SocketAddr>) -> Self {
         Self { servers }
     }
 
-    /// The addresses of a place, at least one.
+    /// Resolves a place to at least one address.
     pub(crate) async fn addresses(&self, place: &Place) -> Result<Vec<SocketAddr>, Problem> {
         let found = async {
             match place {
@@ -98,8 +98,8 @@ impl Resolver {
         if let Some(ip) = literal::ip(host)? {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
-        // A single label is a name of this machine or of its network: `localhost` first of all. (memberlist does not ask a
-        // DNS server for these either: `memberlist.go`, resolveAddr.)
+        // A single label names this machine or a host on its network, most often `localhost`. (memberlist does not
+        // query a DNS server for these either: `memberlist.go`, resolveAddr.)
         if self.servers.is_empty() || !host.contains('.') {
             return system(host, port).await;
         }
@@ -139,7 +139,7 @@ impl Resolver {
     }
 }
 
-/// Reads `ADDR`, `ADDR:PORT`, `[v6]` or `[v6]:PORT`. `:PORT` is this machine.
+/// Parses `ADDR`, `ADDR:PORT`, `[v6]` or `[v6]:PORT`. `:PORT` means this machine.
 pub(crate) fn parse_server(text: &str) -> Result<SocketAddr, String> {
     if !cfg!(feature = "dns") {
         return Err("custom DNS servers require the `dns` feature of the `thane` crate; enable it".to_owned());
@@ -157,7 +157,7 @@ pub(crate) fn parse_server(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-/// Asks the operating system, which has a hosts file, search domains and more.
+/// Resolves a host through the operating system, which applies the hosts file, search domains and more.
 pub(crate) async fn system(host: &str, port: u16) -> Result<Vec<SocketAddr>, Problem> {
     if let Some(ip) = literal::ip(host)? {
         return Ok(vec![SocketAddr::new(ip, port)]);
@@ -171,21 +171,21 @@ pub(crate) async fn system(host: &str, port: u16) -> Result<Vec<SocketAddr>, Pro
     Ok(addrs)
 }
 
-/// The addresses of a host according to the operating system, each with this port. The call runs in a thread of its
-/// own, so that a silent DNS server delays neither the runtime nor its blocking tasks. After 30 s that is an error.
-/// If the answer still arrives, the next call gets it.
+/// Resolves a host through the operating system, and returns its addresses with this port. The lookup runs on a
+/// separate thread, so that an unresponsive DNS server delays neither the runtime nor its blocking tasks. It times out
+/// after 30 s. If the result arrives later, the next call uses it.
 ///
 /// # Errors
-/// If there are none, with the reason. Numbers that only some programs accept as an address are refused: `010.0.0.1`,
-/// `127.1`.
+/// If the host has no addresses, with the reason. Numeric forms that only some software accepts as an address, such as
+/// `010.0.0.1` or `127.1`, are rejected.
 pub async fn look_up(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     system(host, port).await.map_err(|problem| problem.to_string())
 }
 
-/// The address that a text is; `None` if it can only be the name of a host, which is still to be looked up.
+/// Parses an IP address. Returns `None` if the string can only be a host name, which still has to be resolved.
 ///
 /// # Errors
-/// If it is made of numbers and is no address to everybody, such as `010.0.0.1` or `127.1`.
+/// If the string is numeric but not an unambiguous address, such as `010.0.0.1` or `127.1`.
 pub fn parse_ip(text: &str) -> Result<Option<IpAddr>, String> {
     literal::ip(text).map_err(|problem| problem.to_string())
 }

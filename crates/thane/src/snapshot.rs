@@ -1,8 +1,8 @@
-//! The snapshot's file: read at the start, appended to while the node runs.
+//! The snapshot file, which is read at startup and appended to while the node runs.
 //!
-//! A thread of its own does the writing; the driver hands it records through a bounded queue and never waits. When the queue is
-//! full, records are counted and left out, and as soon as there is room the whole state follows. A disk that is full or a file that
-//! cannot be written costs one error line; what could not be written is kept, within a limit, and tried again.
+//! A dedicated thread does the writing. The driver sends it records through a bounded queue and never blocks. When the
+//! queue is full, records are counted and dropped, and the full state is sent as soon as there is space. If the disk is
+//! full or the file is unwritable, one error is logged, and the unwritten data is buffered up to a limit and retried.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -19,17 +19,18 @@ use crate::error::StartError;
 use crate::files::{self, Claim, foreign};
 use crate::keyring_file::file_error;
 
-/// Records that wait for the disk; further ones are left out, and the whole state follows.
+/// Maximum number of records queued for the disk. Additional records are dropped, and the full state is sent later.
 const RECORDS_MAX: usize = 2048;
-/// How long a line may wait before it is written. (Serf: `snapshot.go`, `flushInterval`; there without a timer.)
+/// Maximum time that a line is buffered before it is written. (Serf: `snapshot.go`, `flushInterval`, but without a
+/// timer.)
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest pause between attempts to write to a disk that does not take it. (Serf: `snapshot.go`, `snapshotErrorRecoveryInterval`.)
+/// Maximum backoff between attempts to write to a failing disk. (Serf: `snapshot.go`, `snapshotErrorRecoveryInterval`.)
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// No snapshot is larger; what is, is something else.
+/// Maximum size of a snapshot. A larger file must be something else.
 const FILE_BYTES_MAX: u64 = 256 << 20;
-/// The remedy if the file is something else.
+/// Advice for when the file is not a snapshot.
 const OWN_FILE: &str = "give the snapshot a file of its own, which is made if there is none";
-/// How long a node that stops waits for the disk.
+/// Maximum time that shutdown waits for the disk.
 const FINISH_MAX: Duration = Duration::from_secs(5);
 
 /// A file that has been opened and read.
@@ -38,24 +39,24 @@ pub(crate) struct Opened {
     path: PathBuf,
     file: File,
     log: SnapshotLog,
-    /// Length of the file, which ends in a whole line.
+    /// The length of the file, which ends with a complete line.
     bytes: u64,
     claim: Claim,
 }
 
-/// Opens the file, new if there is none, and reads it. A file that is no snapshot is refused and stays as it is, and so is one that
-/// another node keeps.
+/// Opens or creates the file, and reads it. A file that is not a snapshot, or that another node is using, is rejected
+/// and left unchanged.
 ///
-/// Of a file that was cut off in the middle of a line, the rest of that line is removed. If there is only the file that a
-/// compaction was about to put in its place, that is taken.
+/// A truncated last line is removed. If the file is missing but an interrupted compaction left its replacement behind,
+/// the replacement is used.
 #[expect(clippy::needless_pass_by_value, reason = "the thread that runs it owns what it works on")]
 pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, StartError> {
     let wrong = |problem: String| StartError::Snapshot { path: path.clone(), problem };
     let failed = |error: &io::Error| wrong(format!("open {}: {}", path.display(), file_error(error)));
-    // A compaction must not put a file in the place of a link.
+    // Compaction must not replace a link with a file.
     let target = files::target(&path);
     if fs::metadata(&target).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
-        // Opening a pipe could take for ever.
+        // Opening a pipe could block forever.
         return Err(wrong(format!("{} is no plain file; {OWN_FILE}", path.display())));
     }
     let claim = Claim::take(&path).map_err(|taken| wrong(taken.to_string()))?;
@@ -76,7 +77,7 @@ pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, St
         )));
     }
     let mut content = Vec::new();
-    // The file may grow meanwhile. The rest is not read.
+    // The file may have grown since the size check, so bound the read.
     (&mut file).take(FILE_BYTES_MAX).read_to_end(&mut content).map_err(|error| failed(&error))?;
     if !is_snapshot(&content) {
         return Err(wrong(format!(
@@ -111,12 +112,12 @@ fn warn_of(path: &Path, found: &thane_core::snapshot::Found) {
 }
 
 impl Opened {
-    /// The state that the node of this name restores.
+    /// The state to restore for the node with this name.
     pub(crate) fn restored(&self, own_name: &str) -> Restored {
         self.log.restored(own_name)
     }
 
-    /// Starts the thread.
+    /// Starts the writer thread.
     pub(crate) fn start(self) -> Result<SnapshotWriter, StartError> {
         let (records, received) = sync_channel(RECORDS_MAX);
         let (done, finished) = oneshot::channel();
@@ -135,7 +136,7 @@ impl Opened {
         };
         let body = move || {
             writer.run(&received);
-            // Without a runtime, nothing waits for this.
+            // The receiver is gone if the runtime has shut down.
             _ = done.send(());
         };
         std::thread::Builder::new()
@@ -155,31 +156,31 @@ impl Opened {
     }
 }
 
-/// The driver's end.
+/// The driver's handle to the writer thread.
 #[derive(Debug)]
 pub(crate) struct SnapshotWriter {
     records: SyncSender<Record>,
     finished: oneshot::Receiver<()>,
-    /// The marks that were passed to the thread last.
+    /// The marks most recently sent to the thread.
     marks: Marks,
-    /// Of the members that are looked for, how many had been given up by then.
+    /// The number of lost members that the node had given up on at the last check.
     given_up: u64,
     lost: u64,
     left: bool,
-    /// Records were left out; since when the state has not been handed over.
+    /// When records were first dropped, if the full state has not been sent since.
     behind: Option<Instant>,
     measured: Measured,
 }
 
 impl SnapshotWriter {
-    /// Takes note of an event.
+    /// Records an event.
     pub(crate) fn event(&mut self, event: &Event) {
         if let Some(record) = Record::of(event) {
             self.hand_over(record);
         }
     }
 
-    /// Takes note of how far the node has come, and makes up for what was left out.
+    /// Records the node's progress, and resends the full state if records were dropped.
     pub(crate) fn catch_up(&mut self, core: &thane_core::Node) {
         let marks = core.marks();
         if marks != self.marks && self.hand_over(Record::Marks(marks)) {
@@ -187,7 +188,7 @@ impl SnapshotWriter {
         }
         let given_up = core.counters().lost_given_up;
         if given_up != self.given_up {
-            // These have no events, since they are no members.
+            // Lost members are not in the member list, so giving up on them produces no events.
             self.given_up = given_up;
             self.hand_over(Record::Everything(core.to_restore()));
         }
@@ -199,7 +200,7 @@ impl SnapshotWriter {
         }
     }
 
-    /// The node leaves.
+    /// Records that the node is leaving.
     pub(crate) fn leave(&mut self) {
         self.left = true;
         self.hand_over(Record::Leave);
@@ -210,7 +211,7 @@ impl SnapshotWriter {
         self.lost
     }
 
-    /// How long writing took since the last call. The first call is what begins it.
+    /// Takes the write timings collected since the last call. Collection starts with the first call.
     pub(crate) fn take_measurements(&self) -> Measurements {
         let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(measured.get_or_insert_default())
@@ -219,7 +220,7 @@ impl SnapshotWriter {
     fn hand_over(&mut self, record: Record) -> bool {
         match self.records.try_send(record) {
             Ok(()) => true,
-            // Without its thread, which can only end by a bug in Thane, the node still goes on.
+            // The thread can exit only through a bug in Thane. The node keeps running without it.
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
                 self.lost += 1;
                 self.behind.get_or_insert_with(Instant::now);
@@ -228,7 +229,7 @@ impl SnapshotWriter {
         }
     }
 
-    /// Waits, within a limit, until everything is on the disk.
+    /// Waits until everything is on disk, within a time limit.
     pub(crate) async fn finish(self) {
         drop(self.records);
         if tokio::time::timeout(FINISH_MAX, self.finished).await.is_err() {
@@ -240,23 +241,23 @@ impl SnapshotWriter {
 /// The thread's measurements; `None` until the first request.
 type Measured = Arc<Mutex<Option<Measurements>>>;
 
-/// The thread's state.
+/// The state of the writer thread.
 struct Writer {
     path: PathBuf,
     file: File,
     log: SnapshotLog,
-    /// Length of the file without the rest of a write that failed.
+    /// The length of the file, excluding the remains of a failed write.
     bytes: u64,
     trouble: Option<Trouble>,
-    /// A compaction failed; the next may be tried then.
+    /// The earliest time to retry a failed compaction.
     compact_after: Option<Instant>,
     unwritable_told: u64,
     measured: Measured,
-    /// For as long as this thread may write.
+    /// Held for as long as this thread may write.
     _claim: Claim,
 }
 
-/// The disk refuses writes.
+/// The backoff state while writes are failing.
 struct Trouble {
     pause: Duration,
     retry_at: Instant,
@@ -295,7 +296,8 @@ impl Writer {
         self.sync();
     }
 
-    /// When what waits must be written: half a second after the last time, later in trouble, never if nothing waits.
+    /// When the next flush is due: half a second after the last one, or later during backoff. `None` if nothing is
+    /// buffered.
     fn flush_due(&self, last: Option<Instant>) -> Option<Instant> {
         if !self.log.is_dirty() {
             return None;
@@ -304,7 +306,8 @@ impl Writer {
         Some(self.trouble.as_ref().map_or(due, |trouble| trouble.retry_at.max(due)))
     }
 
-    /// Writes what waits; the whole file anew if it has grown too long, or is gone, or too much waits.
+    /// Appends the buffered lines. Rewrites the whole file if it has grown too long or is missing, or if too much is
+    /// buffered.
     fn flush(&mut self) {
         if self.trouble.as_ref().is_some_and(|trouble| trouble.retry_at > Instant::now()) {
             return;
@@ -322,7 +325,7 @@ impl Writer {
         }
     }
 
-    /// Takes note of how long it took to write something.
+    /// Records the duration of a write.
     fn measure(&self, measure: Measure, begun: Instant) {
         let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(measurements) = &mut *measured {
@@ -334,10 +337,10 @@ impl Writer {
         let begun = Instant::now();
         let length = self.file.metadata()?.len();
         if length > self.bytes {
-            // Removes the rest of a failed write, so that the next line does not continue it.
+            // Remove the remains of a failed write, so that they do not corrupt the next line.
             self.file.set_len(self.bytes)?;
         }
-        // Another program may have truncated the file.
+        // Another process may have truncated the file.
         self.bytes = self.bytes.min(length);
         let text = self.log.to_append();
         self.file.write_all(text)?;
@@ -347,7 +350,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Compacts the file if it has grown too long. A failure costs nothing but room on the disk, and is tried again later.
+    /// Compacts the file if it has grown too long. A failure only costs disk space, and is retried later.
     fn shorten(&mut self) {
         let may = self.compact_after.is_none_or(|after| after <= Instant::now());
         if !may || !self.log.wants_compaction() {
@@ -368,7 +371,7 @@ impl Writer {
         }
     }
 
-    /// Puts a shorter file in the place of this one. If that fails this one stays, and stays in use.
+    /// Replaces the file with a compacted one. On failure, the existing file stays in use.
     fn compact(&mut self) -> io::Result<()> {
         let begun = Instant::now();
         let text = self.log.compacted();

@@ -8,12 +8,13 @@ use tokio::net::{TcpListener, UdpSocket};
 
 use crate::error::StartError;
 
-/// How often a free port is looked for that is free for UDP and TCP alike. (memberlist: `memberlist.go`, newMemberlist.)
+/// Maximum number of attempts to find a port that is free for both UDP and TCP. (memberlist: `memberlist.go`,
+/// newMemberlist.)
 const PORT_ATTEMPTS_MAX: usize = 10;
 /// The requested receive buffer of the UDP socket, in bytes: a burst of gossip must survive while the node is busy.
 /// (memberlist: `net_transport.go`, udpRecvBufSize.)
 const RECEIVE_BUFFER_BYTES: usize = 2 * 1024 * 1024;
-/// Connections that wait to be accepted.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
 
 /// Open sockets. Dropping them frees the port.
@@ -21,11 +22,11 @@ const BACKLOG: i32 = 1024;
 pub(crate) struct Sockets {
     pub(crate) udp: UdpSocket,
     pub(crate) tcp: TcpListener,
-    /// Where they listen, with the real port.
+    /// The bound address, with the actual port.
     pub(crate) addr: SocketAddr,
 }
 
-/// Listens on this address. Port 0 takes one that is free for both.
+/// Listens on this address. Port 0 picks a port that is free for both UDP and TCP.
 pub(crate) fn listen(addr: SocketAddr) -> Result<Sockets, StartError> {
     let mut attempts = if addr.port() == 0 { PORT_ATTEMPTS_MAX } else { 1 };
     loop {
@@ -48,7 +49,7 @@ fn listen_once(wanted: SocketAddr) -> Result<Sockets, StartError> {
 
 fn listen_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    // Elsewhere than on Windows this only lets a restart take the port over from connections that are just ending.
+    // Except on Windows, this only lets a restarted node bind the port while old connections are still closing.
     #[cfg(not(windows))]
     socket.set_reuse_address(true)?;
     bind(&socket, addr)?;
@@ -65,14 +66,14 @@ fn listen_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
 
 fn bind(socket: &Socket, addr: SocketAddr) -> io::Result<()> {
     if addr.ip().is_unspecified() && addr.is_ipv6() {
-        // "Every address" means the IPv4 ones too, whatever the system's default is.
+        // The wildcard should include IPv4 addresses, regardless of the system's default.
         socket.set_only_v6(false)?;
     }
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())
 }
 
-/// Asks for a large buffer, and for half as much until the kernel agrees. A small one is no reason not to start.
+/// Requests a large buffer, halving the size until the kernel accepts it. A small buffer does not prevent startup.
 fn enlarge_receive_buffer(socket: &Socket) {
     let mut bytes = RECEIVE_BUFFER_BYTES;
     while let Err(error) = socket.set_recv_buffer_size(bytes) {
@@ -84,7 +85,7 @@ fn enlarge_receive_buffer(socket: &Socket) {
     }
 }
 
-/// The address as a socket bound to `local` must be given it: one that is bound to IPv6 reaches IPv4 in mapped form.
+/// Converts a destination for a socket bound to `local`. An IPv6 socket needs IPv4 destinations in mapped form.
 pub(crate) fn as_seen_by(local: SocketAddr, to: SocketAddr) -> SocketAddr {
     match (local, to.ip()) {
         (SocketAddr::V6(_), IpAddr::V4(ip)) => SocketAddr::new(ip.to_ipv6_mapped().into(), to.port()),
@@ -92,11 +93,11 @@ pub(crate) fn as_seen_by(local: SocketAddr, to: SocketAddr) -> SocketAddr {
     }
 }
 
-/// The address without the mapping.
+/// Converts an IPv4-mapped address to plain IPv4.
 pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     match addr.ip().to_canonical() {
         IpAddr::V4(ip) => SocketAddr::new(ip.into(), addr.port()),
-        // Kept whole: a link-local address means nothing without its scope.
+        // Keep the scope, without which a link-local address is meaningless.
         IpAddr::V6(_) => addr,
     }
 }

@@ -1,7 +1,7 @@
-//! Where a node keeps what it should find again after a restart.
+//! Storage for the state that a node persists across restarts.
 //!
-//! The crate `thane-storage` has one: a folder. An application that has a database of its own can use that instead. A node needs little of it: ordered
-//! rows of bytes, and that all changes of one call are there afterwards, or none.
+//! The `thane-storage` crate provides a directory-backed implementation. An application that already has a database can
+//! use that instead. A node needs only ordered rows of bytes, and atomic batches of changes.
 
 use bytes::Bytes;
 use thane_core::cells;
@@ -26,45 +26,47 @@ pub type Row = (Bytes, Bytes);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Changes {
-    /// The number of the layer. Each has rows of its own.
+    /// The number of the layer. Each layer has a separate set of rows.
     pub layer: u8,
-    /// In this order.
+    /// The changes, in the order in which to apply them.
     pub changes: Vec<Change>,
 }
 
 impl Changes {
-    /// Changes to the rows of this layer.
+    /// Creates a set of changes for this layer.
     pub fn new(layer: u8, changes: Vec<Change>) -> Self {
         Self { layer, changes }
     }
 }
 
-/// Ordered rows of bytes that outlive the process: [`Builder::storage`](crate::Builder::storage). Its methods may wait for a disk.
+/// Durable, ordered rows of bytes; see [`Builder::storage`](crate::Builder::storage). The methods may block on disk
+/// I/O.
 pub trait Storage: Send + 'static {
-    /// All rows of a layer, in the order of their keys, which is that of their bytes.
+    /// Returns all rows of a layer, sorted bytewise by key.
     ///
     /// # Errors
-    /// With the reason, for people. The node does not start then.
+    /// A human-readable reason. The node then fails to start.
     fn rows(&mut self, layer: u8) -> Result<Vec<Row>, String>;
 
-    /// Rows of a layer from this key on, in the same order: about so many bytes of them, or one longer row. None means that there are no more. A storage
-    /// that keeps a lot should have its own way: this one reads all rows each time.
+    /// Returns a layer's rows in the same order, starting at the key `from`: about `bytes` bytes of rows, or a single
+    /// larger row. An empty result means that there are no more. The default implementation reads all rows on every
+    /// call, so a large storage should override it.
     ///
     /// # Errors
-    /// As [`Storage::rows`].
+    /// See [`Storage::rows`].
     fn rows_from(&mut self, layer: u8, from: &[u8], bytes: usize) -> Result<Vec<Row>, String> {
         let rows = self.rows(layer)?.into_iter().skip_while(|(key, _): &Row| key[..] < *from);
         Ok(up_to(rows, bytes))
     }
 
-    /// Makes all these changes, or none, and brings them to the disk.
+    /// Applies all these changes atomically and syncs them to disk.
     ///
     /// # Errors
-    /// With the reason, for people. The node goes on, and tries again later.
+    /// A human-readable reason. The node keeps running and retries later.
     fn write(&mut self, changes: &[Changes]) -> Result<(), String>;
 }
 
-/// The first rows that have so many bytes together.
+/// Collects rows up to and including the first that takes their total size over `bytes`.
 pub fn up_to(rows: impl Iterator<Item = Row>, bytes: usize) -> Vec<Row> {
     let mut left: Option<usize> = Some(bytes);
     let is_in = |(key, value): &Row| {
@@ -75,23 +77,23 @@ pub fn up_to(rows: impl Iterator<Item = Row>, bytes: usize) -> Vec<Row> {
     rows.take_while(is_in).collect()
 }
 
-/// Bytes of rows that one command has.
+/// Approximate maximum size of the rows in one restore command.
 const COMMAND_BYTES: usize = 1 << 20;
 
-/// A core with all that an earlier life has kept, and what else the driver needs.
+/// A core with its persisted state restored, and the other parts that the driver needs.
 pub(crate) struct Begun {
     pub(crate) core: RecordedNode,
     pub(crate) view: View,
-    /// The same for the store that all cells share.
+    /// A view of the store that all cells share.
     pub(crate) shared: View,
     pub(crate) system: View,
     pub(crate) services: services::View,
-    /// Where the application has the records of its layers kept.
+    /// The application's store for the records of its layers.
     pub(crate) keep: Option<Keep>,
     pub(crate) storage: Option<Box<dyn Storage>>,
 }
 
-/// Makes the core, and tells its layers what an earlier life has kept, before it hears of anything else.
+/// Creates the core, and restores its layers' persisted state before any other input.
 pub(crate) fn begin(
     mut config: Config,
     seed: Seed,
@@ -185,7 +187,8 @@ fn begin_store(
     Ok(())
 }
 
-/// Records the fleet of a storage. A disk that is copied from test to production must not bring its shared keys along.
+/// Records which fleet a storage belongs to, so that a disk copied from test to production cannot bring its shared keys
+/// along.
 fn claim_for(storage: &mut dyn Storage, fleet: &str) -> Result<(), String> {
     const ROW: &str = "fleet v1";
     match storage.rows(cells::NUMBER)?.into_iter().find(|(key, _)| key == ROW) {
@@ -196,7 +199,7 @@ fn claim_for(storage: &mut dyn Storage, fleet: &str) -> Result<(), String> {
         )),
         None => {
             let row = Change::Put { key: ROW.into(), value: fleet.to_owned().into() };
-            // A member starts on a full disk too, and the store reports that. The next start tries again.
+            // A member must start even on a full disk, which the store reports. The next start retries this write.
             _ = storage.write(&[Changes::new(cells::NUMBER, vec![row])]);
             Ok(())
         }
@@ -213,7 +216,7 @@ fn tell(core: &mut RecordedNode, command: Input) -> Result<(), StartError> {
     }
 }
 
-/// Gives all rows of a layer, in pieces.
+/// Passes all rows of a layer to `take`, in batches.
 fn restore(
     storage: &mut dyn Storage,
     layer: u8,
@@ -230,7 +233,7 @@ fn restore(
     }
 }
 
-/// Gives records of Thane's own layers to the storage.
+/// Writes the records of Thane's own layers to the storage.
 pub(crate) fn write(storage: &mut dyn Storage, records: &[Record]) -> Result<(), String> {
     let read = |record: &Record| {
         let changes: Vec<Change> = changes(&record.bytes).map_err(|error| error.to_string())?;

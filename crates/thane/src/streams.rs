@@ -1,9 +1,9 @@
-//! TCP streams: one task each, with bounded queues both ways.
+//! TCP streams: one task each, with bounded queues in both directions.
 //!
-//! What a peer sends waits in the kernel, and so slows the peer, while the driver is busy: a task reads the next chunk
-//! only when the last one has found room in the queue that all streams share. What the core writes waits in the task's own
-//! short queue. A stream that the core has closed is forgotten here at once; its task writes what is left and then ends,
-//! within a limit.
+//! While the driver is busy, incoming data stays in the kernel and applies backpressure to the peer: a task reads the
+//! next chunk only after the previous one has entered the queue that all streams share. Outgoing data waits in a short
+//! per-task queue. When the core closes a stream, it is unregistered immediately, and its task flushes the remaining
+//! data within a time limit and exits.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,28 +18,28 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
-/// Bytes read at once.
+/// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Events of all streams that wait for the driver; with their chunks at most a mebibyte.
+/// Maximum number of events queued for the driver across all streams. Their chunks total at most 1 MiB.
 const EVENTS_MAX: usize = 64;
-/// Writes of one stream that wait for the peer. The core writes a request or a reply, in a few pieces.
+/// Maximum number of writes queued for one stream. The core writes a request or response in a few pieces.
 const WRITES_MAX: usize = 16;
-/// The most tasks, including those that still write after the core has closed the stream. The core itself has fewer
-/// open streams.
+/// Maximum number of tasks, including those still flushing after the core has closed their stream. The core's own limit
+/// on open streams is lower.
 const TASKS_MAX: usize = 1024;
-/// The time for which a closed stream waits for the peer to close too, so that no reset overtakes the last bytes.
+/// How long a closed stream waits for the peer to close too, so that a reset does not overtake the last bytes.
 const LINGER: Duration = Duration::from_secs(1);
-/// The most bytes that a peer may still send in that time.
+/// Maximum number of bytes that the peer may still send during that time.
 const LINGER_BYTES_MAX: usize = 64 * 1024;
 
-/// Something that happened on a stream.
+/// An event, and the stream on which it occurred.
 #[derive(Debug)]
 pub(crate) struct StreamEvent {
     pub(crate) stream: StreamId,
     pub(crate) what: What,
 }
 
-/// An event of a stream.
+/// The kind of a stream event.
 #[derive(Debug)]
 pub(crate) enum What {
     Connected,
@@ -48,20 +48,21 @@ pub(crate) enum What {
     Failed(StreamFailure),
 }
 
-/// A stream could not be written to, or not be begun: there are too many.
+/// Too many streams are open, or too many writes are queued.
 #[derive(Debug)]
 pub(crate) struct Overflow;
 
 /// The streams of a node.
 #[derive(Debug)]
 pub(crate) struct Streams {
-    /// Events, in order for each stream. Some may be of streams that are closed by now; see [`Streams::is_open`].
+    /// Events, in order for each stream. Some may belong to streams that have since been closed; see
+    /// [`Streams::is_open`].
     pub(crate) events: mpsc::Receiver<StreamEvent>,
-    /// The tasks, to be reaped as they end.
+    /// The tasks, which must be reaped as they exit.
     pub(crate) tasks: JoinSet<()>,
     sender: mpsc::Sender<StreamEvent>,
     open: BTreeMap<StreamId, Handle>,
-    /// How long what is left may take to write after the core has closed a stream.
+    /// Maximum time to flush the remaining data after the core has closed a stream.
     flush_max: Duration,
 }
 
@@ -102,7 +103,7 @@ impl Streams {
         })
     }
 
-    /// Whether there is room for another stream.
+    /// Whether another stream can be opened.
     pub(crate) fn has_room(&self) -> bool {
         self.tasks.len() < TASKS_MAX
     }
@@ -138,24 +139,24 @@ impl Streams {
         self.open.contains_key(&stream)
     }
 
-    /// Notes that a dialled stream is connected.
+    /// Marks a dialed stream as connected.
     pub(crate) fn connected(&mut self, stream: StreamId) {
         if let Some(handle) = self.open.get_mut(&stream) {
             handle.connected = true;
         }
     }
 
-    /// Writes after what was written before. Writing to a stream that has failed in the meantime does nothing.
+    /// Queues a write. Writing to a stream that has already failed does nothing.
     pub(crate) fn write(&mut self, stream: StreamId, bytes: Bytes) -> Result<(), Overflow> {
         let Some(handle) = self.open.get(&stream) else { return Ok(()) };
         match handle.writes.try_send(bytes) {
-            // A task that is gone has reported its failure, which is on its way to the core.
+            // A task that has exited has already reported its failure to the core.
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
             Err(mpsc::error::TrySendError::Full(_)) => Err(Overflow),
         }
     }
 
-    /// Forgets a stream; its task writes what is left, then closes it. One that never connected ends at once.
+    /// Unregisters a stream. Its task flushes the remaining data and closes it, or is aborted if it never connected.
     pub(crate) fn close(&mut self, stream: StreamId) {
         if let Some(handle) = self.open.remove(&stream)
             && !handle.connected
@@ -164,14 +165,14 @@ impl Streams {
         }
     }
 
-    /// Forgets a stream that has failed; nothing more is written.
+    /// Unregisters a failed stream without flushing it.
     pub(crate) fn abort(&mut self, stream: StreamId) {
         if let Some(handle) = self.open.remove(&stream) {
             handle.task.abort();
         }
     }
 
-    /// Ends all tasks and waits for their ends.
+    /// Aborts all tasks and waits for them to exit.
     pub(crate) async fn shutdown(&mut self) {
         self.open.clear();
         self.tasks.shutdown().await;
@@ -188,7 +189,7 @@ struct Ends {
 }
 
 impl Ends {
-    /// Sends an event to the driver; false if that is gone.
+    /// Sends an event to the driver. Returns false if the driver is gone.
     async fn tell(&self, what: What) -> bool {
         tell(&self.events, self.stream, what).await
     }
@@ -225,7 +226,7 @@ async fn tell(events: &mpsc::Sender<StreamEvent>, stream: StreamId, what: What) 
     events.send(StreamEvent { stream, what }).await.is_ok()
 }
 
-/// Moves bytes both ways. Ends well when everything is written and the core has closed the stream.
+/// Copies bytes in both directions. Succeeds once the core has closed the stream and everything is written.
 async fn pump(
     stream: StreamId,
     events: &mpsc::Sender<StreamEvent>,
@@ -266,8 +267,8 @@ async fn pump(
     }
 }
 
-/// Closes this side, and waits a little for the peer's. Closing at once with unread bytes would reset the connection,
-/// and the peer might miss the last bytes.
+/// Closes this side, and waits briefly for the peer to close. Closing immediately with unread bytes would reset the
+/// connection, and the peer might miss the last bytes.
 async fn linger(mut reader: OwnedReadHalf, mut writer: OwnedWriteHalf) {
     if writer.shutdown().await.is_err() {
         // The peer has closed first.
@@ -296,7 +297,7 @@ fn connect_failure(error: &io::Error) -> StreamFailure {
     }
 }
 
-/// The operating system's error in the words that Serf's users know from Go, where there are such.
+/// Formats an I/O error with Go's wording, for the cases that Serf users recognize.
 pub(crate) fn describe(error: &io::Error) -> String {
     let known = match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused",

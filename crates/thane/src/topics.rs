@@ -1,4 +1,4 @@
-//! Topics: pub/sub for all members, with an order, a history and signatures.
+//! Topics: cluster-wide pub/sub with ordering, history and signatures.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -16,7 +16,8 @@
 //! # }
 //! ```
 //!
-//! All members with [`Builder::topics`](crate::Builder::topics) take part. Others, such as Serf's, do not notice.
+//! All members that enable [`Builder::topics`](crate::Builder::topics) take part. Other members, such as Serf agents,
+//! are not affected.
 
 pub mod authority;
 mod history;
@@ -51,11 +52,11 @@ use crate::Error;
 use crate::driver::Told;
 use crate::node::{Inner, Node};
 
-/// Items and bytes that a subscription reads at one time.
+/// Maximum number of items and bytes that a subscription reads in one batch.
 const AT_ONCE: (u32, u32) = (1024, 1 << 20);
-/// The pause between two tries to publish while gossip is behind.
+/// The delay between attempts to publish while gossip is backlogged.
 const RETRY: Duration = Duration::from_millis(20);
-/// The pause before members are asked again for their verdicts on a new key.
+/// The delay between polls for other members' verdicts on a new key.
 const VERDICT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The error of [`Topic::try_publish`] for a topic with a total order.
@@ -63,25 +64,26 @@ fn is_ordered(node: &Node) -> CommandError {
     node.layer_error(Error::conflict("the authority orders messages to this topic, which takes a moment"))
 }
 
-/// The ids of published messages: the first one has this number, and the others follow.
+/// The IDs of published messages, which are numbered consecutively from `first`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Published {
-    /// The publisher: this member, in this process.
+    /// The publisher: the current run of this member.
     pub sender: Sender,
-    /// The sequence number of the first message, from 1 on.
+    /// The sequence number of the first message. Numbering starts at 1.
     pub first: u64,
-    /// The group of the authority, if the topic has a total order. Then `first` is the place in that order. Many messages may be split into
-    /// several batches, with messages of others between them.
+    /// The authority's group, if the topic is totally ordered. `first` is then the position in that order. A large set
+    /// of messages may be split into several batches, interleaved with other publishers' messages.
     pub group: Option<u32>,
 }
 
 impl Node {
-    /// Creates a topic on all members. [`Settings`] has all settings and their defaults. If the topic exists with the same settings, nothing
-    /// happens.
+    /// Creates a topic on all members. [`Settings`] documents the settings and their defaults. Does nothing if the
+    /// topic already exists with the same settings.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] with what is wrong, [`CommandError::NoLayer`] on a node without topics, [`CommandError::Stopped`].
+    /// [`CommandError::Layer`] with a description of the problem, [`CommandError::NoLayer`] on a node without topics,
+    /// or [`CommandError::Stopped`].
     pub async fn create_topic<K, V>(
         &self,
         name: &str,
@@ -98,7 +100,7 @@ impl Node {
     /// Deletes a topic and its messages, on all members.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), CommandError> {
         self.ask_topics(TopicCommand::Delete { name: name.to_owned() }).await.map(drop)
     }
@@ -106,7 +108,7 @@ impl Node {
     /// All topics, sorted by name.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn topics(&self) -> Result<Vec<Summary>, CommandError> {
         match self.ask_topics(TopicCommand::List).await? {
             TopicAnswer::Topics(topics) => Ok(topics),
@@ -114,10 +116,11 @@ impl Node {
         }
     }
 
-    /// The signing keys of members, and whether this one trusts them. Members announce their keys if there is a topic with `token=ed25519`.
+    /// Lists the members' signing keys, and whether this member trusts them. Members announce their keys if any topic
+    /// has `token=ed25519`.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn member_keys(&self) -> Result<Vec<MemberKey>, CommandError> {
         match self.ask_topics(TopicCommand::Keys).await? {
             TopicAnswer::Keys(keys) => Ok(keys),
@@ -125,10 +128,11 @@ impl Node {
         }
     }
 
-    /// Accepts messages with this key's signature from now on. Without a key, it is the newest one that is not trusted yet. Returns the key.
+    /// Accepts messages signed with this key from now on. If `key` is `None`, trusts the member's newest untrusted key.
+    /// Returns the key.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn trust_member_key(
         &self,
         member: &str,
@@ -137,18 +141,18 @@ impl Node {
         self.ask_for_key(TopicCommand::Trust { member: member.to_owned(), key }).await
     }
 
-    /// Drops messages with this key's signature from now on.
+    /// Drops messages signed with this key from now on.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn distrust_member_key(&self, member: &str, key: PublicKey) -> Result<(), CommandError> {
         self.ask_topics(TopicCommand::Distrust { member: member.to_owned(), key }).await.map(drop)
     }
 
-    /// Makes a new signing key for this member. The present one signs it, so others trust it. Returns the new key.
+    /// Generates and returns a new signing key for this member. The current key signs it, so other members trust it.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn renew_member_key(&self) -> Result<PublicKey, CommandError> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed)
@@ -156,13 +160,13 @@ impl Node {
         self.ask_for_key(TopicCommand::Key { seed, made: now(), renews: true }).await
     }
 
-    /// Members that do not trust this member's key. They drop what it publishes to topics with `token=ed25519`, until somebody has them
-    /// [trust it](Node::trust_member_key).
+    /// Lists the members that do not trust this member's key. They drop its messages to topics with `token=ed25519`
+    /// until they are told to [trust it](Node::trust_member_key).
     ///
-    /// The first call after a start waits up to a second for their answers.
+    /// The first call after startup waits up to a second for their responses.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn key_doubters(&self) -> Result<Vec<String>, CommandError> {
         let (members, _are_all) = self.ask_doubters(None).await?;
         Ok(members)
@@ -185,7 +189,7 @@ impl Node {
         }
     }
 
-    /// A handle of the topic with this name. It is not checked whether there is one.
+    /// Returns a handle to the topic with this name, without checking that it exists.
     pub fn topic(&self, name: &str) -> Topic {
         Topic { node: self.clone(), name: name.into() }
     }
@@ -204,12 +208,13 @@ pub(crate) fn now() -> u64 {
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// An error for an answer that does not fit the command. It is a bug of ours, which must not take the application with it.
+/// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
+/// application.
 fn unexpected(answer: &TopicAnswer) -> CommandError {
     CommandError::Layer(format!("topics answered {answer:?}: a bug in thane, please report it"))
 }
 
-/// A handle of a topic. Cloning it is cheap.
+/// A handle to a topic. Clones are cheap.
 #[derive(Debug, Clone)]
 pub struct Topic {
     node: Node,
@@ -222,21 +227,22 @@ impl Topic {
         &self.name
     }
 
-    /// Publishes a message. Waits for up to 10 s while gossip is behind.
+    /// Publishes a message. Waits up to 10 s while gossip is backlogged.
     ///
     /// If the future is dropped, the message may or may not be published.
     ///
     /// # Errors
-    /// [`CommandError::NotYet`] if gossip stays behind, [`CommandError::Layer`] with what is wrong: there is no such topic, or the message is
-    /// too long. Nothing is published then.
+    /// [`CommandError::NotYet`] if gossip stays backlogged, or [`CommandError::Layer`] if the topic does not exist or
+    /// the message is too long. Nothing is published in these cases.
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<Published, CommandError> {
         self.publish_all([payload.into()]).await
     }
 
-    /// Publishes several messages, in this order. They travel as a batch, which costs far less than one after the other.
+    /// Publishes several messages in order. They are sent as a batch, which is far cheaper than publishing them one by
+    /// one.
     ///
     /// # Errors
-    /// As [`Topic::publish`].
+    /// See [`Topic::publish`].
     pub async fn publish_all(
         &self,
         payloads: impl IntoIterator<Item = Bytes>,
@@ -244,10 +250,11 @@ impl Topic {
         self.publish_with_key(None, payloads).await
     }
 
-    /// As [`Topic::publish_all`]. In a topic with `shard=key`, messages of one key have one order.
+    /// Like [`Topic::publish_all`], but with a key. In a topic with `shard=key`, messages with the same key are totally
+    /// ordered.
     ///
     /// # Errors
-    /// As [`Topic::publish`].
+    /// See [`Topic::publish`].
     pub async fn publish_with_key(
         &self,
         key: Option<Bytes>,
@@ -273,10 +280,10 @@ impl Topic {
         })
     }
 
-    /// As [`Topic::publish_all`], but without waiting. It does not work for a topic with a total order.
+    /// Like [`Topic::publish_all`], but does not wait. Fails for a totally ordered topic.
     ///
     /// # Errors
-    /// As [`Topic::publish`].
+    /// See [`Topic::publish`].
     pub async fn try_publish(&self, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
         self.send(self.publish_command(payloads)).await?.ok_or_else(|| is_ordered(&self.node))
     }
@@ -292,7 +299,7 @@ impl Topic {
             .ok_or_else(|| is_ordered(&self.node))
     }
 
-    /// `None`: nothing was published, since the authority has to order the messages first.
+    /// Returns `None` if nothing was published because the authority has to order the messages first.
     async fn send(&self, publish: TopicCommand) -> Result<Option<Published>, CommandError> {
         match self.node.ask_topics(publish).await? {
             TopicAnswer::Published { sender, first } => Ok(Some(Published { sender, first, group: None })),
@@ -302,19 +309,20 @@ impl Topic {
         }
     }
 
-    /// Members that drop what this one publishes here, and whether these are all others. See [`Node::key_doubters`].
+    /// Lists the members that drop this member's messages to this topic, and whether that is every other member. See
+    /// [`Node::key_doubters`].
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn doubters(&self) -> Result<(Vec<String>, bool), CommandError> {
         self.node.ask_doubters(Some(&self.name)).await
     }
 
-    /// Translates a cursor of any member into one of this member, and says why it is not exactly the same place. [`StartAt::Cursor`] does the
-    /// same without saying so.
+    /// Translates a cursor from any member into a cursor on this member. If the position is not exactly the same, also
+    /// returns the reason. [`StartAt::Cursor`] does the same translation silently.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn locate(&self, cursor: Cursor) -> Result<(Cursor, Option<Moved>), CommandError> {
         match self.node.ask_topics(TopicCommand::Locate { topic: self.name.to_string(), cursor }).await? {
             TopicAnswer::Located { cursor, moved } => Ok((cursor, moved)),
@@ -322,8 +330,8 @@ impl Topic {
         }
     }
 
-    /// Subscribes from there on. Messages wait for a slow subscriber as long as the topic keeps them. After that it gets a
-    /// [gap](Delivery::Gap).
+    /// Subscribes, starting at `from`. A slow subscriber can still read messages for as long as the topic retains them.
+    /// After that, it gets a [gap](Delivery::Gap).
     pub fn subscribe(&self, from: StartAt) -> Messages {
         Messages {
             node: Arc::downgrade(&self.node.inner),
@@ -336,11 +344,11 @@ impl Topic {
         }
     }
 
-    /// Resumes a subscription of any member, with exactly the messages that were not read there. Also says why some may come again, if they
-    /// may.
+    /// Resumes a subscription from any member, delivering exactly the messages that were not read there. If some
+    /// messages may be redelivered, also returns the reason.
     ///
     /// # Errors
-    /// As [`Messages::next`].
+    /// See [`Messages::next`].
     pub async fn resume(&self, from: PortableCursor) -> Result<(Messages, Option<Moved>), CommandError> {
         let mut messages = self.subscribe(StartAt::Cursor(from.cursor));
         let moved = messages.read_unread(from).await?;
@@ -348,35 +356,36 @@ impl Topic {
     }
 }
 
-/// A subscription. It does not keep the node alive.
+/// A subscription. It does not keep the node running.
 #[derive(Debug)]
 pub struct Messages {
     node: Weak<Inner>,
     news: watch::Receiver<()>,
     topic: Arc<str>,
     from: StartAt,
-    /// Items that were read ahead, each with the cursor behind it.
+    /// Items that were read ahead, each with the cursor that follows it.
     read: VecDeque<(Delivery, Cursor)>,
-    /// The cursor behind the last item that was returned.
+    /// The cursor after the last item that was returned.
     cursor: Cursor,
-    /// The version vector there, once somebody has asked for it.
+    /// The version vector at that cursor, once it has been requested.
     seen: Option<VersionVector>,
 }
 
 impl Messages {
     /// Waits for the next message or gap.
     ///
-    /// Cancel-safe: a future that is dropped has consumed nothing.
+    /// Cancel-safe: dropping the future consumes no message.
     ///
     /// # Errors
-    /// [`CommandError::Stopped`] if the node has stopped, [`CommandError::Layer`] if there is no such topic, or none any more.
+    /// [`CommandError::Stopped`] if the node has stopped, or [`CommandError::Layer`] if the topic does not exist or was
+    /// deleted.
     pub async fn next(&mut self) -> Result<Delivery, CommandError> {
         loop {
             if let Some((item, cursor)) = self.read.pop_front() {
                 self.has_read(&item, cursor);
                 return Ok(item);
             }
-            // Before reading, so that no message comes unnoticed in between.
+            // Mark the notification as seen before reading, so that a message that arrives in between is not missed.
             self.news.borrow_and_update();
             if !self.read_on().await? {
                 self.news.changed().await.map_err(|_stopped| CommandError::Stopped)?;
@@ -384,10 +393,11 @@ impl Messages {
         }
     }
 
-    /// Waits for messages or gaps, and returns up to `most` that are there, each with the cursor behind it. Cancel-safe.
+    /// Waits for messages or gaps, and returns up to `most` of those available, each with the cursor that follows it.
+    /// Cancel-safe.
     ///
     /// # Errors
-    /// As [`Messages::next`].
+    /// See [`Messages::next`].
     pub async fn next_some(&mut self, most: usize) -> Result<Vec<(Delivery, Cursor)>, CommandError> {
         let first = self.next().await?;
         let mut items = vec![(first, self.cursor)];
@@ -405,11 +415,12 @@ impl Messages {
         PortableCursor { cursor: self.cursor, read: self.seen } = place;
     }
 
-    /// The cursor behind the last item, or at the beginning. Store it in one transaction with the effect of the messages, and go on there
-    /// with [`StartAt::Cursor`]: then each message is handled once.
+    /// The cursor after the last item returned, or the starting position if there was none. To handle each message
+    /// exactly once, store the cursor in the same transaction as the messages' effects, and resume from it with
+    /// [`StartAt::Cursor`].
     ///
     /// # Errors
-    /// As [`Messages::next`], if nothing was read yet.
+    /// Only if nothing has been read yet; see [`Messages::next`].
     pub async fn cursor(&mut self) -> Result<Cursor, CommandError> {
         if self.cursor == Cursor::default() {
             self.read_on().await?;
@@ -417,10 +428,11 @@ impl Messages {
         Ok(self.cursor)
     }
 
-    /// As [`Messages::cursor`], with a version vector: [`Topic::resume`] finds the place exactly at every member.
+    /// Like [`Messages::cursor`], but includes a version vector, with which [`Topic::resume`] finds the exact position
+    /// on any member.
     ///
     /// # Errors
-    /// As [`Messages::next`].
+    /// See [`Messages::next`].
     pub async fn portable_cursor(&mut self) -> Result<PortableCursor, CommandError> {
         let cursor = self.cursor().await?;
         if self.seen.is_none() {
@@ -429,7 +441,7 @@ impl Messages {
         Ok(PortableCursor { cursor, read: self.seen.clone() })
     }
 
-    /// Reads ahead. False if there is nothing new.
+    /// Reads ahead. Returns false if there is nothing new.
     async fn read_on(&mut self) -> Result<bool, CommandError> {
         if !self.read.is_empty() {
             return Ok(true);
@@ -453,14 +465,15 @@ impl Messages {
         let behind = (0..items.len() as u64).rev();
         for (item, behind) in items.into_iter().zip(behind) {
             if let Delivery::Message { time: written, .. } = &item {
-                // The clock of the publisher may be ahead.
+                // The publisher's clock may be ahead.
                 time = time.max((*written).min(next.time));
             }
             self.read.push_back((item, Cursor { position: next.position - behind, time, ..next }));
         }
         Ok(!self.read.is_empty())
     }
-    /// Reads ahead, without what the version vector has. Says why some of it may come again.
+    /// Reads ahead, skipping the messages that the version vector covers. If some may be redelivered, returns the
+    /// reason.
     async fn read_unread(&mut self, mut from: PortableCursor) -> Result<Option<Moved>, CommandError> {
         let mut first = None;
         loop {
@@ -474,7 +487,7 @@ impl Messages {
                 self.read = items.into();
                 return Ok(moved);
             }
-            // All of it was read at another member.
+            // This whole batch was already read on another member.
             from = PortableCursor { cursor: next, read: start.read };
         }
     }

@@ -86,7 +86,7 @@ async fn addresses_to_listen_on_take_serfs_forms() {
             "{text:?}: {found:?}"
         );
     }
-    // What is announced has a port: the one that is listened on.
+    // Advertising port 0 means the bound port.
     let announced = resolve_listen("advertise", "127.0.0.1:0", 7950).await.unwrap();
     assert_eq!(announced.to_string(), "127.0.0.1:7950");
     for text in ["127.070.0.1", "127.1:7946", "2130706433"] {

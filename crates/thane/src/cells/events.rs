@@ -1,4 +1,4 @@
-//! User events to other cells.
+//! Sends user events to other cells.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use thane_wire::wire::{self, wire};
 use super::{Answers, Cells, PATIENCE, decode, service};
 use crate::node::{Coalesce, Node};
 
-/// Long enough for a cell that has lost all its contacts to name new ones.
+/// Long enough for a cell that has lost all its contacts to choose new ones.
 const RETRY_FOR: Duration = Duration::from_secs(30);
 
 struct UserEvent {
@@ -21,9 +21,11 @@ struct UserEvent {
 wire! { struct UserEvent { name, payload, coalesce } }
 
 impl Cells {
-    /// Sends a user event in each of these cells, at most once. It is an ordinary one there, so Serf's members receive it too.
+    /// Sends a user event to each of these cells, at most once. It becomes an ordinary user event there, so Serf
+    /// members receive it too.
     ///
-    /// A cell whose contacts do not answer is tried for 30 seconds, unless it is [silent](super::Listing::is_silent).
+    /// A cell whose contacts do not respond is retried for 30 seconds, unless it is
+    /// [silent](super::Listing::is_silent).
     pub fn user_event(
         &self,
         cells: impl IntoIterator<Item = impl Into<String>>,

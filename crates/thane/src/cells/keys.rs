@@ -1,4 +1,5 @@
-//! Key management over all cells. They seal their streams with the clusters' keys, so they must change them together.
+//! Fleet-wide key management. Streams between cells are encrypted with the gossip keys, so all cells must rotate keys
+//! together.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,8 @@ wire! {
 }
 
 impl Report {
-    /// Why this cell forbids a change, judged by its list of keys.
+    /// Checks a command against this cell's key list. If it is unsafe, returns the number of affected members and the
+    /// reason.
     fn objection(&self, command: &KeyCommand) -> Option<(u32, String)> {
         let holders =
             |counts: &BTreeMap<String, u32>, key: &Key| counts.get(&key.to_base64()).copied().unwrap_or(0);
@@ -62,13 +64,13 @@ impl Report {
 }
 
 impl Cells {
-    /// As [`Node::keys`], in all cells. No cell uses or removes a key unless all can.
+    /// Like [`Node::keys`], but for all cells. No cell switches to or removes a key unless every cell can.
     ///
-    /// Messages of the report are by `CELL/MEMBER`, or by `CELL`. [Silent](super::Listing::is_silent) cells that do not answer
-    /// are left out, as failed members are.
+    /// The report's messages are keyed by `CELL/MEMBER` or `CELL`. Like failed members,
+    /// [silent](super::Listing::is_silent) cells that do not respond are omitted.
     ///
     /// # Errors
-    /// As [`Cells::all`]. Nothing was changed then.
+    /// See [`Cells::all`]. On error, nothing has changed.
     pub async fn keys(&self, command: &KeyCommand) -> Result<KeyReport, FleetError> {
         let cells = self.all().await?;
         if matches!(command, KeyCommand::Use(_) | KeyCommand::Remove(_)) {
@@ -80,7 +82,7 @@ impl Cells {
         Ok(self.key_round(&cells, command, &KeyCommand::List).await)
     }
 
-    /// Runs a command in each cell. Objections to the `planned` one count as errors.
+    /// Runs a command in each cell. Objections to the `planned` command count as errors.
     async fn key_round(&self, cells: &[String], command: &KeyCommand, planned: &KeyCommand) -> KeyReport {
         let mut answers = self.for_each(cells, |cells, cell| {
             let request = match command {

@@ -1,4 +1,4 @@
-//! The member lists of other cells, filtered there and sent in pages.
+//! Fetches member lists from other cells, which filter and paginate them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use super::{Answers, CallError, Cells, decode, service};
 use crate::member_filter::MemberFilter;
 use crate::node::Node;
 
-/// With the longest names and tags, so many members stay below the limit of an answer.
+/// Maximum number of members per page. Keeps a response within its size limit, even with the longest names and tags.
 const PAGE_MAX: usize = 1024;
-/// More pages than any cluster fills.
+/// Maximum number of pages. No cluster is large enough to reach it.
 const PAGES_MAX: usize = 1024;
-/// The index is the number on the wire.
+/// The index into this array is the wire value.
 const STATUSES: [(Status, State); 4] = [
     (Status::Alive, State::Alive),
     (Status::Leaving, State::Alive),
@@ -85,9 +85,10 @@ impl Record {
 }
 
 impl Cells {
-    /// The members of each of these cells that pass the filter, ordered by name.
+    /// Fetches the members of each of these cells that match the filter, ordered by name.
     ///
-    /// Suspicions stay in their cell: `state` follows from `status`, and `state_since` is the time of the answer.
+    /// Suspicions are not shared between cells: `state` is derived from `status`, and `state_since` is the time of the
+    /// response.
     pub fn members(
         &self,
         cells: impl IntoIterator<Item = impl Into<String>>,
@@ -112,7 +113,7 @@ impl Cells {
 
 pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, String> {
     let (request, members) = (decode(request)?, node.members().await);
-    // Patterns of another cell must not hold up the thread that probes.
+    // A slow pattern from another cell must not block the thread that sends probes.
     let page =
         tokio::task::spawn_blocking(move || page(members, &request).map(|it| wire::encode(&it).into()));
     page.await.map_err(|error| error.to_string())?

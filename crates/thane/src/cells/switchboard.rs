@@ -1,4 +1,4 @@
-//! Routes the answers of other cells to their callers, and their requests to services.
+//! Routes responses from other cells to their callers, and requests from other cells to services.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +17,7 @@ use crate::node::{Inner, Node};
 
 type Execute =
     Arc<dyn Fn(Bytes) -> Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send>> + Send + Sync>;
-/// An answer with the time that it took.
+/// A response and its round-trip time.
 type Timed = Result<(Bytes, Duration), CallError>;
 
 /// The core bounds the number of calls in both directions.
@@ -29,7 +29,7 @@ struct State {
     last_id: u64,
     waiting: BTreeMap<u64, oneshot::Sender<Timed>>,
     services: BTreeMap<u8, (Handle, Execute)>,
-    /// By the stream of the request.
+    /// Keyed by the request's stream.
     executing: BTreeMap<u64, AbortHandle>,
 }
 
@@ -49,7 +49,7 @@ impl fmt::Debug for Serving {
 
 impl Drop for Serving {
     fn drop(&mut self) {
-        // A successor with the same number stays.
+        // Keep any handler that has since replaced this one.
         self.switchboard.state().services.retain(|_, (_, it)| !Arc::ptr_eq(it, &self.execute));
     }
 }
@@ -64,7 +64,7 @@ impl Switchboard {
         Serving { switchboard: Arc::clone(self), service, execute }
     }
 
-    /// Handles a message of the layer.
+    /// Handles a message from the layer.
     pub(crate) fn told(&self, what: &Bytes, node: &Weak<Inner>) {
         let mut state = self.state();
         match (Told::decode(what), node.upgrade()) {
@@ -91,7 +91,7 @@ impl Switchboard {
         }
     }
 
-    /// The node has stopped.
+    /// Closes pending calls and aborts running requests when the node stops.
     pub(crate) fn end(&self) {
         let ended = std::mem::take(&mut *self.state());
         ended.executing.values().for_each(AbortHandle::abort);

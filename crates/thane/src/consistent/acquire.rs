@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::contender::{Action, Contender, Purpose};
 use super::{Changes, ConsistentError, ConsistentKv, Scope};
 
-/// The pause after a request that the voters did not decide.
+/// The delay before retrying a request that the voters did not decide.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
 /// How long a session keeps its place after its wait has timed out, so that a client can wait in several requests.
 const LINGER: Duration = Duration::from_secs(2);
@@ -19,9 +19,9 @@ const LINGER: Duration = Duration::from_secs(2);
 impl ConsistentKv {
     /// Acquires the lock with this key for an existing session, which the caller must renew. Most applications use [`Lock`](super::Lock) instead.
     ///
-    /// Sessions get the lock in the order in which they asked for it. A free lock without waiters takes one round trip, and the holder may repeat the
-    /// call. The call waits for at most `wait`, also through outages of the voters. If the lock is free then but it is another waiter's turn, the call
-    /// takes up to 3 s longer.
+    /// Sessions get the lock in the order in which they requested it. Acquiring a free lock without waiters takes one
+    /// round trip, and the holder may repeat the call. The call waits for up to `wait`, even while the voters are
+    /// unavailable. If the lock is free at that point but it is another waiter's turn, the call takes up to 3 s longer.
     ///
     /// After a timeout, the session keeps its place if it calls again within 2 s. Dropping the future gives up the place immediately.
     ///
@@ -167,7 +167,7 @@ impl Drop for Attempt<'_> {
             // An entry that has changed belongs to a later request of the same session. A write that is still in flight is ordered before this deletion.
             let is_in_flight = joined.is_none() && delay.is_zero();
             if is_in_flight || joined.is_some() && kv.get(&key).map(|entry| entry.modified) == joined {
-                // If this fails, the entry ends with its session, or the next waiter removes it.
+                // If this fails, the entry expires with its session, or the next waiter removes it.
                 _ = kv.transact(vec![Step::Delete { key, expects: joined }]).await;
             }
         });

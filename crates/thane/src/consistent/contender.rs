@@ -1,4 +1,5 @@
-//! The decisions of one session that wants a lock. This is a state machine without IO; `acquire.rs` drives it.
+//! Decision logic for one session that is trying to acquire a lock. This is a state machine without I/O; `acquire.rs`
+//! drives it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ const STALL: Duration = Duration::from_millis(500);
 const TURN: Duration = Duration::from_millis(1500);
 /// Added to these delays for each waiter ahead, so that the whole queue does not act at once.
 const STAGGER: Duration = Duration::from_millis(50);
-/// Maximum time past its deadline that a contender waits for a free lock that is another waiter's turn.
+/// Maximum time that a contender waits past its deadline when the lock is free but it is another waiter's turn.
 pub(super) const OVERTIME: Duration = Duration::from_secs(3);
 
 /// What the driver must do next.
@@ -38,7 +39,7 @@ pub(super) enum Action {
 pub(super) enum Purpose {
     Acquire,
     Join,
-    /// Gives back a lock that was taken ahead of waiters that the replica did not show yet.
+    /// Releases a lock that was taken ahead of waiters that the replica did not show yet.
     Yield,
     /// Removes a first waiter that does not take the free lock.
     Evict,
@@ -177,7 +178,7 @@ impl Contender {
     fn acquire(&self, store: &ConsistentStore) -> Action {
         let own = store.get(&self.entry).map(|entry| Arc::clone(&entry.key));
         let obsolete = own.into_iter().chain(queue::orphans(store, &self.lock)).take(STEPS_MAX - 1);
-        // Deletions come first, because they make room if the keys are full.
+        // Deletions come first, because they free up space if the store is full.
         let mut steps: Vec<Step> = obsolete.map(|key| Step::Delete { key, expects: None }).collect();
         let (key, value) = (Arc::clone(&self.lock), self.value.clone());
         steps.push(Step::Acquire { key, value, flags: 0, session: self.session });
@@ -197,7 +198,7 @@ impl Contender {
         Action::Acquired(holder)
     }
 
-    /// Whether an entry can be written. If not, the contender waits behind everyone who has one.
+    /// Whether there is space for a queue entry. If not, the contender waits behind all contenders that have one.
     fn has_room(&self, store: &ConsistentStore) -> bool {
         self.entry.len() <= KEY_BYTES_MAX && store.bytes() + self.entry.len() + PAIR_COST <= BYTES_MAX
     }

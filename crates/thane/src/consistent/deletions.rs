@@ -9,12 +9,13 @@ const KEYS_MAX: usize = 4096;
 /// Maximum number of top-level directories with a separate record of older deletions.
 const DIRECTORIES_MAX: usize = 256;
 
-/// The revisions of deletions. Forgetting one only ever raises the result for some keys, which costs a watcher a needless response.
+/// The revisions of deletions. Forgetting a deletion can only raise the revision reported for some keys, which at worst
+/// wakes a watcher needlessly.
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
     keys: BTreeMap<Arc<str>, u64>,
     oldest_first: VecDeque<(Arc<str>, u64)>,
-    /// The last forgotten deletion in each top-level directory. Busy locks would otherwise disturb every watcher.
+    /// The last forgotten deletion in each top-level directory. Without this, busy locks would wake every watcher.
     directories: BTreeMap<Box<str>, u64>,
     /// The last forgotten deletion anywhere else.
     elsewhere: u64,
@@ -39,7 +40,7 @@ impl Deletions {
         }
         let Some((key, revision)) = self.oldest_first.pop_front() else { return };
         if self.keys.get(&key) != Some(&revision) {
-            // The key was deleted again since.
+            // The key has been deleted again since.
             return;
         }
         self.keys.remove(&key);

@@ -9,15 +9,15 @@ use super::lock::acquire;
 use super::{Changes, ConsistentError, ConsistentKv, Lock, LockOptions, Scope};
 use crate::node::Node;
 
-/// The prefix of the keys of elections.
+/// The prefix of election keys.
 const FOLDER: &str = "elections";
 
 /// The leader of an [`Election`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// The value that it has [campaigned](Election::campaign) with, such as its address.
+    /// The value that the leader [campaigned](Election::campaign) with, such as its address.
     pub value: Bytes,
-    /// Its fencing number. Each later leader has a higher one.
+    /// The leader's fencing token. Each subsequent leader has a higher token.
     pub fence: u64,
 }
 
@@ -45,39 +45,40 @@ pub struct Election {
 }
 
 impl Election {
-    /// The election of this name.
+    /// Opens the election with this name.
     ///
     /// # Errors
-    /// As [`Node::consistent_kv`].
+    /// See [`Node::consistent_kv`].
     pub async fn new(node: &Node, name: &str) -> Result<Self, ConsistentError> {
         let (kv, key) = (node.consistent_kv().await?, key(FOLDER, name));
         let changes = kv.changes(Scope::Key(key.to_string()));
         Ok(Self { kv, key, changes })
     }
 
-    /// Waits until this process leads. It leads as long as the result is not dropped or [lost](Lock::lost).
+    /// Waits until this process becomes the leader. It remains the leader until the returned lock is dropped or
+    /// [lost](Lock::lost).
     ///
     /// # Errors
-    /// As [`Lock::acquire`].
+    /// See [`Lock::acquire`].
     pub async fn campaign(&self, value: impl Into<Bytes>) -> Result<Lock, ConsistentError> {
         self.campaign_with(LockOptions::default().value(value)).await
     }
 
-    /// As [`Election::campaign`], with other settings.
+    /// Like [`Election::campaign`], but with custom options.
     ///
     /// # Errors
-    /// As [`Lock::acquire_with`].
+    /// See [`Lock::acquire_with`].
     pub async fn campaign_with(&self, options: LockOptions) -> Result<Lock, ConsistentError> {
         acquire(&self.kv, &self.key, &self.key, options).await
     }
 
-    /// The leader, as this member knows it.
+    /// The current leader, according to this member's replica.
     pub fn leader(&self) -> Option<Leader> {
         let pair = self.kv.get(&self.key)?;
         Some(Leader { value: pair.value, fence: pair.holder?.fence })
     }
 
-    /// Waits for the next change of the leader, and returns the new one. `None`: nobody leads at the moment. Cancel-safe.
+    /// Waits for the leader to change, and returns the new leader, or `None` if there currently is none. Cancel-safe.
     pub async fn next_leader(&mut self) -> Option<Leader> {
         self.changes.next().await;
         self.leader()

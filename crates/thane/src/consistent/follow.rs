@@ -12,11 +12,12 @@ use crate::calls::CallError;
 use crate::node::{Inner, Node};
 use crate::topics::authority::service;
 
-/// Longer than any timeout of the view, which cancels its calls itself.
+/// Longer than any of the view's timeouts, because the view cancels its own calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a request waits for a replica before it reports that the voters are too old. An upgrade that has just finished shows by then.
+/// How long a request waits for a replica before it reports that the voters are too old. This is enough to notice an
+/// upgrade that has just finished.
 const UPGRADE_NOTICED: Duration = Duration::from_secs(2);
-/// How often it checks for that problem afterward.
+/// How often the request checks for that problem afterward.
 const PROBLEM_CHECK: Duration = Duration::from_millis(100);
 
 /// The consistent keys of one node.
@@ -38,7 +39,7 @@ impl Replicas {
 }
 
 impl Node {
-    /// Makes applications of this node read the given replica instead of the node's own, until it is called with `None`.
+    /// Makes this node's applications read the given replica instead of the node's own. Pass `None` to switch back.
     #[deprecated(
         note = "every node keeps its own replica, and watchers of that one survive a voter's restart"
     )]
@@ -46,7 +47,7 @@ impl Node {
         *self.inner.replicas.provided.write().unwrap_or_else(PoisonError::into_inner) = replica;
     }
 
-    /// Starts to keep a replica of the consistent keys, so that the first request does not have to wait for it.
+    /// Starts replicating the consistent keys, so that the first request does not have to wait for them to load.
     pub fn load_consistent_keys(&self) {
         self.view();
     }
@@ -56,7 +57,8 @@ impl Node {
         self.inner.replicas.view.get().map(View::freshness)
     }
 
-    /// Returns the name of the leading voter. `None`: no leader is known to have a quorum, or this node has no replica.
+    /// Returns the name of the leading voter, or `None` if no leader is known to have a quorum or this node has no
+    /// replica.
     pub fn consistent_leader(&self) -> Option<String> {
         self.inner.replicas.view.get()?.leader()
     }
@@ -97,7 +99,7 @@ impl Node {
         Err(self.view_error(problem.with_message(message)))
     }
 
-    /// Converts a problem of the view. A read changes nothing, so it is never in doubt.
+    /// Converts an error from the view. A read changes nothing, so it is never in doubt.
     pub(super) fn view_error(&self, problem: Error) -> ConsistentError {
         if self.view().is_stopped() {
             return CommandError::Stopped.into();

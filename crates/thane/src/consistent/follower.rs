@@ -1,7 +1,8 @@
 //! The state machine that keeps a member's replica current: it chooses a voter, follows it, and judges freshness.
 //!
-//! It owns no socket and no clock. [`View`](super::View) drives it, in an agent and in the Raft simulation alike. A voter's own applications
-//! are no exception: they follow the local voter first, and another one while that is catching up or has been removed.
+//! It owns no socket or clock. [`View`](super::View) drives it, both in an agent and in the Raft simulation.
+//! Applications on a voter use it too: they prefer the local voter, and follow another while the local one is catching
+//! up or after it has been removed.
 //!
 //! Two requests can be in flight, both to the same voter:
 //!
@@ -30,24 +31,27 @@ use crate::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question};
 const POLL_WAIT: Duration = Duration::from_millis(1500);
 /// How late a poll may be before a confirmation checks the voter.
 const POLL_GRACE: Duration = Duration::from_millis(300);
-/// How late a poll may be although the voter is healthy. It doubles with each timeout, so that a slow link still makes progress.
+/// How late a poll may be even if the voter is healthy. It doubles with each timeout, so that a slow link still makes
+/// progress.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_DOUBLINGS_MAX: u32 = 3;
 /// The timeout for one part of a snapshot.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout of a confirmation: at first, and after every voter has failed.
+/// The confirmation timeouts: initially, and after every voter has failed.
 const CONFIRM_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
-/// The age at which the follower asks for a confirmation, because polls have brought none.
+/// The replica age at which the follower requests a confirmation, because polls have not provided one.
 const CONFIRM_AFTER: Duration = Duration::from_millis(2500);
-/// The age at which the replica is stale. An election or a switch to another voter takes less.
+/// The age at which the replica becomes stale. An election or a switch to another voter takes less time.
 pub(super) const STALE_AFTER: Duration = Duration::from_secs(5);
-/// Maximum time that a read waits once the replica is stale and every voter has failed. A round of silent voters takes longer, and
-/// `consul lock` retries three times before it stops its job, all of which has to fit into the lock delay.
+/// Maximum time that a read waits once the replica is stale and every voter has failed. Trying each unresponsive voter
+/// would take too long: `consul lock` retries three times before it stops its job, and all of that must fit within the
+/// lock delay.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause after every voter has failed. It doubles with each round: up to twice while reads are waiting, and otherwise four times.
+/// The backoff after every voter has failed. It doubles with each round, up to two times while reads are waiting and
+/// four times otherwise.
 const PAUSE: Duration = Duration::from_millis(30);
 const PAUSE_DOUBLINGS_MAX: [u32; 2] = [2, 4];
-/// How often the list of voters is read while nothing fails.
+/// How often the list of voters is refreshed when there are no failures.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One of the two concurrent requests.
@@ -55,7 +59,7 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 pub enum Lane {
     /// Commands and snapshots, which can be large.
     Poll,
-    /// Confirmations, which must not wait behind them.
+    /// Confirmations, which must not queue behind polls.
     Confirm,
 }
 
@@ -68,11 +72,11 @@ pub(super) enum Action {
     FetchVoters,
     /// Rejoin these voters. After a restart they may not know this member, and gossip would take half a minute to retry.
     Reconnect(Vec<String>),
-    /// Wait for a response, a new request, or this time.
+    /// Wait for a response or a new request, until this time.
     Wait(Instant),
 }
 
-/// The state of linearizable reads. A read holds a ticket, and ends when one of these numbers reaches it.
+/// The progress of linearizable reads. Each read holds a ticket, and completes when one of these numbers reaches it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Tickets {
     pub(super) confirmed: u64,
@@ -81,7 +85,7 @@ pub(super) struct Tickets {
 
 #[derive(Debug, Clone, Copy)]
 struct Poll {
-    /// When the voter should respond at the latest.
+    /// The deadline for the voter's response.
     due: Instant,
     is_probed: bool,
 }
@@ -100,7 +104,7 @@ struct Failures {
     /// The first confirmation of this round. Reads up to this ticket have been tried at every voter when the round ends.
     first_ticket: Option<u64>,
     has_unreachable: bool,
-    /// Whether a voter has responded in this round. Its reason says more than another voter's silence.
+    /// Whether a voter has responded in this round. Its error is more informative than another voter's timeout.
     has_response: bool,
 }
 
@@ -122,17 +126,18 @@ pub(super) struct Follower {
     poll: Option<Poll>,
     poll_timeouts: u32,
     download: Option<Download>,
-    /// Whether the source has reported that the replica is from a lost history. Confirmations mean nothing until a snapshot replaces it.
+    /// Whether the source has reported that the replica belongs to a lost history. Confirmations are meaningless until
+    /// a snapshot replaces it.
     is_diverged: bool,
     /// The highest revision that is known to be committed. A poll is due immediately while the replica is behind it.
     wanted_revision: u64,
     highest_revision: u64,
-    /// Since when the replica has been behind `wanted_revision` without any progress.
+    /// The time since which the replica has been behind `wanted_revision` without making progress.
     stuck_since: Option<Instant>,
     abandoned_revision: u64,
 
     confirming: Option<Confirmation>,
-    /// A confirmation that has been answered, and the revision that the replica has yet to reach.
+    /// A confirmation that has succeeded, and the revision that the replica has yet to reach.
     confirmed: Option<(Confirmation, u64)>,
     /// The ticket of the last confirmation that was sent, and the highest ticket that a read holds.
     issued: u64,
@@ -190,7 +195,7 @@ impl Follower {
         self.current_as_of.map(|as_of| now.saturating_duration_since(as_of))
     }
 
-    /// The leader, unless it is in doubt: the replica is not current, or no voter could confirm it since.
+    /// The leader, unless the replica is not current or every voter has failed since the last confirmation.
     pub(super) fn leader(&self, now: Instant) -> Option<&str> {
         let is_known = self.freshness(now) == Freshness::Current && self.failures.rounds == 0;
         self.leader.as_deref().filter(|_| is_known)
@@ -226,14 +231,15 @@ impl Follower {
         }
     }
 
-    /// Starts a linearizable read. Its ticket is that of the next confirmation, because one that is in flight may predate the read.
+    /// Starts a linearizable read. It gets the next confirmation's ticket, because a confirmation in flight may predate
+    /// the read.
     pub(super) fn start_read(&mut self, now: Instant) -> u64 {
         self.requested = self.issued + 1;
         self.waiting_since.get_or_insert(now);
         self.requested
     }
 
-    /// Notes that this revision is committed. Returns whether that changes a deadline.
+    /// Records that this revision is committed. Returns whether that changes a deadline.
     pub(super) fn expect(&mut self, revision: u64, now: Instant) -> bool {
         self.highest_revision = self.highest_revision.max(revision);
         self.wanted_revision = self.wanted_revision.max(revision);
@@ -257,7 +263,8 @@ impl Follower {
         }
     }
 
-    /// Returns the next action. Requests that are no longer [in flight](Self::is_in_flight) afterwards must be cancelled.
+    /// Returns the next action. The caller must then cancel requests that are no longer [in
+    /// flight](Self::is_in_flight).
     pub(super) fn next(&mut self, now: Instant) -> Action {
         self.expire(now);
         if std::mem::take(&mut self.wants_reconnect) {
@@ -377,7 +384,7 @@ impl Follower {
     fn advance(&mut self, progress: Progress, now: Instant) -> Result<(), String> {
         let (store, is_assured) = match progress {
             Progress::Partial(download) => {
-                // An election must not cost the download, so nothing else is asked meanwhile.
+                // Send no other requests during the download, so that an election cannot abort it.
                 (self.download, self.poll, self.confirming) = (Some(download), None, None);
                 return Ok(());
             }
@@ -512,7 +519,7 @@ impl Follower {
         self.fail(problem, None, now);
     }
 
-    /// Leaves the source for the voter that it named, or for the next one.
+    /// Switches from the failed source to the voter that it suggested, or else to the next voter.
     fn fail(&mut self, problem: Error, hint: Option<String>, now: Instant) {
         self.problem = problem;
         self.review_at = now;

@@ -11,13 +11,13 @@ use super::unchanged::Reduced;
 use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope};
 use crate::node::Node;
 
-/// Keys with one truth for all members. Clones are cheap.
+/// A handle to the strongly consistent keys. Clones are cheap.
 ///
 /// ```no_run
 /// # async fn run(node: thane::Node) -> Result<(), Box<dyn std::error::Error>> {
 /// let kv = node.consistent_kv().await?;
 /// let written = kv.put("config/limit", "100").await?;
-/// // Only if nobody else has written meanwhile.
+/// // Succeeds only if the key has not been written since.
 /// kv.put_if("config/limit", "200", written.modified).await?;
 /// kv.catch_up().await?;
 /// assert_eq!(kv.get("config/limit").expect("it is there").value, "200");
@@ -32,7 +32,8 @@ pub struct ConsistentKv {
 impl Node {
     /// Returns the consistent keys, after waiting up to 10 s if this member's replica is still loading.
     ///
-    /// The replica has finished loading when it has every write that was acknowledged before this process first asked for it.
+    /// The replica has finished loading once it has every write that was acknowledged before this process first
+    /// requested it.
     ///
     /// # Errors
     /// [`ConsistentError::Undecided`] if the replica is still loading after that, for example because the voters have no quorum.
@@ -61,7 +62,8 @@ impl ConsistentKv {
         self.node.view().freshness()
     }
 
-    /// Returns the time since a leader with a quorum last confirmed this member's replica. It stays below 2.5 s in a healthy cluster.
+    /// Returns the time since a leader with a quorum last confirmed this member's replica. This stays below 2.5 s in a
+    /// healthy cluster.
     pub fn last_contact(&self) -> Duration {
         self.node.view().age().unwrap_or_default()
     }
@@ -76,17 +78,17 @@ impl ConsistentKv {
         self.node.view().not_current().await;
     }
 
-    /// The value of a key, from this member's replica.
+    /// Reads a key from this member's replica.
     pub fn get(&self, key: &str) -> Option<Pair> {
         self.read(|store| store.get(key).cloned())
     }
 
-    /// All pairs with this prefix, from this member's replica.
+    /// Lists all pairs with this prefix from this member's replica.
     pub fn list(&self, prefix: &str) -> Vec<Pair> {
         self.read(|store| store.list(prefix, None).cloned().collect())
     }
 
-    /// Reads several things at one moment from this member's replica. Nothing is applied meanwhile, so it should be short.
+    /// Reads this member's replica at a single revision. The closure blocks updates, so keep it short.
     pub fn read<T>(&self, read: impl FnOnce(&ConsistentStore) -> T) -> T {
         self.replica().read(read)
     }
@@ -101,12 +103,13 @@ impl ConsistentKv {
         self.node.view().catch_up().await.map_err(|problem| self.node.view_error(problem))
     }
 
-    /// Reads at one moment, with the revision of the last change in a scope. That may be a later one if a deletion is forgotten.
+    /// Reads at a single revision, and also returns the revision of the last change in `scope`. That revision may be
+    /// too high if a deletion has been forgotten.
     pub fn read_scope<T>(&self, scope: &Scope, read: impl FnOnce(&ConsistentStore) -> T) -> (T, u64) {
         self.replica().read_scope(scope, read)
     }
 
-    /// Notifications of changes from now on.
+    /// Subscribes to future changes.
     pub fn changes(&self, scope: Scope) -> Changes {
         self.replica().changes(scope)
     }
@@ -114,15 +117,17 @@ impl ConsistentKv {
     /// Sets a value, and returns the pair.
     ///
     /// # Errors
-    /// [`ConsistentError`]. If the future is dropped, the value may be written or not, here and in the methods below.
+    /// See [`ConsistentError`]. If the future is dropped, the value may or may not be written. The same applies to the
+    /// methods below.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<Pair, ConsistentError> {
         self.write(key, value.into(), None).await
     }
 
-    /// Compare-and-set: sets a value only if the key still has this [`Pair::modified`]; 0: only if there is no such key.
+    /// Compare-and-set: sets a value only if the key's [`Pair::modified`] still equals `modified`. Pass 0 to require
+    /// that the key does not exist.
     ///
     /// # Errors
-    /// [`Why::Changed`](super::Why::Changed) as a refusal if it differs, and as [`ConsistentKv::put`].
+    /// A [`Why::Changed`](super::Why::Changed) refusal if the revision differs. See also [`ConsistentKv::put`].
     pub async fn put_if(
         &self,
         key: &str,
@@ -138,28 +143,29 @@ impl ConsistentKv {
         Ok(Pair { value, ..written })
     }
 
-    /// Deletes a key. It need not exist.
+    /// Deletes a key. Deleting a key that does not exist is not an error.
     ///
     /// # Errors
-    /// As [`ConsistentKv::put`].
+    /// See [`ConsistentKv::put`].
     pub async fn delete(&self, key: &str) -> Result<(), ConsistentError> {
         self.transact(vec![Step::Delete { key: key.into(), expects: None }]).await.map(drop)
     }
 
-    /// Applies all of these steps, or none if one is refused. Returns the pairs that were read, and the written pairs without their values.
+    /// Applies these steps atomically: if one is rejected, none is applied. Returns the pairs that were read, and the
+    /// written pairs without their values.
     ///
     /// An unconditional write of the value that a key already has leaves its revision unchanged, and wakes no watcher.
     ///
     /// # Errors
-    /// As [`ConsistentKv::put`].
+    /// See [`ConsistentKv::put`].
     pub async fn transact(&self, steps: Vec<Step>) -> Result<Vec<Pair>, ConsistentError> {
         self.transact_with(steps, IdenticalCas::Writes).await
     }
 
-    /// Like [`ConsistentKv::transact`], with a choice of what a compare-and-set of the current value does.
+    /// Like [`ConsistentKv::transact`], but `cas` selects how to treat a compare-and-set that writes the current value.
     ///
     /// # Errors
-    /// As [`ConsistentKv::put`].
+    /// See [`ConsistentKv::put`].
     pub async fn transact_with(
         &self,
         steps: Vec<Step>,
@@ -175,16 +181,17 @@ impl ConsistentKv {
         self.decide(&Command::Transact(steps)).await
     }
 
-    /// Begins a session, which can take locks until it ends. If it has a lease, somebody has to renew it: a [`Lock`](super::Lock) does so by itself.
+    /// Creates a session, which can hold locks until it ends. If it has a lease, the caller must renew it. A
+    /// [`Lock`](super::Lock) does that automatically.
     ///
     /// # Errors
-    /// As [`ConsistentKv::put`].
+    /// See [`ConsistentKv::put`].
     pub async fn open_session(&self, session: Session) -> Result<SessionId, ConsistentError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| {
             thane_core::CommandError::Layer(format!("there are no random numbers for a session: {error}"))
         })?;
-        // The form of a random UUID.
+        // Set the version and variant bits of a random UUID.
         id[6] = id[6] & 0x0f | 0x40;
         id[8] = id[8] & 0x3f | 0x80;
         let id = SessionId::from_bytes(id);
@@ -195,15 +202,15 @@ impl ConsistentKv {
     /// Renews the lease of a session.
     ///
     /// # Errors
-    /// [`Why::NoSession`](super::Why::NoSession) as a refusal if it has ended, and as [`ConsistentKv::put`].
+    /// A [`Why::NoSession`](super::Why::NoSession) refusal if the session has ended. See also [`ConsistentKv::put`].
     pub async fn renew_session(&self, id: SessionId) -> Result<(), ConsistentError> {
         self.decide(&Command::Renew(id)).await.map(drop)
     }
 
-    /// Ends a session, and gives up its locks.
+    /// Ends a session and releases its locks.
     ///
     /// # Errors
-    /// As [`ConsistentKv::renew_session`].
+    /// See [`ConsistentKv::renew_session`].
     pub async fn end_session(&self, id: SessionId) -> Result<(), ConsistentError> {
         self.decide(&Command::End(id)).await.map(drop)
     }
@@ -220,7 +227,7 @@ impl ConsistentKv {
     }
 }
 
-/// A key of one of Thane's own uses.
+/// Builds a key under one of Thane's own prefixes.
 pub(super) fn key(folder: &str, name: &str) -> Arc<str> {
     format!("{folder}/{name}").into()
 }

@@ -12,10 +12,10 @@ use super::{ConsistentError, ConsistentKv};
 
 /// Number of renewals per lease.
 const RENEWALS: u32 = 3;
-/// The pause after a renewal that the voters have not decided.
+/// The delay before retrying a renewal that the voters did not decide.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// A session of this process. It ends when this is dropped.
+/// A session owned by this process. Dropping it ends the session.
 #[derive(Debug)]
 pub(super) struct Lease {
     kv: ConsistentKv,
@@ -55,7 +55,8 @@ impl Lease {
 
     /// Completes when the session has ended, or only a third of the lease is left for the application to stop. Renewals stop then.
     ///
-    /// The voters measure a lease from when they receive a renewal, and this side from before it sends one, so the lease always runs out here first.
+    /// The voters measure a lease from when they receive a renewal, while this side measures it from before sending, so
+    /// the lease always expires here first.
     pub(super) fn expiry(&self) -> impl Future<Output = ()> + use<> {
         let (mut renewed, renewing) = (self.renewed.clone(), self.renewing.clone());
         let safe = self.duration.saturating_sub(self.duration / RENEWALS);
@@ -89,13 +90,13 @@ impl Drop for Lease {
         if !self.has_ended {
             let (kv, session) = (self.kv.clone(), self.session);
             let runtime = self.kv.node().inner.runtime.clone();
-            // If it fails, the lease runs out.
+            // If this fails, the lease expires on its own.
             runtime.spawn(async move { drop(kv.end_session(session).await) });
         }
     }
 }
 
-/// Renews a session until it has ended. It keeps trying through an outage, which the session of a waiter survives.
+/// Renews a session until it ends. Retries through outages, because a waiter's session survives them.
 async fn renew(kv: ConsistentKv, session: SessionId, lease: Duration, renewed: watch::Sender<Instant>) {
     let mut next = *renewed.borrow() + lease / RENEWALS;
     loop {

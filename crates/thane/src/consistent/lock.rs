@@ -15,18 +15,18 @@ use super::lease::Lease;
 use super::{ConsistentError, ConsistentKv, Scope};
 use crate::node::Node;
 
-/// The key of the lock of this name.
+/// Returns the key of the lock with this name.
 pub fn lock_key(name: &str) -> Arc<str> {
     key("locks", name)
 }
 
-/// Settings of a [`Lock`].
+/// Options for a [`Lock`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct LockOptions {
-    /// The voters free the lock so long after its holder was last heard of. At least a second.
+    /// How long after the holder's last renewal the voters release the lock. The minimum is one second.
     pub lease: Duration,
-    /// Give up after so long. `None`: wait until the lock is free, or the future is dropped.
+    /// Maximum time to wait for the lock. `None` waits until the lock is free or the future is dropped.
     pub wait: Option<Duration>,
     /// A value that others can read, such as the holder's address.
     pub value: Bytes,
@@ -39,21 +39,21 @@ impl Default for LockOptions {
 }
 
 impl LockOptions {
-    /// As the default, with another lease.
+    /// Sets the lease duration.
     #[must_use]
     pub const fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease;
         self
     }
 
-    /// As the default, with a limit to the waiting.
+    /// Sets the maximum time to wait.
     #[must_use]
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.wait = Some(wait);
         self
     }
 
-    /// As the default, with a value.
+    /// Sets the value stored with the lock.
     #[must_use]
     pub fn value(mut self, value: impl Into<Bytes>) -> Self {
         self.value = value.into();
@@ -61,9 +61,9 @@ impl LockOptions {
     }
 }
 
-/// A cluster-wide lock that this process holds. It is released when this is dropped.
+/// A cluster-wide lock held by this process. Dropping it releases the lock.
 ///
-/// Locks are fair: waiters get the lock in the order in which they asked for it.
+/// Locks are fair: waiters get the lock in the order in which they requested it.
 ///
 /// A process that pauses for longer than the lease resumes without knowing that it has lost the lock. Send the [fencing token](Lock::fence) with each write,
 /// and have the storage reject tokens lower than the highest that it has seen.
@@ -79,15 +79,16 @@ impl Lock {
     /// Waits for this process's turn, and takes the lock. Dropping the future leaves the queue.
     ///
     /// # Errors
-    /// [`ConsistentError::Undecided`] if the voters cannot decide. Once they have, it waits through their outages.
+    /// [`ConsistentError::Undecided`] if the voters cannot create a session. Once the session exists, the call waits
+    /// through outages.
     pub async fn acquire(node: &Node, name: &str) -> Result<Self, ConsistentError> {
         Self::acquire_with(node, name, LockOptions::default()).await
     }
 
-    /// As [`Lock::acquire`], with other settings.
+    /// Like [`Lock::acquire`], but with custom options.
     ///
     /// # Errors
-    /// As [`Lock::acquire`], and [`ConsistentError::TimedOut`].
+    /// [`ConsistentError::TimedOut`] if the wait expires. See also [`Lock::acquire`].
     pub async fn acquire_with(
         node: &Node,
         name: &str,
@@ -97,7 +98,7 @@ impl Lock {
         acquire(&kv, &format!("lock {name}"), &lock_key(name), options).await
     }
 
-    /// The fencing number. Each later holder has a higher one.
+    /// The fencing token. Each subsequent holder has a higher token.
     pub const fn fence(&self) -> u64 {
         self.fence
     }
@@ -109,16 +110,17 @@ impl Lock {
 
     /// Waits until the lock is lost.
     ///
-    /// If the voters could not be reached for two thirds of the lease, this process has the last third to stop before the lock can pass on. If an operator
-    /// has deleted the key or ended the session, the next holder may already be running.
+    /// If the voters were unreachable for two thirds of the lease, this process has the remaining third to stop before
+    /// another can acquire the lock. If an operator has deleted the key or ended the session, the next holder may
+    /// already be running.
     pub async fn lost(&self) {
         _ = self.held.clone().changed().await;
     }
 
-    /// Releases the lock, and waits until the next one can take it.
+    /// Releases the lock, and waits until the next waiter can acquire it.
     ///
     /// # Errors
-    /// [`ConsistentError::Undecided`] if the voters cannot decide. They free the lock when its lease has run out.
+    /// [`ConsistentError::Undecided`] if the voters cannot decide. They then release the lock when its lease expires.
     pub async fn release(self) -> Result<(), ConsistentError> {
         self.lease.end().await
     }
@@ -135,7 +137,7 @@ pub(super) async fn acquire(
     let timed_out = ConsistentError::TimedOut(options.wait.unwrap_or_default());
     let acquiring = Box::pin(wait_for_turn(kv, purpose, key, &options, deadline));
     let result = match deadline {
-        // A request to voters that do not respond takes longer to fail than the caller may want to wait.
+        // A request to unresponsive voters may take longer to fail than the caller wants to wait.
         Some(deadline) => kv.node().within(deadline + OVERTIME - Instant::now(), acquiring).await,
         None => Some(acquiring.await),
     };

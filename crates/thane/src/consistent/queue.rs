@@ -12,7 +12,7 @@ use thane_core::consistent::{ConsistentStore, Holder, Pair, SessionId};
 /// The prefix of all queue entries.
 const PREFIX: &str = "waiters/";
 
-/// A lock that is held or waited for.
+/// A lock that has a holder or waiters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockStatus {
@@ -36,7 +36,8 @@ pub struct Waiter {
     pub since: u64,
 }
 
-/// Lists every lock that is held or waited for, ordered by key. This includes elections, and keys that Consul clients have acquired.
+/// Lists every lock that has a holder or waiters, ordered by key. This includes elections, and keys that Consul clients
+/// have acquired.
 ///
 /// ```no_run
 /// # async fn run(node: thane::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -73,7 +74,7 @@ pub fn waiters(store: &ConsistentStore, key: &str) -> Vec<Waiter> {
     entries(store, key).iter().map(Entry::waiter).collect()
 }
 
-/// Whether this pair is a place in a lock's queue. A session holds it like a lock, but it is not one.
+/// Whether this pair is an entry in a lock's queue. Sessions hold such entries like locks, but they are not locks.
 pub fn is_queue_entry(pair: &Pair) -> bool {
     Entry::of(pair).is_some()
 }

@@ -10,15 +10,16 @@ use super::deletions::Deletions;
 use super::scopes::{Changes, Scope, Scopes};
 use crate::topics::authority::Decided;
 
-/// Commands that a voter remembers for members that follow it, and outcomes for those that wait for them.
+/// Maximum number of recent commands retained for followers, along with their outcomes for waiting writers.
 const RECENT_MAX: usize = 1 << 14;
-/// The same in bytes of commands, and in pairs of outcomes.
+/// Maximum total size of those commands, followed by the maximum number of pairs in their outcomes.
 const RECENT_BYTES_MAX: usize = 8 << 20;
 const RECENT_PAIRS_MAX: usize = 1 << 17;
 
-/// The consistent keys on this member. A voter applies its log to one replica, and each member applies the commands that a voter sends to another.
+/// The consistent keys on this member. A voter applies its log to one replica. Each member has a separate replica, to
+/// which it applies the commands that it receives from a voter.
 ///
-/// This is for whoever runs voters. Applications use [`ConsistentKv`](super::ConsistentKv).
+/// This type is for code that runs voters. Applications use [`ConsistentKv`](super::ConsistentKv).
 #[derive(Debug, Clone, Default)]
 pub struct Replica(Arc<Shared>);
 
@@ -38,7 +39,7 @@ struct Contents {
     recent_bytes: usize,
     recent_pairs: usize,
     deleted: Deletions,
-    /// When the last session has begun or ended.
+    /// The revision at which a session was last created or ended.
     sessions_changed: u64,
 }
 
@@ -46,7 +47,7 @@ struct Contents {
 struct Recent {
     decided: Decided,
     outcome: Outcome,
-    /// The position after it.
+    /// The position after this command.
     position: Position,
 }
 
@@ -75,7 +76,7 @@ impl Contents {
             || self.recent_bytes > RECENT_BYTES_MAX
             || self.recent_pairs > RECENT_PAIRS_MAX
         {
-            // The newest one stays, however large it is.
+            // Always keep the newest command, however large it is.
             if self.recent.len() == 1 {
                 break;
             }
@@ -87,7 +88,7 @@ impl Contents {
         applied
     }
 
-    /// The last change in a scope. It may be too late, if a deletion is forgotten.
+    /// The revision of the last change in a scope. It may be too high if a deletion has been forgotten.
     fn changed(&self, scope: &Scope) -> u64 {
         match scope {
             Scope::Key(key) => {
@@ -112,7 +113,7 @@ impl Replica {
         self.0.contents.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies commands in their order. Commands that it has applied before are passed over.
+    /// Applies commands in order, skipping those that were already applied.
     pub fn apply(&self, commands: impl IntoIterator<Item = Decided>) {
         let mut contents = self.contents_mut();
         let mut all = Vec::new();
@@ -129,7 +130,7 @@ impl Replica {
         self.0.revision.send_if_modified(|revision| std::mem::replace(revision, last) != last);
     }
 
-    /// Replaces all contents by those of a snapshot.
+    /// Replaces all contents with a snapshot.
     pub fn install(&self, store: ConsistentStore) {
         let revision = store.revision();
         let before = store.position();
@@ -144,7 +145,7 @@ impl Replica {
         self.0.revision.send_replace(revision);
     }
 
-    /// Reads several things at one moment. Nothing is applied meanwhile, so it should be short.
+    /// Reads the store at a single revision. The closure blocks updates, so keep it short.
     pub fn read<T>(&self, read: impl FnOnce(&ConsistentStore) -> T) -> T {
         read(&self.contents().store)
     }
@@ -159,13 +160,13 @@ impl Replica {
         (read(&contents.store), contents.changed(scope))
     }
 
-    /// Notifications of changes from now on.
+    /// Subscribes to future changes.
     pub fn changes(&self, scope: Scope) -> Changes {
         self.0.scopes.subscribe(scope)
     }
 
-    /// The next commands after a position, up to about this many bytes. `None`: some of them are forgotten, or the position belongs to a lost part of the
-    /// history, and only a snapshot helps.
+    /// Returns the commands after a position, up to about `bytes_max` bytes. Returns `None` if the caller needs a
+    /// snapshot, because some commands were discarded or the position belongs to a lost part of the history.
     pub fn commands_after(&self, position: Position, bytes_max: usize) -> Option<Vec<Decided>> {
         let contents = self.contents();
         if position.revision < contents.before.revision || !contents.store.includes(position) {
@@ -181,13 +182,13 @@ impl Replica {
         Some(next.cloned().collect())
     }
 
-    /// Waits until it has applied all commands up to this revision.
+    /// Waits until the replica has applied all commands up to this revision.
     pub async fn reaches(&self, revision: u64) {
         // The sender lives as long as this replica.
         _ = self.0.revision.subscribe().wait_for(|it| *it >= revision).await;
     }
 
-    /// The outcome of a recent command. `None`: it is forgotten, or was a part of a snapshot.
+    /// The outcome of a recent command, or `None` if the command was discarded or arrived as part of a snapshot.
     pub fn outcome(&self, revision: u64) -> Option<Outcome> {
         let contents = self.contents();
         let at = contents.recent.binary_search_by_key(&revision, |it| it.decided.revision).ok()?;

@@ -17,13 +17,13 @@ use crate::topics::authority::{Answer, service};
 
 /// Maximum size of one part of an upload.
 const PART_BYTES: usize = 512 << 10;
-/// The timeout of one call. The last one waits until the leader has built the new set of keys.
+/// The timeout for one call. The last call waits until the leader has built the new set of keys.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one step is retried.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(100);
-/// How far another cluster skips ahead of the backup's revision. The original cluster kept issuing fencing tokens after the backup, and if
-/// its revisions were ahead of the clock, nothing else would keep them from being issued again.
+/// How far a different cluster skips ahead of the backup's revision. The original cluster kept issuing fencing tokens
+/// after the backup. If its revisions were ahead of the clock, only this margin keeps those tokens from being reissued.
 const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// A request to the leader during a restore. Repeating one is harmless.
@@ -42,7 +42,7 @@ pub enum RestoreStep {
     },
     /// Replaces the keys with the upload.
     Commit {
-        /// The same number as in the parts.
+        /// The same ID as in the parts.
         id: u64,
         /// The size of the whole upload.
         size: u64,
@@ -88,11 +88,12 @@ impl ConsistentKv {
         self.read(super::ConsistentStore::backup)
     }
 
-    /// Atomically replaces the keys of the whole cluster with those of a backup, and returns the revision of that change. Sessions and the
-    /// locks that they hold are not affected: see [`ConsistentStore::restored`](super::ConsistentStore::restored).
+    /// Atomically replaces the keys of the whole cluster with the contents of a backup, and returns the revision of
+    /// that change. Sessions and the locks that they hold are not affected: see
+    /// [`ConsistentStore::restored`](super::ConsistentStore::restored).
     ///
-    /// Revisions, and so fencing tokens, continue above this cluster's, above the backup's, and above `above`. `progress` receives the
-    /// percentage that has been uploaded.
+    /// Revisions, and therefore fencing tokens, continue above the highest of this cluster's revision, the backup's
+    /// revision and `above`. `progress` receives the percentage uploaded so far.
     ///
     /// # Errors
     /// If the voters have no quorum, one of them runs an earlier release, or another restore has started meanwhile. No key has changed

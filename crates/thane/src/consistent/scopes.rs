@@ -130,7 +130,7 @@ mod tests {
             (prefix(""), true),
             (prefix("app/"), true),
             (prefix("app/é"), true),
-            // As long as a prefix that ends inside the last character of the changed key.
+            // A prefix of this length would split the last character of the changed key.
             (prefix("app/x"), false),
             (prefix("db/"), true),
             (prefix("db/1/"), false),

@@ -1,7 +1,8 @@
 //! Keeps writes of identical values from changing a key's revision and waking its watchers.
 //!
-//! The state machine cannot skip such a write, because replicas of earlier releases would still apply it. So the writer replaces the step with
-//! a check that the key is as its replica shows it. If that check fails, the writer submits the original transaction.
+//! The state machine cannot skip such a write, because replicas on earlier releases would still apply it. Instead, the
+//! writer replaces the step with a check that the key still matches its replica. If that check fails, the writer
+//! submits the original transaction.
 
 use thane_core::consistent::{Check, ConsistentStore, Pair, Step};
 

@@ -13,7 +13,7 @@ use super::Replica;
 use super::follower::{Action, Follower, Lane, Tickets};
 use crate::calls::CallError;
 
-/// The network, as a [`View`] needs it. The Raft simulation has its own implementation.
+/// The network operations that a [`View`] needs. The Raft simulation has its own implementation.
 pub trait Link: Send + Sync {
     /// Returns the names of the voters, or `None` if the member has stopped.
     fn voters(&self) -> impl Future<Output = Option<Vec<String>>> + Send;
@@ -26,11 +26,11 @@ pub trait Link: Send + Sync {
         request: Bytes,
     ) -> impl Future<Output = Result<Bytes, CallError>> + Send;
 
-    /// Starts to rejoin voters that cannot be reached.
+    /// Starts rejoining unreachable voters.
     fn reconnect(&self, voters: Vec<String>) -> impl Future<Output = ()> + Send;
 }
 
-/// [`Freshness`] without its age, so that it only changes when there is something to wake up for.
+/// [`Freshness`] without the age, so that watchers wake only on a real change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Loading,
@@ -136,8 +136,8 @@ impl View {
         if ended.is_ok_and(|it| it.confirmed >= ticket) { Ok(()) } else { Err(self.problem()) }
     }
 
-    /// Waits until the replica has a revision that the voters have acknowledged. The view leaves a voter that is slow to deliver it, and
-    /// gives up after 10 s without progress.
+    /// Waits until the replica reaches a revision that the voters have acknowledged. The view switches away from a
+    /// voter that is slow to deliver it, and gives up after 10 s without progress.
     pub async fn reaches(&self, revision: u64) {
         if self.follower().expect(revision, Instant::now()) {
             self.0.wake.notify_one();
@@ -176,7 +176,7 @@ impl View {
                 Action::Reconnect(voters) => link.reconnect(voters).await,
                 Action::Wait(until) => {
                     timer.as_mut().reset(until);
-                    // In a fixed order, so that simulations are reproducible.
+                    // Poll in a fixed order, so that simulations are reproducible.
                     let (lane, result) = tokio::select! {
                         biased;
                         result = response(&mut confirm) => (Lane::Confirm, result),

@@ -1,6 +1,6 @@
-//! Requests of the handles to the driver, and their answers.
+//! Requests from node handles to the driver, and their responses.
 //!
-//! Every input of the core can go through [`Command::Tell`], so a new input needs no change here.
+//! Any core input can be sent with [`Command::Tell`], so adding an input requires no change here.
 
 use thane_core::{Answer, CommandError, Input, LifeState, Measurements, Node as Core, OpId, Outcome, Time};
 use tokio::sync::oneshot;
@@ -10,14 +10,14 @@ use crate::addr::JoinTarget;
 use crate::query::{Asker, QueryReplies};
 use crate::snapshot::SnapshotWriter;
 
-/// A request of a handle.
+/// A request from a node handle.
 pub(crate) enum Command {
-    /// Pass an input to the core, and answer when the command is complete.
+    /// Pass an input to the core, and respond when the command is complete.
     Tell {
         input: Input,
         reply: Reply<Told>,
     },
-    /// To find the cluster by other names.
+    /// Replace the seed names.
     SetSeeds {
         names: Vec<String>,
         reply: Reply<()>,
@@ -26,7 +26,7 @@ pub(crate) enum Command {
     Search {
         reply: Reply<Search>,
     },
-    /// To have a look at the core.
+    /// Run a closure with read access to the core.
     Read(Box<dyn FnOnce(&Core) + Send>),
     ReadIo {
         reply: Reply<IoCounters>,
@@ -38,14 +38,14 @@ pub(crate) enum Command {
 
 pub(crate) type Reply<T> = oneshot::Sender<T>;
 
-/// How far a node is with finding its cluster.
+/// A node's progress in finding its cluster.
 #[derive(Debug)]
 pub(crate) enum Search {
     /// The node is in the cluster, or has no seeds.
     Over,
-    /// Other members have answered, and their state is still on its way.
+    /// Other members have responded, but their state has not arrived yet.
     Exchanging,
-    /// No member has answered yet: the seeds that were tried, each with its error.
+    /// No member has responded yet. Contains the seeds that were tried, and their errors.
     Alone { seeds: Vec<String>, failed: Vec<(String, String)> },
     /// The node has left.
     Left,
@@ -54,17 +54,17 @@ pub(crate) enum Search {
 /// The result of an input.
 #[derive(Debug)]
 pub(crate) enum Told {
-    /// The immediate answer of the core. For a command that takes time, it is a refusal.
+    /// The core's immediate response. For a long-running command, this is a rejection.
     Answer(Answer),
-    /// How a command ended that took time.
+    /// The outcome of a long-running command.
     Done(Outcome),
-    /// The replies to a query, as they come.
+    /// The replies to a query, as they arrive.
     Replies(QueryReplies),
 }
 
 impl Told {
-    /// The error for a caller whose command got the answer of another one. That is a bug in Thane, and must not end
-    /// the application.
+    /// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
+    /// application.
     pub(crate) fn unexpected(&self) -> CommandError {
         debug_assert!(false, "a command was answered with {self:?}");
         tracing::error!(target: "thane::driver", kind = "unknown_outcome", "a command was answered with {self:?}: a bug in thane, please report it");
@@ -96,7 +96,7 @@ impl Driver {
         self.drain();
     }
 
-    /// Handles requests that were made before the end. A leave that is cut short has still reached some members.
+    /// Handles requests that were queued before shutdown. Even a leave that is cut short reaches some members.
     pub(super) fn take_waiting_commands(&mut self) {
         for _ in 0..COMMANDS_MAX {
             let Ok(command) = self.commands.try_recv() else { return };
@@ -108,7 +108,7 @@ impl Driver {
         let leaves: bool = matches!(input, Input::Leave);
         match self.core.handle(now, input) {
             Answer::Op(Ok(op)) => {
-                // This comes before the leave's own events, so that the snapshot has the other members as they were.
+                // Do this before the leave's own events, so that the snapshot retains the other members' current state.
                 if leaves && let Some(snapshot) = &mut self.snapshot {
                     snapshot.leave();
                 }
@@ -137,7 +137,7 @@ impl Driver {
         }
     }
 
-    /// The measurements of the core and of the driver, from the first call on.
+    /// Takes the measurements of the core and the driver. Measuring starts with the first call.
     fn take_measurements(&mut self) -> Measurements {
         let mut taken: Measurements = self.core.take_measurements();
         taken.append(std::mem::take(self.measurements.get_or_insert_default()));
@@ -147,19 +147,19 @@ impl Driver {
         taken
     }
 
-    /// A command has ended.
+    /// Reports the outcome of a command to its caller.
     pub(super) fn done(&mut self, op: OpId, outcome: Outcome) {
         if let Some(reply) = self.pending.remove(&op) {
             answer(reply, Told::Done(outcome));
         } else {
-            // The core ends each command once.
+            // The core completes each command exactly once.
             debug_assert!(false, "{op:?} ended as {outcome:?}, and is not known");
             tracing::error!(target: "thane::driver", kind = "unknown_outcome", "{op:?} ended as {outcome:?}: a bug in thane, please report it");
         }
     }
 }
 
-/// Answers a caller, who may have given up.
+/// Responds to a caller, which may have stopped waiting.
 fn answer<T>(reply: Reply<T>, value: T) {
     drop(reply.send(value));
 }

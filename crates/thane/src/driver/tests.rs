@@ -18,7 +18,7 @@ async fn a_bug_in_the_core_stops_the_node_and_nothing_else() {
         }
         other => panic!("{other:?}"),
     }
-    // Nobody hangs, and everybody is told.
+    // Every call returns an error instead of hanging.
     assert_eq!(node.user_event("e", "", Coalesce::No).await, Err(CommandError::Stopped));
     assert_eq!(node.leave().await, Err(crate::LeaveError::Stopped));
     assert_eq!(node.join(["127.0.0.1:1"]).await, Err(crate::JoinError::Stopped));
@@ -73,7 +73,7 @@ fn that_packets_are_held_is_told_before_all_else() {
         assert!(matches!(failures.next(told), Some(Failure::Keyring { .. })));
     }
     assert!(failures.next(FAILURES_AT_ONCE_MAX).is_none(), "the rest waits for the next input");
-    // The last of what was told made the core send, and the socket was full.
+    // The last reported failure made the core send, and the socket was full.
     failures.sends_held = true;
     assert!(matches!(failures.next(FAILURES_AT_ONCE_MAX), Some(Failure::SendsHeld)));
     assert!(failures.next(FAILURES_AT_ONCE_MAX + 1).is_none(), "it is told once");

@@ -26,7 +26,7 @@ async fn a_full_queue_counts_and_ends_with_one_marker_in_its_place() {
     for n in 0..EVENT_QUEUE_MAX as u64 {
         assert_eq!(ltime(slow.next().await), n);
     }
-    // Still missing until the marker: this one must not come before it.
+    // Events are dropped until the marker, so this one must not precede it.
     hub.publish(user(overflow));
     let marker = tokio::spawn(async move {
         let marker = slow.next().await;
@@ -85,7 +85,7 @@ fn a_dropped_subscription_is_forgotten() {
     assert!(Arc::ptr_eq(&lock(&hub.inner).queues[0], &second.queue));
 }
 
-/// Issue: a subscriber that hangs costs a bounded queue and one log line a minute.
+/// A stuck subscriber costs only a bounded queue and one log line per minute.
 #[test]
 fn what_hanging_subscribers_miss_is_counted_and_told_once_a_minute() {
     let hub = Arc::new(Hub::default());

@@ -1,5 +1,4 @@
-//! Exclusive use of a file: a program claims a file that it writes for as long as it runs, and a second program gets
-//! an error.
+//! Exclusive use of a file: a process claims a file for as long as it runs, and a second process gets an error.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -9,27 +8,27 @@ use std::time::{Duration, Instant};
 
 use super::{target, with_suffix};
 
-/// How long a claim waits for one who may be about to end: a node that stops takes this long at most to bring its files to the disk.
+/// How long to wait for a holder that may be exiting. A stopping node takes at most this long to flush its files.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Pause between two looks.
+/// The interval between attempts to take the lock.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The claim to a file, until this is dropped or the program ends, however it ends.
+/// An exclusive claim on a file. It lasts until it is dropped or the process exits for any reason.
 ///
-/// It is a lock on a file beside it, with `.lock` at the end of its name, since the file itself is replaced now and
-/// then. It only excludes programs that claim the file too. Where there are no locks (some network file systems), or
-/// no lock file can be made (a single file that is mounted into a container), everybody gets the claim.
+/// The claim locks a sibling file with the suffix `.lock`, because the file itself is replaced from time to time. It
+/// only excludes processes that also claim the file. If locks are unsupported (some network file systems) or the lock
+/// file cannot be created (a single file mounted into a container), every claim succeeds.
 #[derive(Debug)]
 pub struct Claim {
     lock: Option<(PathBuf, File)>,
 }
 
-/// Another program has claimed the file.
+/// Another process has claimed the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Taken {
-    /// Which one.
+    /// The path of the file.
     pub path: PathBuf,
 }
 
@@ -43,10 +42,10 @@ impl fmt::Display for Taken {
 impl std::error::Error for Taken {}
 
 impl Claim {
-    /// Claims a file, which need not exist yet. This blocks: for five seconds at most, while somebody else has it.
+    /// Claims a file, which need not exist yet. Blocks for up to five seconds while another process holds the claim.
     ///
     /// # Errors
-    /// If somebody else has it after that.
+    /// If the file is still claimed after that.
     ///
     /// ```
     /// use thane::files::Claim;
@@ -62,10 +61,10 @@ impl Claim {
         Self::take_within(path, PATIENCE)
     }
 
-    /// As [`Claim::take`], without waiting.
+    /// Like [`Claim::take`], but does not wait.
     ///
     /// # Errors
-    /// If another program has it.
+    /// If another process holds the claim.
     pub fn take_at_once(path: &Path) -> Result<Self, Taken> {
         Self::take_within(path, Duration::ZERO)
     }
@@ -79,8 +78,8 @@ impl Claim {
                 Ok(file)
             });
             match locked {
-                // The former holder may have removed the file before this lock. Then the lock excludes nobody who
-                // comes later.
+                // The previous holder may have removed the file before we locked it. Such a lock would not exclude
+                // later processes.
                 Ok(file) if !is_at(&file, &beside) => {}
                 Ok(file) => return Ok(Self { lock: Some((beside, file)) }),
                 Err(TryLockError::WouldBlock) if begun.elapsed() >= patience => {
@@ -96,12 +95,11 @@ impl Claim {
     }
 }
 
-/// The lock file is removed while it is still locked, so that a program that waits for the lock sees that the file is
-/// gone.
+/// Removes the lock file while it is still locked, so that a process waiting for the lock sees that the file is gone.
 impl Drop for Claim {
     fn drop(&mut self) {
         if let Some((path, file)) = &self.lock {
-            // A file with contents was not made by Thane.
+            // A nonempty file was not created by Thane.
             let is_ours = file.metadata().is_ok_and(|found| found.is_file() && found.len() == 0);
             if is_ours && is_at(file, path) {
                 // A lock file that cannot be removed does no harm.
@@ -111,9 +109,9 @@ impl Drop for Claim {
     }
 }
 
-/// Opens the lock file, and creates it if there is none. One that another user made may not be writable.
+/// Opens or creates the lock file. If another user created it, it may be read-only.
 fn open(path: &Path) -> io::Result<File> {
-    // Only a plain file can be opened without the risk of blocking.
+    // Opening anything but a regular file could block.
     if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("something else has its name"));
     }
@@ -123,7 +121,7 @@ fn open(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Whether the open file is the one of this name.
+/// Whether `path` still refers to the open file.
 #[cfg(unix)]
 fn is_at(file: &File, path: &Path) -> bool {
     use std::os::unix::fs::MetadataExt as _;
@@ -159,7 +157,7 @@ mod tests {
         std::os::unix::fs::symlink("file", &link).unwrap();
         let claim = Claim::take(&file).unwrap();
         assert_eq!(Claim::take_at_once(&link).unwrap_err(), Taken { path: link.clone() });
-        // As a compaction does it.
+        // Replace the file, as compaction does.
         fs::write(directory.join("new"), "new").unwrap();
         fs::rename(directory.join("new"), &file).unwrap();
         assert!(Claim::take_at_once(&file).is_err(), "a file that is replaced stays claimed");

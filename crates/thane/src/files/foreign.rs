@@ -1,6 +1,6 @@
-//! Recognises common file formats, so that an error can name the kind of a wrong file.
+//! Recognizes common file formats, so that an error can say what kind of file was given by mistake.
 
-/// Names the kind of a file by its beginning.
+/// Identifies the kind of a file from its first bytes.
 pub(crate) fn kind_of(file: &[u8]) -> &'static str {
     let start = file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file).trim_ascii_start();
     match start {

@@ -1,4 +1,4 @@
-//! Records of layers on their way to the application's store, on a thread that may wait for a disk.
+//! Passes layer records to the application's store, on a thread that may block on disk I/O.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,38 +19,38 @@ use crate::error::StartError;
 /// The application's store: it persists all of these records, in this order, or returns an error.
 pub(crate) type Keep = Box<dyn FnMut(&[Record]) -> Result<(), String> + Send>;
 
-/// Records that wait: the core lets no layer have more than its part.
+/// Maximum number of pending records. The core limits each layer to its share.
 const WAITING_MAX: usize = KEEPING_MAX * (*APPLICATIONS.end() - *APPLICATIONS.start() + 1) as usize;
-/// Records that the store is given at one time, so that it can write and flush them together.
+/// Maximum number of records passed to the store in one batch, which it can write and flush together.
 const AT_ONCE_MAX: usize = KEEPING_MAX;
-/// How long the end of the node waits for the store.
+/// Maximum time that shutdown waits for the store.
 const FINISH_MAX: Duration = Duration::from_secs(5);
 
 /// The error for a layer without a store.
 const NO_STORE: &str =
     "nothing keeps records here; give the node's builder a store with Builder::keep_records";
 
-/// The result of a record.
+/// The result of persisting a record.
 #[derive(Debug)]
 pub(crate) struct Kept {
     pub(crate) layer: u8,
-    /// The core's number for it.
+    /// The number that the core assigned to the record.
     pub(crate) record: u64,
     pub(crate) result: Result<(), String>,
 }
 
-/// The way to the store and back. Without a store every record is refused.
+/// The channels to and from the store's thread. Without a store, every record is rejected.
 pub(crate) struct Keeper {
     waiting: Option<mpsc::Sender<(u64, Record)>>,
     kept: mpsc::Receiver<Kept>,
-    /// Records that the store has not answered for.
+    /// The number of records still awaiting a result.
     unanswered: usize,
     has_refused: bool,
-    /// Records that were not kept.
+    /// The number of records that were not persisted.
     pub(crate) lost: u64,
-    /// Layers of which the store has not taken the last record.
+    /// Layers whose latest record could not be persisted.
     behind: BTreeSet<u8>,
-    /// Whether there are any.
+    /// Whether `behind` is nonempty.
     pub(crate) is_behind: Arc<AtomicBool>,
 }
 
@@ -86,10 +86,10 @@ impl Keeper {
         })
     }
 
-    /// Has a record persisted. [`Keeper::kept`] returns the result.
+    /// Queues a record for persisting. [`Keeper::kept`] returns the result.
     ///
     /// # Errors
-    /// If there is no store.
+    /// If there is no store, or it is not accepting records.
     pub(crate) fn keep(&mut self, layer: u8, record: u64, bytes: Bytes) -> Result<(), Kept> {
         let refused: &str = match &self.waiting {
             Some(waiting) => match waiting.try_send((record, Record { layer, bytes })) {
@@ -108,7 +108,7 @@ impl Keeper {
         Err(Kept { layer, record, result: Err(refused.to_owned()) })
     }
 
-    /// The next record that the store has answered for. Cancel-safe; never ends without a store.
+    /// Waits for the next record's result. Cancel-safe. Never completes if there is no store.
     pub(crate) async fn kept(&mut self) -> Kept {
         match self.kept.recv().await {
             Some(kept) => {
@@ -126,12 +126,12 @@ impl Keeper {
         }
     }
 
-    /// Whether it has records that the store has not answered for.
+    /// Whether any records are still awaiting a result.
     pub(crate) fn is_busy(&self) -> bool {
         self.unanswered > 0
     }
 
-    /// Waits, within a limit, until the store has all records. Gives the number of those that were not kept.
+    /// Waits for the store to finish, within a time limit. Returns the number of records that were not persisted.
     pub(crate) async fn finish(mut self) -> u64 {
         drop(self.waiting.take());
         let answered = async {
@@ -146,7 +146,7 @@ impl Keeper {
     }
 }
 
-/// Gives the store what waits, until there will be no more.
+/// Passes batches of records to the store until the channel closes.
 fn run(mut keep: Keep, mut records: mpsc::Receiver<(u64, Record)>, tell: &mpsc::Sender<Kept>) {
     let mut waiting: Vec<(u64, Record)> = Vec::new();
     while records.blocking_recv_many(&mut waiting, AT_ONCE_MAX) > 0 {
@@ -154,7 +154,7 @@ fn run(mut keep: Keep, mut records: mpsc::Receiver<(u64, Record)>, tell: &mpsc::
         let result: Result<(), String> = panic::catch_unwind(AssertUnwindSafe(|| keep(&records)))
             .unwrap_or_else(|_panic| Err("the store of records has panicked".to_owned()));
         for (record, Record { layer, .. }) in numbers.into_iter().zip(records) {
-            // There is room for as many as may wait. After the node has stopped, the result is not needed.
+            // The channel has capacity for every pending record. Once the node has stopped, the result is not needed.
             _ = tell.blocking_send(Kept { layer, record, result: result.clone() });
         }
     }

@@ -5,7 +5,7 @@ use thane_core::recording::{Entry, Recording};
 
 use super::*;
 
-/// A directory of the test's own, removed at its end.
+/// A temporary directory that is removed when the test ends.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -31,7 +31,7 @@ fn packet(bytes: usize) -> Input {
     Input::Packet { from: "127.0.0.2:7946".parse().unwrap(), packet: Bytes::from(vec![7; bytes]) }
 }
 
-/// How many inputs a recording has, and how it ends.
+/// Returns the number of inputs in a recording, and how it ends.
 fn read(file: &[u8]) -> (u64, Option<End>) {
     let mut recording = Recording::open(file).unwrap();
     let mut inputs = 0;
@@ -46,7 +46,7 @@ async fn a_disk_that_does_not_keep_up_ends_the_recording_without_a_gap() {
     let directory = Directory::new("behind");
     let path = directory.0.join("trace");
     let mut recorder = open(path, u64::MAX).unwrap().start(&config(), Seed::from(1)).unwrap();
-    // A writer that hangs: nobody takes anything from the queue.
+    // Simulate a stuck writer: nothing reads from the queue.
     let (pieces, waiting) = sync_channel(PIECES_MAX);
     recorder.state.as_mut().unwrap().pieces = pieces;
     let mut told = 0;
@@ -59,7 +59,7 @@ async fn a_disk_that_does_not_keep_up_ends_the_recording_without_a_gap() {
         recorder.input(Time::ZERO, &packet(1));
     }
     assert_eq!(recorder.unrecorded(), 5);
-    // The disk comes back: what waited is whole, and says why nothing follows.
+    // The disk recovers: the buffered data is intact, and records why the recording ended.
     let mut file: Vec<u8> = waiting.try_iter().flatten().collect();
     recorder.input(Time::ZERO, &packet(1));
     file.extend(waiting.try_iter().flatten());
@@ -106,7 +106,7 @@ fn other_files_are_left_alone() {
     assert_eq!(fs::read(&path).unwrap(), b"not a recording");
     let problem = open(directory.0.clone(), u64::MAX).unwrap_err().to_string();
     assert!(problem.contains("exists and is no recording"), "{problem}");
-    // The place of the recording before this one.
+    // The path to which the previous recording would be moved.
     let (path, beside) = (directory.0.join("trace"), directory.0.join("trace.1"));
     fs::write(&path, MAGIC).unwrap();
     fs::write(&beside, "not a recording either").unwrap();

@@ -1,4 +1,4 @@
-//! DNS queries, and reading their answers.
+//! Sends DNS queries and parses the responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,18 +20,18 @@ use super::LOOKUP_TIME_MAX;
 use super::problem::Problem;
 use super::servers::Servers;
 
-/// Most records of one service that are followed: the first by priority and weight.
+/// Maximum number of SRV records followed for one service, chosen by priority and weight.
 const TARGETS_MAX: usize = 32;
-/// The extra time for a host's IPv6 addresses after its IPv4 ones have arrived.
+/// How long to wait for a host's IPv6 addresses after its IPv4 addresses have arrived.
 const GRACE_FOR_V6: Duration = Duration::from_millis(500);
-/// The same the other way round. Every server answers for IPv4, and most members are there: what is missing got lost, and comes
-/// with the next try or the one after it.
+/// How long to wait for IPv4 addresses after the IPv6 ones have arrived. Every server responds for IPv4 and most
+/// members use it, so a missing response was probably lost and will arrive with one of the next two retries.
 const GRACE_FOR_V4: Duration = Duration::from_millis(2500);
-/// How long a server has before the next one is asked too.
+/// How long to wait for a server before also querying the next one.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// How often a question is sent by UDP while one server is waited for.
+/// The number of times a query is sent to one server over UDP.
 const TRIES: u8 = 3;
-/// The largest answer in one packet, as announced by EDNS. (This agreed size avoids fragmentation.)
+/// Maximum response size in one packet, as advertised with EDNS. This widely agreed size avoids fragmentation.
 const PACKET_BYTES_MAX: u16 = 1232;
 
 /// The requested type of record.
@@ -56,7 +56,7 @@ impl Kind {
         }
     }
 
-    /// The remedy, for the owner of the name.
+    /// Advice for the owner of a name that has no record of this kind.
     pub(super) fn remedy(self) -> &'static str {
         match self {
             Self::Srv => "give it one for each member to join: PRIORITY WEIGHT PORT HOST",
@@ -78,8 +78,8 @@ impl fmt::Display for Kind {
     }
 }
 
-/// The addresses of a host, IPv4 first. Who has those of one family waits only a little for the other: there are servers that
-/// never answer for a family that they do not have.
+/// Resolves a host's addresses, IPv4 first. Once one family has resolved, waits only briefly for the other, because
+/// some servers never respond for a family that they have no records for.
 pub(super) async fn host(servers: &Servers, name: &str) -> Result<Vec<IpAddr>, Problem> {
     either_family(name, addresses(servers, name, Kind::A), addresses(servers, name, Kind::Aaaa)).await
 }
@@ -101,12 +101,12 @@ async fn either_family(name: &str, v4: impl Future<Output = Ips>, v6: impl Futur
         (Err(Problem::NoRecord { name, server, .. }), Err(Problem::NoRecord { .. })) => {
             Err(Problem::NoRecord { name, server, kind: Kind::Address })
         }
-        // A missing address family says less than the error of the other query.
+        // A missing address family is less informative than the other query's error.
         (Err(Problem::NoRecord { .. }), Err(problem)) | (Err(problem), Err(_)) => Err(problem),
     }
 }
 
-/// Waits for the second family; no longer than `grace`, if that of the first has addresses.
+/// Waits for the second address family. `grace` limits the wait if the first family returned addresses.
 async fn other_family(
     name: &str,
     grace: Option<Duration>,
@@ -127,8 +127,9 @@ async fn addresses(servers: &Servers, name: &str, kind: Kind) -> Result<Vec<IpAd
     Ok(ips)
 }
 
-/// Where a service is offered: best priority first, and in random order by weight within one. A port that was written
-/// overrules that of the records. Hosts are looked up side by side; those not known by `until` are left out.
+/// Resolves a service's addresses in priority order, with a weighted random order within each priority. An explicit
+/// `port` overrides the records' ports. Hosts are resolved concurrently, and any that are unresolved at `until` are
+/// omitted.
 pub(super) async fn service(
     servers: &Servers,
     name: &str,
@@ -154,13 +155,13 @@ pub(super) async fn service(
         targets.iter().map(|target| &target.host).filter(|host| !found.contains_key(*host)).collect();
     for name in unknown {
         let (servers, name) = (servers.clone(), name.clone());
-        // Absolute: search domains are for what people write.
+        // Make the name absolute: search domains apply only to names that users write.
         lookups.spawn(async move {
             let ips = host(&servers, &format!("{name}.")).await;
             (name, ips)
         });
     }
-    // Unfinished queries are dropped, and their tasks with them.
+    // Dropping the set aborts any unfinished queries.
     while let Ok(Some(ended)) = timeout_at(until, lookups.join_next()).await {
         found.extend(ended.ok());
     }
@@ -193,7 +194,8 @@ struct Target {
     host: String,
 }
 
-/// Sorts by priority, and draws by weight among equals. (RFC 2782.) `draw` gives a number up to and with its argument.
+/// Sorts by priority, with weighted random selection among equal priorities (RFC 2782). `draw` returns a number from 0
+/// to its argument, inclusive.
 fn in_order(targets: &mut [Target], mut draw: impl FnMut(u32) -> u32) {
     // Records of weight 0 come first, so that a draw of 0 selects one of them.
     targets.sort_by_key(|target| (target.priority, target.weight));
@@ -206,24 +208,24 @@ fn in_order(targets: &mut [Target], mut draw: impl FnMut(u32) -> u32) {
             sum += u32::from(target.weight);
             sum >= drawn
         });
-        // The rest keeps its order, with the weights of 0 in front.
+        // The rest keep their order, with weight 0 at the front.
         targets[i..=i + at.unwrap_or(0)].rotate_right(1);
     }
 }
 
 fn random(max: u32) -> u32 {
     let mut bytes = [0; 4];
-    // Without randomness the first is as good as any.
+    // Without randomness, the first record is as good as any.
     match getrandom::fill(&mut bytes) {
         Ok(()) => ((u64::from(u32::from_le_bytes(bytes)) * (u64::from(max) + 1)) >> 32) as u32,
         Err(_unavailable) => 0,
     }
 }
 
-/// Asks for a name, in its full forms one after the other; the first answer that has the name. A domain whose servers fail is
-/// passed over: the name may be in the next one.
+/// Tries each fully qualified form of a name, and returns the first response that has records for it. A search domain
+/// whose servers fail is skipped, because the name may be in the next one.
 async fn look_up(servers: &Servers, name: &str, kind: Kind) -> Result<(Answer, SocketAddr), Problem> {
-    // The most specific error: the name lacks the record, then a server's failure, then an unknown name.
+    // Report the most specific error: a missing record, then a server failure, then an unknown name.
     let (mut missing, mut trouble, mut nowhere) = (None, None, None);
     for full in servers.full_names(name) {
         let question: Name<Vec<u8>> = match full.parse() {
@@ -243,9 +245,9 @@ async fn look_up(servers: &Servers, name: &str, kind: Kind) -> Result<(Answer, S
     Err(missing.or(trouble).or(nowhere).unwrap_or_else(|| Problem::no_host(name, None)))
 }
 
-/// Queries the servers, each a little after the one before, and at once when that one fails. An answer with the name
-/// counts at once. An answer without it counts only after all servers before it have failed or timed out, since the
-/// first may know more, such as that of a company's own network.
+/// Queries the servers with staggered starts, moving on immediately when one fails. A positive response is accepted
+/// immediately. A negative response is accepted only after all earlier servers have failed or timed out, because an
+/// earlier server, such as a company's internal one, may know more names.
 async fn ask_all(
     servers: &Servers,
     question: &Name<Vec<u8>>,
@@ -272,7 +274,7 @@ async fn ask_all(
             continue;
         }
         let Ok(Some(ended)) = timeout_at(next_at, asked.join_next()).await else { continue };
-        // Only a bug cancels the task. Then the server counts as silent.
+        // Only a bug cancels the task. Treat the server as unresponsive.
         let Ok((at, answer)) = ended else { continue };
         if matches!(answer, Err(Problem::Unanswered { .. })) {
             servers.kept_waiting(order[at]);
@@ -295,7 +297,7 @@ async fn ask_all(
     Err(last.unwrap_or_else(|| Problem::SystemSilent { name: name.to_owned() }))
 }
 
-/// Whose answer counts, of those that came so far.
+/// The index of the response to accept, among those received so far.
 fn believed(said: &[Option<Result<Answer, Problem>>], kind: Kind) -> Option<usize> {
     let has = |said: &Option<Result<Answer, Problem>>| matches!(said, Some(Ok(answer)) if answer.has(kind));
     let failed = |said: &Option<Result<Answer, Problem>>| matches!(said, Some(Err(problem)) if problem.is_the_servers());
@@ -305,7 +307,7 @@ fn believed(said: &[Option<Result<Answer, Problem>>], kind: Kind) -> Option<usiz
     })
 }
 
-/// Asks one server.
+/// Queries one server.
 async fn ask(
     server: SocketAddr,
     patience: Duration,
@@ -321,7 +323,7 @@ async fn ask(
         let answer = asked
             .map_err(|_elapsed| unanswered(format!("none within {patience:?}")))?
             .map_err(|error| unanswered(error.to_string()))?;
-        // Very old servers do not know EDNS.
+        // Very old servers do not support EDNS.
         if answer.header().rcode() != Rcode::FORMERR || size.take().is_none() {
             break answer;
         }
@@ -333,7 +335,7 @@ async fn ask(
     }
 }
 
-/// Sends a question by UDP, and by TCP if the answer is too long for that.
+/// Sends a query over UDP, and falls back to TCP if the response is too long.
 async fn exchange(
     server: SocketAddr,
     patience: Duration,
@@ -359,22 +361,22 @@ async fn exchange(
     let mut pending = connection.send_request(request);
     tokio::select! {
         answer = pending.get_response() => answer.map_err(|error| io::Error::other(error.to_string())),
-        // The connection's task serves the request beside it, and ends only with it.
+        // The transport serves the request concurrently, and does not finish before it.
         () = transport.run() => Err(io::Error::other("the connection was closed")),
     }
 }
 
-/// The relevant contents of an answer.
+/// The relevant contents of a response.
 #[derive(Debug, Default)]
 struct Answer {
     ips: Vec<IpAddr>,
     targets: Vec<Target>,
-    /// Addresses of hosts that came along, by host.
+    /// Addresses from the additional section, by host.
     enclosed: BTreeMap<String, Vec<IpAddr>>,
 }
 
 impl Answer {
-    /// `None` if it is damaged.
+    /// Returns `None` if the message is malformed.
     fn read(message: &Message<Bytes>) -> Option<Self> {
         // Follows aliases, within a limit.
         let owner = message.canonical_name()?;
@@ -396,7 +398,7 @@ impl Answer {
                 });
             }
         }
-        // Additional records are optional. Damaged ones are only queried again.
+        // Additional records are optional. If one is malformed, its host is simply queried separately.
         for record in message.additional().ok().into_iter().flatten().flatten() {
             if let Some(ip) = ip_of(&record) {
                 read.enclosed.entry(host_text(&record.owner())).or_default().push(ip);
@@ -421,7 +423,7 @@ fn ip_of<O: AsRef<[u8]> + domain::dep::octseq::Octets + ?Sized>(
     Some(record.data().addr().into())
 }
 
-/// A name as its own text, in lower case and without the last dot; empty for the root.
+/// Formats a name in lowercase without the trailing dot. The root is the empty string.
 fn host_text(name: &impl ToName) -> String {
     let name: Name<Vec<u8>> = name.to_name();
     name.to_string().trim_end_matches('.').to_ascii_lowercase()
@@ -458,7 +460,7 @@ mod tests {
         }
     }
 
-    /// RFC 2782's draw: the first whose sum of weights reaches the number drawn.
+    /// RFC 2782 selects the first record whose running sum of weights reaches the random number.
     #[test]
     fn records_come_by_priority_and_are_drawn_by_weight() {
         let mut targets = [target(2, 5), target(1, 30), target(1, 0), target(1, 10)];
@@ -498,14 +500,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn one_family_is_waited_for_longer_than_the_other() {
         assert_eq!(found(Some(5), Some(3)).await, ["v4", "v6"]);
-        // The packet got lost twice: each try takes a second.
+        // The packet was lost twice, and each attempt takes a second.
         assert_eq!(found(Some(2100), Some(5)).await, ["v4", "v6"]);
         assert_eq!(found(None, Some(5)).await, ["v6"]);
         assert_eq!(found(Some(5), Some(400)).await, ["v4", "v6"]);
         assert_eq!(found(Some(5), Some(2100)).await, ["v4"]);
     }
 
-    /// An answer as a server would write it: an alias, two SRV records and an address that comes along.
+    /// A realistic server response: an alias, two SRV records and an additional address record.
     fn recorded() -> Vec<u8> {
         use domain::base::message_builder::StaticCompressor;
         use domain::rdata::Cname;
@@ -538,8 +540,7 @@ mod tests {
         assert_eq!(answer.enclosed["one.test"], [IpAddr::from([127, 0, 0, 1])]);
     }
 
-    /// With every truncation and many changes, an answer is refused or read, and never allocates more than its size
-    /// allows.
+    /// Any truncated or corrupted response is either rejected or parsed, and never allocates more than its size allows.
     #[test]
     fn damaged_answers_are_refused_or_read() {
         let whole = recorded();
@@ -558,7 +559,7 @@ mod tests {
                 bytes[at] = next() as u8;
             }
             if let Some(answer) = read(bytes) {
-                // A record has eleven bytes at least.
+                // A record takes at least eleven bytes.
                 assert!(answer.ips.len() + answer.targets.len() + answer.enclosed.len() <= whole.len() / 11);
             }
         }

@@ -1,17 +1,17 @@
-//! Numeric addresses, and texts that only look like one.
+//! Numeric addresses, and strings that only look like addresses.
 //!
-//! The system's resolver accepts more than users mean: it reads `010.0.0.1` as octal, which is 8.0.0.1; `127.1` is
-//! 127.0.0.1, and `7946` is 0.0.31.10. A typo would join, command or announce another machine. Go's resolver, and so
-//! Serf, accepts none of these.
+//! The system resolver accepts forms that users do not intend: it reads `010.0.0.1` as octal (8.0.0.1), `127.1` as
+//! 127.0.0.1, and `7946` as 0.0.31.10. A typo could join, control or advertise the wrong machine. Go's resolver, and
+//! therefore Serf, accepts none of these.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::Problem;
 
-/// The address that a text is; `None` if it can only be a name, or an IPv6 address with its zone.
+/// Parses an IP address. Returns `None` if the string can only be a name, or an IPv6 address with a zone.
 ///
 /// # Errors
-/// If it is made of numbers like an address, and is none.
+/// If the string looks like a numeric address but is invalid.
 pub(crate) fn ip(text: &str) -> Result<Option<IpAddr>, Problem> {
     if let Ok(ip) = text.parse() {
         return Ok(Some(ip));
@@ -29,11 +29,11 @@ pub(crate) fn ip(text: &str) -> Result<Option<IpAddr>, Problem> {
     }
 }
 
-/// A number as C writes them: decimal, octal after a 0, hexadecimal after 0x. One that is too large is the largest.
+/// Parses a C-style number: decimal, octal after 0, or hexadecimal after 0x. Saturates on overflow.
 fn number(text: &str) -> Option<u64> {
     let hexadecimal = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"));
     let (digits, radix) = hexadecimal.map_or((text, 10), |digits| (digits, 16));
-    // An 8 after a 0 is no octal number, and no name either.
+    // A string such as 08 is not valid octal, but it is not a name either.
     let is_number = !digits.is_empty() && digits.chars().all(|digit| digit.is_digit(radix));
     is_number.then(|| u64::from_str_radix(digits, radix).unwrap_or(u64::MAX))
 }

@@ -1,4 +1,4 @@
-//! Errors of name resolution, for the user who wrote the name.
+//! User-facing name resolution errors.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,17 +9,17 @@ use thiserror::Error;
 #[cfg(feature = "dns")]
 use super::dns::Kind;
 
-/// Why a name could not be looked up. The first words are those of Go's resolver, which Serf's users know.
+/// Why a name could not be resolved. Each message starts like Go's resolver error, which Serf users recognize.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum Problem {
-    /// The text is no valid name.
+    /// The string is not a valid DNS name.
     #[cfg(feature = "dns")]
     #[error("lookup {name}: this is no DNS name: {reason}")]
     NoName { name: String, reason: String },
-    /// Numbers that some programs take for an address, each for another one.
+    /// A numeric form that different software interprets as different addresses.
     #[error("lookup {text}: no such host; an IPv4 address has four numbers from 0 to 255 without zeros before them{}", is_meant(.meant.as_ref()))]
     NoIpv4 { text: String, meant: Option<Ipv4Addr> },
-    /// Colons, and no IPv6 address.
+    /// The string contains colons but is not an IPv6 address.
     #[error(
         "lookup {text}: no such host; this is no IPv6 address: write one as fd00::7, and with a port as [fd00::7]:7946"
     )]
@@ -27,25 +27,25 @@ pub(crate) enum Problem {
     /// The name does not exist.
     #[error("lookup {name}{}: no such host; check the spelling, or ask a DNS server that knows this name", on(.server.as_ref()))]
     NoHost { name: String, server: Option<SocketAddr> },
-    /// The name exists, without the requested record.
+    /// The name exists, but has no record of the requested type.
     #[cfg(feature = "dns")]
     #[error("lookup {name} on {server}: the name has no {kind} record; {}", kind.remedy())]
     NoRecord { name: String, server: SocketAddr, kind: Kind },
-    /// Its owner has marked the service as not offered.
+    /// The name's owner has marked the service as not offered.
     #[cfg(feature = "dns")]
     #[error("lookup {name} on {server}: its SRV record says that this service is offered nowhere")]
     NotOffered { name: String, server: SocketAddr },
-    /// SRV records, and no host of theirs has an address.
+    /// The name has SRV records, but none of their hosts has an address.
     #[cfg(feature = "dns")]
     #[error("lookup {name} on {server}: none of the hosts in its SRV records has an address: {first_reason}")]
     NoTarget { name: String, server: SocketAddr, first_reason: String },
-    /// The server has refused the query, or failed.
+    /// The server refused the query or failed.
     #[cfg(feature = "dns")]
     #[error(
         "lookup {name} on {server}: the DNS server answers {answer} for {kind} records; it may not serve this name: ask another one"
     )]
     Refused { name: String, server: SocketAddr, kind: Kind, answer: String },
-    /// The server does not answer, or its answer is malformed.
+    /// The server did not respond, or its response was malformed.
     #[cfg(feature = "dns")]
     #[error(
         "lookup {name} on {server}: no usable answer for {kind} records: {reason}; is a DNS server there, reachable by UDP and TCP?"
@@ -57,13 +57,13 @@ pub(crate) enum Problem {
         "lookup {name}: this requires the `dns` feature of the `thane` crate; enable it, or use a host name"
     )]
     NoDnsClient { name: String },
-    /// None of this machine's DNS servers answers.
+    /// None of this machine's DNS servers responded.
     #[error("lookup {name}: the DNS servers of this machine do not answer (see /etc/resolv.conf)")]
     SystemSilent { name: String },
-    /// Any other error of the operating system.
+    /// Any other operating system error.
     #[error("lookup {name}: {reason}")]
     System { name: String, reason: String },
-    /// The query has timed out.
+    /// The lookup timed out.
     #[error(
         "lookup {name}: not done within {limit:?}; are the DNS servers reachable? If the answer comes late, the next try has it"
     )]
@@ -83,7 +83,7 @@ impl Problem {
         Self::NoHost { name: name.to_owned(), server }
     }
 
-    /// Classifies an error of the C library, which only its text distinguishes.
+    /// Classifies a C library error, which can only be distinguished by its message.
     pub(super) fn of_the_system(name: &str, error: &io::Error) -> Self {
         let (name, text) = (name.to_owned(), error.to_string());
         let says = |words: &[&str]| words.iter().any(|words| text.contains(words));
@@ -101,7 +101,7 @@ impl Problem {
         }
     }
 
-    /// Whether another server may know better.
+    /// Whether the error is specific to one server, so that another may succeed.
     #[cfg(feature = "dns")]
     pub(super) fn is_the_servers(&self) -> bool {
         matches!(self, Self::Refused { .. } | Self::Unanswered { .. })

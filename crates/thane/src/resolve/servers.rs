@@ -1,4 +1,4 @@
-//! Which DNS servers are asked, and under which full names.
+//! Chooses which DNS servers to query, and which fully qualified names to try.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,41 +11,42 @@ use super::system;
 
 /// The system's list of DNS servers.
 const SYSTEM_CONFIGURATION: &str = "/etc/resolv.conf";
-/// Most servers and search domains that are taken from the system's configuration. (glibc: 3 servers. Kubernetes: 32 domains.)
+/// Maximum number of servers and search domains taken from the system's configuration. (glibc: 3 servers. Kubernetes:
+/// 32 domains.)
 const SYSTEM_SERVERS_MAX: usize = 3;
 const SUFFIXES_MAX: usize = 32;
-/// The timeout of a configured server.
+/// The timeout for a configured server.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// The longest timeout of a server, whatever the system's configuration says.
+/// Maximum timeout for a server, regardless of the system's configuration.
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Servers, and how they are to be asked.
+/// DNS servers and the options for querying them.
 #[derive(Debug, Clone)]
 pub(super) struct Servers {
     pub(super) addrs: Vec<SocketAddr>,
-    /// A bit for each server that was silent in this look-up. All queries of a look-up share it.
+    /// A bit for each server that was unresponsive during this lookup. Shared by all queries of the lookup.
     late: Arc<AtomicU32>,
-    /// How long each is waited for.
+    /// The timeout for each server.
     pub(super) patience: Duration,
-    /// Domains in which short names are looked for.
+    /// The search domains for short names.
     suffixes: Vec<String>,
-    /// A name with as many dots is first taken as it is.
+    /// A name with at least this many dots is tried as is before the search domains.
     dots_min: usize,
 }
 
 impl Servers {
-    /// Configured servers. Names are not changed then.
+    /// Uses the given servers, without search domains.
     pub(super) fn named(addrs: Vec<SocketAddr>) -> Self {
         Self { addrs, late: Arc::default(), patience: PATIENCE, suffixes: Vec::new(), dots_min: 0 }
     }
 
-    /// The servers of the system's present configuration.
+    /// Uses the servers in the system's current configuration.
     pub(super) async fn of_the_system() -> Self {
         let read = system::in_a_thread(|| {
             configured(&std::fs::read_to_string(SYSTEM_CONFIGURATION).unwrap_or_default())
         })
         .await;
-        // Without a configuration there is still the server that the C library assumes.
+        // Without a configuration, fall back to the server that the C library assumes.
         Self::of(&read.unwrap_or_else(|_no_thread| ResolvConf::new()))
     }
 
@@ -60,7 +61,7 @@ impl Servers {
         }
     }
 
-    /// The servers in the order of the queries. Those that were silent come last.
+    /// The servers in query order, with unresponsive servers last.
     pub(super) fn in_order(&self) -> Vec<SocketAddr> {
         let late = self.late.load(Ordering::Relaxed);
         let is_late = |at: usize| late >> at & 1;
@@ -69,14 +70,14 @@ impl Servers {
         order.into_iter().map(|at| self.addrs[at]).collect()
     }
 
-    /// Marks a server that was silent while another one answered.
+    /// Marks a server as unresponsive for the rest of this lookup.
     pub(super) fn kept_waiting(&self, server: SocketAddr) {
         if let Some(at) = self.addrs.iter().position(|addr| *addr == server) {
             self.late.fetch_or(1 << at, Ordering::Relaxed);
         }
     }
 
-    /// The names that one stands for, in the order in which they are tried.
+    /// The fully qualified forms of a name, in the order in which they are tried.
     pub(super) fn full_names(&self, name: &str) -> Vec<String> {
         let as_it_is = name.trim_end_matches('.').to_owned();
         if name.ends_with('.') || self.suffixes.is_empty() {
@@ -93,7 +94,7 @@ impl Servers {
     }
 }
 
-/// Reads the system's configuration as the C library does: a line that cannot be read is no reason to ignore the others.
+/// Parses the system's configuration as the C library does, skipping invalid lines.
 fn configured(text: &str) -> ResolvConf {
     let mut conf = ResolvConf::new();
     for line in text.lines() {

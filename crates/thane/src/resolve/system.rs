@@ -1,9 +1,9 @@
-//! Host names, resolved by the operating system. It knows the hosts file, search domains, and everything else that it
-//! was set up with.
+//! Resolves host names through the operating system, which applies the hosts file, search domains and the rest of its
+//! configuration.
 //!
-//! `getaddrinfo` blocks, and takes a minute when no DNS server answers. So each name has a thread
-//! of its own, and never one of the runtime's, which write files. Parallel look-ups of one name share the answer. A
-//! late answer is stored for the next look-up.
+//! `getaddrinfo` blocks, and takes a minute if no DNS server responds. Each name therefore gets a dedicated thread
+//! rather than one of the runtime's blocking threads, which are needed for writing files. Concurrent lookups of one
+//! name share the result. A late result is saved for the next lookup.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -15,21 +15,21 @@ use tokio::sync::{Semaphore, watch};
 
 use super::{ADDRESSES_MAX, Problem};
 
-/// The most look-ups at one time in a process, including those that no caller waits for any more.
+/// Maximum number of concurrent lookups in a process, including those that no caller is waiting for anymore.
 const THREADS_MAX: usize = 32;
-/// The lifetime of a late answer. A join by name is tried again after half a minute.
+/// How long a late result remains valid. A join by name is retried after half a minute.
 const LATE_ANSWER_TIME: Duration = Duration::from_secs(120);
-/// Late answers that are kept.
+/// Maximum number of late results retained.
 const LATE_ANSWERS_MAX: usize = 64;
 
 static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
 static LOOKUPS: Mutex<BTreeMap<String, Answer>> = Mutex::new(BTreeMap::new());
 
 type Found = Result<Vec<SocketAddr>, Problem>;
-/// `None` until the system is done.
+/// `None` until the lookup completes.
 type Answer = watch::Receiver<Option<(Instant, Found)>>;
 
-/// The addresses of a host, at least one, with port 0.
+/// Resolves a host to at least one address, with port 0.
 pub(super) async fn look_up(host: &str) -> Found {
     let begun = lock().get(host).filter(|answer| is_good(answer)).cloned();
     let mut answer = match begun {
@@ -40,7 +40,7 @@ pub(super) async fn look_up(host: &str) -> Found {
         Ok(told) => told.as_ref().map(|(_at, found)| found.clone()),
         Err(_thread_gone) => None,
     };
-    // Each question is asked anew, but by those who asked it together.
+    // Results are not cached: only concurrent callers share a lookup.
     let mut lookups = lock();
     if lookups.get(host).is_some_and(|kept| kept.same_channel(&answer)) {
         lookups.remove(host);
@@ -50,7 +50,7 @@ pub(super) async fn look_up(host: &str) -> Found {
     })
 }
 
-/// Whether it is worth waiting for, or an address that came late.
+/// Whether the lookup is still running, or has a recent successful result.
 fn is_good(answer: &Answer) -> bool {
     match &*answer.borrow() {
         None => answer.has_changed().is_ok(),
@@ -82,7 +82,7 @@ async fn begin(host: &str) -> Result<Answer, Problem> {
     Ok(answer)
 }
 
-/// Forgets late answers that are too old, and the oldest if there are too many.
+/// Evicts expired late results, and the oldest ones if there are too many.
 fn make_room(lookups: &mut BTreeMap<String, Answer>) {
     lookups.retain(|_host, answer| is_good(answer));
     let told = |answer: &Answer| answer.borrow().as_ref().map(|(at, _found)| *at);
@@ -105,13 +105,13 @@ fn ask(host: &str) -> Found {
     }
 }
 
-/// Does something that may hang in a thread of its own.
+/// Runs work that may hang on a separate thread.
 #[cfg(feature = "dns")]
 pub(super) async fn in_a_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<T> {
     let (tell, told) = tokio::sync::oneshot::channel();
-    // If the caller has stopped waiting, the answer is dropped.
+    // If the caller has stopped waiting, the result is dropped.
     thread::Builder::new().name("lookup".to_owned()).spawn(move || drop(tell.send(work())))?;
     told.await.map_err(std::io::Error::other)
 }

@@ -5,7 +5,7 @@ use thane_core::snapshot::Peer;
 
 use super::*;
 
-/// A directory of the test's own, removed at its end.
+/// A temporary directory that is removed when the test ends.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -36,7 +36,7 @@ fn names(path: &Path) -> Vec<Arc<str>> {
     opened.restored("nobody").alive.into_iter().map(|peer| peer.name).collect()
 }
 
-/// Waits, with a deadline, until the file says what it should.
+/// Waits, with a deadline, until the file contains `what`.
 fn wait_for(path: &Path, what: &str) {
     let end = Instant::now() + Duration::from_secs(20);
     while !fs::read_to_string(path).is_ok_and(|text| text.contains(what)) {
@@ -52,7 +52,7 @@ async fn what_is_recorded_is_written_by_itself_and_read_back() {
     let mut writer = open(path.clone(), false).unwrap().start().unwrap();
     writer.hand_over(alive("a"));
     wait_for(&path, "alive: a 127.0.0.1:7946\n");
-    // Nothing follows that could push it out: a timer does.
+    // No later record triggers the flush, so the timer must.
     writer.hand_over(alive("b"));
     wait_for(&path, "alive: b 127.0.0.1:7946\n");
     writer.hand_over(Record::Gone("a".into()));
@@ -81,12 +81,12 @@ fn a_compaction_that_was_cut_off_between_its_last_steps_loses_nothing() {
     fs::write(&compact, "alive: a 127.0.0.1:7946\nclock: 3\n").unwrap();
     assert_eq!(names(&path), ["a".into()]);
     assert!(!compact.exists());
-    // One beside a file that is there is older, or half written.
+    // If the main file exists, a compaction file next to it is stale or incomplete.
     fs::write(&compact, "alive: b 127.0.0.1:7946\n").unwrap();
     assert_eq!(names(&path), ["a".into()]);
 }
 
-/// Each of these was emptied, at once or within seconds.
+/// None of these files may be truncated, either immediately or by a later write.
 #[tokio::test]
 async fn a_file_that_is_something_else_is_refused_and_stays_as_it_is() {
     let directory = Directory::new("foreign");
@@ -103,7 +103,7 @@ async fn a_file_that_is_something_else_is_refused_and_stays_as_it_is() {
             "{refused}"
         );
         assert_eq!(fs::read_to_string(&path).unwrap(), content);
-        // Nor is it taken for what a compaction left, or overwritten by one.
+        // Nor is it mistaken for a leftover from a compaction, or overwritten by one.
         let compact = files::with_suffix(&path, ".compact");
         fs::rename(&path, &compact).unwrap();
         let mut writer = open(path.clone(), false).unwrap().start().unwrap();
@@ -135,7 +135,7 @@ async fn a_second_node_does_not_get_the_file_of_the_first() {
     open(path, false).unwrap();
 }
 
-/// A snapshot on another disk, say: the short file goes there as well, and the link stays.
+/// If the snapshot is a link, for example to another disk, the compacted file goes to its target and the link remains.
 #[cfg(unix)]
 #[tokio::test]
 async fn a_link_to_a_snapshot_stays_a_link() {
@@ -163,14 +163,14 @@ async fn a_file_that_has_grown_long_is_replaced_by_a_short_one_that_says_the_sam
     assert!(!files::with_suffix(&path, ".compact").exists());
 }
 
-/// A directory that takes no new file: the old one goes on growing, and nothing is lost.
+/// If the compacted file cannot be created, the old file keeps growing and nothing is lost.
 #[tokio::test]
 async fn a_file_that_cannot_be_compacted_is_written_on() {
     let directory = Directory::new("uncompacted");
     let path = directory.file();
     let long = "alive: a 127.0.0.1:7946\n".repeat(20_000);
     fs::write(&path, &long).unwrap();
-    // Where the short one would be written there is something that is no file.
+    // Block the compacted file's path with a directory.
     fs::create_dir_all(files::with_suffix(&path, ".compact").join("in the way")).unwrap();
     let mut writer = open(path.clone(), false).unwrap().start().unwrap();
     writer.hand_over(alive("b"));
@@ -196,7 +196,7 @@ async fn a_file_that_somebody_removes_comes_back_whole() {
     assert_eq!(names(&path), ["a".into(), "b".into()]);
 }
 
-/// A device that takes nothing stands for a full disk.
+/// Simulates a full disk with a device that rejects all writes.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_full_disk_keeps_what_waits_until_there_is_room() {
@@ -220,7 +220,7 @@ async fn a_full_disk_keeps_what_waits_until_there_is_room() {
     writer.flush();
     assert!(writer.trouble.is_some());
     assert!(writer.log.is_dirty(), "it is kept");
-    // Not before the pause is over.
+    // There is no retry until the backoff has elapsed.
     writer.trouble.as_mut().unwrap().retry_at = Instant::now() + Duration::from_secs(3600);
     writer.file = opened.file;
     writer.flush();
@@ -260,7 +260,7 @@ async fn a_queue_that_is_full_is_made_up_for_with_the_whole_state() {
     assert!(writer.behind.is_none());
 }
 
-/// A member that is looked for and told to have left is not looked for after a restart either.
+/// Once a lost member is reported to have left, the node does not look for it after a restart either.
 #[tokio::test]
 async fn a_lost_member_that_is_given_up_is_given_up_in_the_file() {
     let directory = Directory::new("given-up");
@@ -295,7 +295,7 @@ fn a_file_that_cannot_be_opened_is_named_in_serfs_words() {
 
 // ---- SF-333: cut off or damaged anywhere ----
 
-/// A life of a few members, line by line; `None` for an address is a failed member's.
+/// The history of a few members, as snapshot lines.
 const LIFE: [&str; 14] = [
     "alive: alpha 10.0.0.1:7946",
     "alive: bravo 10.0.0.2:7946",
@@ -313,7 +313,8 @@ const LIFE: [&str; 14] = [
     "event-clock: 9",
 ];
 
-/// What so many lines of it say, worked out by hand: alive, failed, and the three clocks.
+/// The expected state after this many lines, computed without the parser: alive members, failed members and the three
+/// clocks.
 fn said_by(lines: usize) -> (Vec<String>, Vec<String>, [u64; 3]) {
     let mut alive = std::collections::BTreeMap::new();
     let mut failed = std::collections::BTreeMap::new();
@@ -348,7 +349,7 @@ fn texts(peers: &[Peer]) -> Vec<String> {
     peers.iter().map(|peer| format!("{} {}", peer.name, peer.addr)).collect()
 }
 
-/// Starts a node with it, which asserts its own invariants.
+/// Starts a node from the restored state. The node asserts its own invariants.
 fn start_node(restored: Restored) {
     let config = thane_core::Config::lan("c", "127.0.0.1:7946".parse().unwrap());
     let mut node = thane_core::Node::new(config, thane_core::Seed::from(1), thane_core::Time::ZERO).unwrap();
@@ -362,7 +363,7 @@ fn sf_333_a_snapshot_cut_off_at_any_byte_says_what_was_whole_and_is_written_on()
     let path = directory.file();
     let whole = LIFE.map(|line| format!("{line}\n")).concat();
     for end in 0..=whole.len() {
-        // A write that failed may also leave garbage behind what it wrote.
+        // A failed write may also leave trailing garbage.
         for tail in ["", "\0\0\0\0", "\u{fffd}x"] {
             fs::write(&path, [&whole.as_bytes()[..end], tail.as_bytes()].concat()).unwrap();
             let lines = whole[..end].matches('\n').count();
@@ -377,7 +378,7 @@ fn sf_333_a_snapshot_cut_off_at_any_byte_says_what_was_whole_and_is_written_on()
             let Marks { member: m, event: e, query: q, .. } = restored.marks;
             assert_eq!([m, e, q], [member, event, query], "{end} bytes");
             start_node(restored);
-            // The next line is not glued to what was cut off.
+            // The next line must not be joined to the truncated one.
             let mut log = opened.log;
             log.record(Record::Alive(Peer { name: "echo".into(), addr: "10.0.0.5:7946".parse().unwrap() }));
             let mut file = opened.file;
@@ -391,12 +392,13 @@ fn sf_333_a_snapshot_cut_off_at_any_byte_says_what_was_whole_and_is_written_on()
     }
 }
 
-/// A damaged byte costs its own line, and the next one if it was the line's end; never another, and never the start.
+/// A damaged byte loses its own line, plus the next one if it was the line break. It never affects other lines or
+/// prevents startup.
 #[test]
 fn sf_333_a_damaged_byte_costs_no_more_than_its_line() {
     let directory = Directory::new("damaged");
     let path = directory.file();
-    // One line a member, none of which takes another back.
+    // One line per member, so that no line cancels another.
     let names = ["alpha", "bravo", "charlie", "delta", "echo"];
     let lines = names.map(|name| match name {
         "delta" => "# failed: delta 10.0.0.9:7946\n".to_owned(),
@@ -438,19 +440,19 @@ mod killed {
     use super::*;
     use crate::killed::{Victim, moments, orders, tell};
 
-    /// Members that come, fail and go in turn.
+    /// The number of members, which join, fail and leave in turn.
     const MEMBERS: u64 = 40;
     /// How often the victim is killed.
     const ROUNDS: usize = 6;
-    /// How much later than after half a second a line may be in the file of a busy machine.
+    /// Allowance for a busy machine, on top of the half-second flush interval.
     const SLACK: Duration = Duration::from_secs(2);
 
-    /// Long, so that the file is compacted again and again.
+    /// Names are long, so that the file is compacted repeatedly.
     fn name(step: u64) -> String {
         format!("member-{}-{}", step % MEMBERS, "x".repeat(150))
     }
 
-    /// Tells by itself of which step it is.
+    /// An address that encodes its step.
     fn addr(step: u64) -> SocketAddr {
         let [.., a, b, c] = step.to_be_bytes();
         ([10, a, b, c], 7946).into()
@@ -465,7 +467,7 @@ mod killed {
         }
     }
 
-    /// What is known after so many steps: by name, the address and whether it is alive.
+    /// The state after some number of steps: each member's address and whether it is alive, by name.
     type Known = BTreeMap<String, (SocketAddr, bool)>;
 
     fn take_step(known: &mut Known, step: u64) {
@@ -482,7 +484,7 @@ mod killed {
         let Some((path, from)) = orders() else { return };
         let mut writer = open(path, false).unwrap().start().unwrap();
         let mut hand_over = |record: Record| {
-            // The driver would leave it out and make up for it; here each is to come in order.
+            // The driver would drop the record and catch up later, but this test needs every record in order.
             while !writer.hand_over(record.clone()) {
                 std::thread::sleep(Duration::from_millis(1));
             }
@@ -497,8 +499,8 @@ mod killed {
         }
     }
 
-    /// Killed at random moments, while it appends and while it compacts: the file can always be read, it is that of some moment,
-    /// and of one not much earlier than the kill. Nothing that was in it before is lost.
+    /// Kills the writer at random moments while it appends and compacts. The file must always be readable, and reflect
+    /// a consistent state from shortly before the kill. Nothing that it previously held may be lost.
     #[test]
     fn a_node_killed_at_any_moment_keeps_what_it_had_saved() {
         let directory = Directory::new("killed");
@@ -507,13 +509,13 @@ mod killed {
         for wait in moments(ROUNDS, Duration::from_secs(4)) {
             let victim = Victim::start("snapshot::tests::killed::victim", &path, last + 1);
             let (_, begun) = victim.first_step();
-            // How long the machine stood still for us; the victim's writer may have stood still with us.
+            // The longest time that this process stalled. The victim's writer may have stalled with it.
             let (mut stall, mut last_look) = (Duration::ZERO, begun);
             let mut longest = 0;
             while begun.elapsed() < wait {
                 stall = stall.max(last_look.elapsed());
                 last_look = Instant::now();
-                // What anybody could read in the file is saved.
+                // Anything that is visible in the file counts as saved.
                 if let Ok(content) = fs::read(&path) {
                     let marks = SnapshotLog::replay(&content, false).log.restored("").marks;
                     assert!(marks.event >= seen, "the file went back from {seen} to {}", marks.event);
@@ -529,7 +531,7 @@ mod killed {
             let event = restored.marks.event;
             assert!(event >= seen && event >= told, "saved {event}; seen {seen}, told {told}");
             seen = event;
-            // The members may be a few lines ahead of the clock, which is written behind them.
+            // The members may be a few lines ahead of the clock, which is written after them.
             let found: Known = restored
                 .alive
                 .iter()

@@ -10,7 +10,7 @@ async fn listener() -> (TcpListener, SocketAddr) {
     (listener, addr)
 }
 
-/// A dialled stream and the peer's end of it.
+/// Dials a stream and returns the peer's end of it.
 async fn connected(streams: &mut Streams) -> TcpStream {
     let (listener, addr) = listener().await;
     streams.dial(ID, addr, DEADLINE).unwrap();
@@ -77,7 +77,7 @@ async fn both_directions_work_and_the_peers_end_is_told() {
 #[tokio::test]
 async fn a_refused_connection_is_told_as_such_in_gos_words() {
     let mut streams = Streams::new(DEADLINE);
-    // Held, so that nobody else gets the port, and nobody listens.
+    // Reserve the port without listening on it.
     let held = tokio::net::TcpSocket::new_v4().unwrap();
     held.bind(([127, 0, 0, 1], 0).into()).unwrap();
     streams.dial(ID, held.local_addr().unwrap(), DEADLINE).unwrap();
@@ -92,7 +92,7 @@ async fn a_broken_stream_is_told() {
     let mut streams = Streams::new(DEADLINE);
     let peer = connected(&mut streams).await;
     let peer = peer.into_std().unwrap();
-    // With no time to linger a close is a reset.
+    // With a linger time of zero, closing resets the connection.
     socket2::SockRef::from(&peer).set_linger(Some(Duration::ZERO)).unwrap();
     drop(peer);
     match next(&mut streams).await {
@@ -115,7 +115,7 @@ async fn a_stream_closed_while_it_connects_ends_at_once() {
 #[tokio::test]
 async fn a_peer_that_does_not_read_is_let_go() {
     let mut streams = Streams::new(Duration::from_millis(50));
-    // Kept open, unread: more than the kernel takes.
+    // The peer stays open but never reads, and the write exceeds the kernel's buffers.
     let _peer = connected(&mut streams).await;
     streams.write(ID, vec![0; 64 << 20].into()).unwrap();
     streams.close(ID);

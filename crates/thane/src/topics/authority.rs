@@ -1,6 +1,7 @@
 //! The protocol between members and the authority, the sequencer of topics with `order=total`.
 //!
-//! The crate `thane-order` answers. Any member can ask, by [`Node::call`](crate::Node::call).
+//! The `thane-order` crate implements the authority. Any member can send it requests with
+//! [`Node::call`](crate::Node::call).
 
 mod trailers;
 
@@ -22,15 +23,15 @@ pub use self::trailers::{Assurance, Hints, relay, relayed};
 use super::{Sender, unexpected};
 use crate::node::Node;
 
-/// The service of the first group. Those of the others follow.
+/// The service number of the first group. The other groups are numbered consecutively.
 pub const SERVICE: u8 = 1;
 
-/// The service of a group.
+/// The service number of a group.
 pub const fn service(group: u32) -> u8 {
     SERVICE + group as u8
 }
 
-/// Messages of one topic that are published together.
+/// A batch of messages published to one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Item {
     /// The topic, as in [`Route::Ordered`].
@@ -48,51 +49,52 @@ pub enum Question {
     Publish {
         /// The publisher.
         sender: Sender,
-        /// The number of the request, which makes it idempotent: a repeated one gets the first answer again.
+        /// The request number, which makes the request idempotent: a retry gets the original response.
         number: u64,
-        /// Whether it is a repetition.
+        /// Whether this is a retry.
         is_again: bool,
         /// The messages.
         items: Vec<Item>,
     },
-    /// The next sequence number of each of these topics, after all that was published before the request.
+    /// Get the next sequence number of each of these topics, accounting for everything published before the request.
     Ends(Vec<u64>),
-    /// The state of the group, as this voter sees it.
+    /// Get the state of the group, as this voter sees it.
     Status,
-    /// As [`Question::Publish`], with commands for the [consistent keys](crate::consistent). Voters of earlier versions refuse it, since they would not
-    /// apply the commands.
+    /// Like [`Question::Publish`], but with commands for the [consistent keys](crate::consistent). Voters on earlier
+    /// versions reject it, because they would not apply the commands.
     Decide {
         /// The member.
         sender: Sender,
         /// As in [`Question::Publish`].
         number: u64,
-        /// Whether it is a repetition.
+        /// Whether this is a retry.
         is_again: bool,
         /// The commands, as messages to [`KEYS_TOPIC`].
         items: Vec<Item>,
     },
-    /// The commands for the consistent keys after this position. Any voter answers, when there are some.
+    /// Get the commands for the consistent keys after this position. Any voter can respond, and does so once there are
+    /// commands.
     Follow {
-        /// The position of the replica that asks.
+        /// The position of the requesting replica.
         position: Position,
-        /// The voter answers after so many milliseconds at the latest.
+        /// Maximum time that the voter waits for commands, in milliseconds.
         wait_ms: u64,
     },
-    /// The next part of a [snapshot](Answer::Snapshot).
+    /// Get the next part of a [snapshot](Answer::Snapshot).
     Snapshot {
         /// The revision of the snapshot.
         revision: u64,
-        /// The bytes that were received.
+        /// The number of bytes received so far.
         offset: u64,
     },
     /// Change the voters.
     Change(Change),
 }
 
-/// A command for the consistent keys, as the voters have decided it.
+/// A committed command for the consistent keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decided {
-    /// Its revision.
+    /// The command's revision.
     pub revision: u64,
     /// When it was ordered, in milliseconds since 1970.
     pub time: u64,
@@ -100,7 +102,7 @@ pub struct Decided {
     pub command: Bytes,
 }
 
-/// A change of membership in the Raft group.
+/// A membership change in the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// Add a voter.
@@ -111,53 +113,55 @@ pub enum Change {
     Lead(String),
 }
 
-/// An answer of the authority.
+/// A response from the authority.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// To [`Question::Publish`].
+    /// The response to [`Question::Publish`].
     Published {
-        /// When, in milliseconds since 1970. Later answers never have an earlier time.
+        /// When the messages were ordered, in milliseconds since 1970. This never decreases between responses.
         time: u64,
         /// The sequence number of each item's first message.
         firsts: Vec<u64>,
     },
-    /// To [`Question::Ends`], in the order of the question.
+    /// The response to [`Question::Ends`], in request order.
     Ends(Vec<u64>),
-    /// To [`Question::Status`].
+    /// The response to [`Question::Status`].
     Status(Box<VoterStatus>),
-    /// Done, and nothing to say.
+    /// Success, with no data.
     Done,
-    /// Another voter leads, or none at the moment.
+    /// This voter is not the leader. Contains the leader, if there currently is one.
     Led(Option<String>),
     /// There is no quorum.
     NoQuorum {
-        /// The voters that can be reached from here, with this one.
+        /// The number of voters that this voter can reach, including itself.
         reached: u32,
-        /// The number of all voters.
+        /// The total number of voters.
         voters: u32,
     },
-    /// Back-pressure: nothing was accepted.
+    /// Backpressure: nothing was accepted.
     Busy,
-    /// The request was repeated so late that it is unknown whether it was accepted.
+    /// The retry came too late to tell whether the original request was accepted.
     Forgotten,
-    /// The request is not valid, and why.
+    /// The request is invalid. Contains the reason.
     Refused(String),
-    /// To [`Question::Follow`]: the next commands, or none if the time is over.
+    /// The response to [`Question::Follow`]: the next commands, or an empty list if the wait timed out.
     Commands(Vec<Decided>),
-    /// To [`Question::Follow`] if the voter does not have all commands any more, and to [`Question::Snapshot`]: a part of its consistent keys.
+    /// One part of a snapshot of the consistent keys. This is the response to [`Question::Snapshot`], and to
+    /// [`Question::Follow`] if the voter no longer has all the commands.
     Snapshot {
         /// The revision of the snapshot.
         revision: u64,
-        /// The place of this part. It is 0 if the voter no longer has the snapshot that was asked for, and begins another one.
+        /// The offset of this part. It is 0 if the voter no longer has the requested snapshot and is starting a new
+        /// one.
         offset: u64,
         /// The size of the whole snapshot.
         size: u64,
-        /// This part.
+        /// The contents of this part.
         part: Bytes,
     },
 }
 
-/// A group of the authority, as one voter sees it.
+/// The status of one of the authority's groups, as one voter sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VoterStatus {
     /// The leader, if there is one.
@@ -166,26 +170,26 @@ pub struct VoterStatus {
     pub term: u64,
     /// Voters and learners, sorted by name.
     pub voters: Vec<Voter>,
-    /// Committed entries.
+    /// The number of committed entries.
     pub decided: u64,
-    /// The median and the longest time of a disk write in the last minute, in microseconds.
+    /// The median and maximum duration of a disk write in the last minute, in microseconds.
     pub sync: (u64, u64),
-    /// The size of the log's file, and the free space beside it, in bytes.
+    /// The size of the log file and the free space on its disk, in bytes.
     pub disk: (u64, u64),
-    /// Why this voter does not take part at the moment.
+    /// Why this voter is currently not participating.
     pub problem: Option<String>,
 }
 
-/// A voter, as another one sees it.
+/// The status of a voter, as another voter sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Voter {
     /// The member's name.
     pub name: String,
-    /// Whether it has a vote. A learner has none.
+    /// Whether it has a vote. Learners do not.
     pub has_vote: bool,
-    /// Whether it has answered lately.
+    /// Whether it has responded recently.
     pub is_reached: bool,
-    /// Log entries that it lacks, if that is known.
+    /// The number of log entries that it is behind by, if known.
     pub behind: Option<u64>,
 }
 
@@ -219,7 +223,7 @@ wire! {
     struct Voter { name, has_vote, is_reached, behind }
 }
 
-/// Text that is empty if there is none.
+/// Encodes an optional string, with the empty string for `None`.
 struct Text;
 
 impl Form<Option<String>> for Text {
@@ -237,16 +241,16 @@ impl Item {
         (1..=BATCH_MESSAGES_MAX).contains(&self.payloads.len())
     }
 
-    /// Encodes it.
+    /// Encodes the item.
     #[deprecated(note = "encode a whole Question")]
     pub fn write(&self, w: &mut Writer<'_>) {
         Wire::write(self, w);
     }
 
-    /// Decodes it. The messages are slices of `whole`.
+    /// Decodes an item. Its messages are slices of `whole`.
     ///
     /// # Errors
-    /// If the bytes are something else.
+    /// If the bytes are not an item.
     #[deprecated(note = "decode a whole Question")]
     pub fn read(r: &mut Reader<'_>, whole: &Bytes) -> Result<Self, DecodeError> {
         r.sharing(whole, |r| Wire::read(r, "item"))
@@ -261,7 +265,7 @@ impl Question {
         r.u8("question").is_ok_and(|it| WITH_SENDER.contains(&it)).then(|| r.str("sender").ok()).flatten()
     }
 
-    /// Encodes it.
+    /// Encodes the question.
     pub fn encode(&self) -> Bytes {
         wire::encode(self).into()
     }
@@ -276,7 +280,7 @@ impl Question {
 }
 
 impl Answer {
-    /// Encodes it.
+    /// Encodes the answer.
     pub fn encode(&self) -> Bytes {
         wire::encode(self).into()
     }
@@ -310,10 +314,10 @@ impl Answer {
 }
 
 impl Node {
-    /// Hands a request of the authority to this member's topics.
+    /// Passes a request from the authority to this member's topics layer.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn tell_from_authority(&self, request: Request) -> Result<Reply, CommandError> {
         match self.ask_topics(TopicCommand::Authority(request)).await? {
             TopicAnswer::Authority(reply) => Ok(reply),
@@ -326,7 +330,7 @@ impl Node {
 mod tests {
     use super::*;
 
-    /// Members of other versions read these bytes.
+    /// Members that run other versions depend on these bytes.
     #[test]
     fn the_bytes_stay_as_they_are() {
         let mut drawn = 0_u64;

@@ -1,11 +1,11 @@
-//! Publishing with a total order: asks the authority to sequence this member's messages.
+//! Totally ordered publishing: asks the authority to sequence this member's messages.
 //!
-//! All waiting messages go in one request, and the next request follows its answer. So a request that is repeated, after a lost answer or a
-//! change of leader, never overtakes an earlier one.
+//! All pending messages go in one request, and the next request is sent only after the response. A retry after a lost
+//! response or a leader change therefore never overtakes an earlier request.
 //!
-//! Numbers make requests idempotent. A virtual machine that goes back to a snapshot of its memory would use them again, and its messages
-//! would pass for duplicates. So each number is a random step above the last: the authority has seen a higher one by then, and this member
-//! goes on as another publisher.
+//! Request numbers make requests idempotent. A virtual machine that is rolled back to a memory snapshot would reuse
+//! them, and its messages would be mistaken for duplicates. Each number is therefore a random step above the previous
+//! one. After a rollback, the authority has already seen a higher number, and this member continues as a new publisher.
 
 mod way;
 
@@ -26,44 +26,45 @@ use super::authority::{Answer, Card, Item, KEYS, KEYS_TOPIC, Past, Question, Rep
 use super::{Published, Sender, Topic, voters};
 use crate::node::{Inner, Node};
 
-/// Calls that may wait for the authority. Further ones wait until there is room.
+/// Maximum number of calls queued for the authority. Additional callers wait for space.
 const WAITING_MAX: usize = 4096;
-/// Bytes of messages in one request. A single message may have more.
+/// Maximum total size of the messages in one request. A single message may exceed it.
 const QUESTION_BYTES: usize = MESSAGE_BYTES_MAX / 2;
-/// How long a call waits for its answer.
+/// How long a call waits for its response.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long it waits without a quorum. An election takes less, so messages go out unordered only after a real outage.
+/// How long a call waits without a quorum. An election takes less time, so messages are sent unordered only during a
+/// real outage.
 const PATIENCE_WITHOUT_QUORUM: Duration = Duration::from_secs(3);
 /// How often a member checks whether it trusts the authority's key.
 const DOUBT: Duration = Duration::from_secs(1);
-/// The timeout of a call to one voter.
+/// The timeout for a call to one voter.
 const CALL_PATIENCE: Duration = Duration::from_secs(2);
-/// The timeout of a change of voters: a new one first gets the whole log.
+/// The timeout for changing the voters. A new voter must first receive the whole log.
 const CHANGE_PATIENCE: Duration = Duration::from_secs(70);
-/// With so many publishers at once, waiting a moment for more saves requests.
+/// With at least this many concurrent publishers, waiting briefly for more saves requests.
 const MANY: usize = 4;
 const GATHER: Duration = Duration::from_millis(1);
-/// How long the route of the consistent keys is reused. Looking it up takes a round trip to the node's thread.
+/// How long the route for the consistent keys is cached. Looking it up takes a round trip to the node's thread.
 const COMMAND_ROUTE_KEPT: Duration = Duration::from_millis(100);
-/// How many hints to another leader are followed in a row.
+/// Maximum number of consecutive redirects to a different leader.
 const HINTS_MAX: u32 = 3;
-/// The pause before the next try.
+/// The delay before a retry.
 const PAUSE: Duration = Duration::from_millis(25);
-/// How often a member looks for the messages that it waits for, if nothing wakes it.
+/// How often a member polls for the messages that it is waiting for, if nothing wakes it.
 const LOOK: Duration = Duration::from_millis(100);
 
 const NO_LEADER: &str = "the voters have no leader at the moment";
 const BUSY: &str = "busy: the authority has too much to order";
 
-/// The node's state for publishing with a total order.
+/// The node's state for totally ordered publishing.
 #[derive(Debug, Default)]
 pub(crate) struct Orderer {
     queue: Mutex<Option<mpsc::Sender<Waiting>>>,
-    /// Topics that had a total order when they were last used. The next use finds out whether that has changed.
+    /// Topics that were totally ordered when they were last used. The next use detects whether that has changed.
     ordered: Mutex<BTreeSet<Arc<str>>>,
     /// The voters that the operator has named.
     expected: Mutex<Vec<String>>,
-    /// Why this voter has nothing ordered until an operator decides.
+    /// Why this voter is rejecting requests until an operator intervenes.
     held: Mutex<Option<String>>,
 }
 
@@ -91,7 +92,7 @@ type Routes = (Sender, Option<Card>, Vec<Route>);
 
 type Outcome = Result<Published, CommandError>;
 
-/// Messages of one call, before their topic's route is known.
+/// The messages of one call, before their topic's route is known.
 #[derive(Debug)]
 struct Waiting {
     topic: Arc<str>,
@@ -101,7 +102,7 @@ struct Waiting {
     reply: oneshot::Sender<Outcome>,
 }
 
-/// The same with the route.
+/// The messages of one call, with their route.
 #[derive(Debug)]
 struct Routed {
     item: Item,
@@ -117,7 +118,8 @@ impl Waiting {
 }
 
 impl Topic {
-    /// Has the authority sequence these messages. `None`: the topic was replaced by one without a total order.
+    /// Asks the authority to sequence these messages. Returns `None` if the topic was replaced by one without a total
+    /// order.
     pub(super) async fn order(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Option<Outcome> {
         if let Some(size) = payloads.iter().map(Bytes::len).find(|size| *size > MESSAGE_BYTES_MAX) {
             let message = format!("a message has {size} bytes, but {MESSAGE_BYTES_MAX} are the most");
@@ -162,7 +164,7 @@ impl Topic {
         first.map(Ok)
     }
 
-    /// The error of a call whose batch has failed. If an earlier batch was published, a retry would repeat it.
+    /// The error for a call whose batch failed. If an earlier batch was published, a retry would duplicate it.
     fn failed_after(&self, published: Option<&Published>, error: CommandError) -> CommandError {
         if published.is_some() && self.node.inner.has_typed_errors {
             CommandError::Typed(Error::from(error).with_kind(ErrorKind::InDoubt))
@@ -171,12 +173,14 @@ impl Topic {
         }
     }
 
-    /// Waits until this member has all messages that anybody has published before the call. So the next read is linearizable.
+    /// Waits until this member has every message that was published before the call, which makes the next read
+    /// linearizable.
     ///
-    /// In a topic without a total order there is no such moment, and it returns at once.
+    /// Returns immediately for a topic without a total order, which has no such point.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] if the authority cannot be asked, or if this member does not get the messages within 10 s.
+    /// [`CommandError::Layer`] if the authority is unavailable, or this member does not receive the messages within 10
+    /// s.
     pub async fn catch_up(&self) -> Result<(), CommandError> {
         let (_, card, mut routes) = self.node.routes(vec![self.name.to_string()]).await?;
         let (topic, shard): (u64, Shard) = match routes.pop() {
@@ -231,21 +235,21 @@ fn unexpected_reply(reply: &Reply) -> CommandError {
     CommandError::Layer(format!("topics answered {reply:?}: a bug in thane, please report it"))
 }
 
-/// The group that orders a topic as a whole.
+/// The group that orders an unsharded topic.
 fn group_of_topic(topic: u64, groups: u32) -> u32 {
     if topic == KEYS_TOPIC { 0 } else { group_of(&topic.to_be_bytes(), groups) }
 }
 
-/// The group for a name.
+/// Hashes a name to a group.
 fn group_of(name: &[u8], groups: u32) -> u32 {
     (thane_wire::gossip::digest(name) % u64::from(groups.max(1))) as u32
 }
 
 impl Node {
-    /// Has the voters decide a command of the consistent keys. Returns its revision.
+    /// Submits a command for the consistent keys to the voters. Returns its revision.
     ///
     /// # Errors
-    /// When it was not decided, or nobody knows. The text says which.
+    /// If the command was not committed, or its outcome is unknown. The message states which.
     pub(crate) async fn decide(&self, command: Bytes) -> Result<u64, CommandError> {
         if command.len() > MESSAGE_BYTES_MAX {
             let size = command.len();
@@ -263,7 +267,7 @@ impl Node {
         outcome.await.map_err(|_dropped| CommandError::Stopped)?.map(|published| published.first)
     }
 
-    /// The error for a call that did not get into the queue, which is either full or gone with the node.
+    /// The error for a call that could not be queued, because the queue is full or the node has stopped.
     fn not_queued(&self, queue: &mpsc::Sender<Waiting>, what: &'static str) -> CommandError {
         if queue.is_closed() || self.inner.stopped.borrow().is_some() {
             CommandError::Stopped
@@ -295,20 +299,20 @@ impl Node {
     /// The authority, if there is one.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn authority(&self) -> Result<Option<Card>, CommandError> {
         Ok(self.routes(Vec::new()).await?.1)
     }
 
-    /// Asks the leader of a group, once.
+    /// Sends one request to the leader of a group.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] with what is wrong.
+    /// [`CommandError::Layer`] with a description of the problem.
     pub async fn ask_authority(&self, group: u32, question: &Question) -> Result<Answer, CommandError> {
         let Some(card) = self.authority().await? else { return Err(self.no_authority().await) };
         let mut way = Way::new(group);
         if matches!(question, Question::Change(_)) {
-            // Finds the leader first, so that only a live one gets the long timeout.
+            // Find the leader first, so that only a live leader gets the long timeout.
             self.ask_leader(&mut way, &card, &Question::Ends(Vec::new()), CALL_PATIENCE).await?;
             return self.ask_leader(&mut way, &card, question, CHANGE_PATIENCE).await;
         }
@@ -346,12 +350,13 @@ impl Node {
         Err(self.layer_error(doubtful_if(is_in_doubt, error)))
     }
 
-    /// Names the members that are to be voters, so that errors can say which of them do not exist.
+    /// Declares which members should be voters, so that errors can name the missing ones.
     pub fn expect_voters<Name: Into<String>>(&self, names: impl IntoIterator<Item = Name>) {
         *lock(&self.inner.orderer.expected) = names.into_iter().map(Into::into).collect();
     }
 
-    /// Why there is no authority, though [`Node::expect_voters`] has named its voters; `None` if there is one, or none is expected.
+    /// Explains why there is no authority even though [`Node::expect_voters`] named its voters. Returns `None` if there
+    /// is an authority, or none is expected.
     pub async fn missing_authority(&self) -> Option<String> {
         let expected = lock(&self.inner.orderer.expected).clone();
         if expected.is_empty() || !matches!(self.authority().await, Ok(None)) {
@@ -372,20 +377,20 @@ impl Node {
         })
     }
 
-    /// Has this voter refuse all requests with this reason, or with `None` accept them again.
+    /// Makes this voter reject all requests with this reason. Pass `None` to accept them again.
     pub fn hold_authority(&self, why: Option<String>) {
         *lock(&self.inner.orderer.held) = why;
     }
 
-    /// The reason that [`Node::hold_authority`] was given.
+    /// The reason passed to [`Node::hold_authority`].
     pub fn held_authority(&self) -> Option<String> {
         lock(&self.inner.orderer.held).clone()
     }
 
-    /// Live members that take part in topics and cannot prove who they are. Their requests are accepted nevertheless.
+    /// Lists the live members that use topics but cannot prove their identity. Their requests are accepted anyway.
     ///
     /// # Errors
-    /// As [`Node::create_topic`].
+    /// See [`Node::create_topic`].
     pub async fn unproven_members(&self) -> Result<Vec<String>, CommandError> {
         match self.tell_from_authority(Request::Unproven).await? {
             Reply::Members(names) => Ok(names),
@@ -393,7 +398,8 @@ impl Node {
         }
     }
 
-    /// Spreads messages early. Returns the sequence number of the first one, or 0 if the topic does not want that.
+    /// Gossips messages before they are ordered. Returns the sequence number of the first, or 0 if the topic does not
+    /// use this.
     async fn send_ahead(&self, topic: u64, payloads: &[Bytes]) -> u64 {
         match self.tell_from_authority(Request::Ahead { topic, payloads: payloads.to_vec() }).await {
             Ok(Reply::Ahead(first)) => first,
@@ -401,8 +407,8 @@ impl Node {
         }
     }
 
-    /// The queue to the task that serves publishers. It runs on the same thread if it can, since waking another one would cost more than all
-    /// else.
+    /// The queue to the task that serves publishers. The task runs on the caller's runtime if possible, because waking
+    /// another thread would dominate the cost.
     fn order_queue(&self) -> mpsc::Sender<Waiting> {
         let mut kept = lock(&self.inner.orderer.queue);
         if let Some(queue) = kept.as_ref().filter(|it: &&mpsc::Sender<Waiting>| !it.is_closed()) {
@@ -410,7 +416,7 @@ impl Node {
         }
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
         let own = &self.inner.runtime;
-        // Another runtime of one thread stands still whenever the application does not wait in it.
+        // A foreign current-thread runtime stalls whenever the application is not blocked on it.
         let is_driven =
             |it: &Handle| it.id() == own.id() || it.runtime_flavor() != RuntimeFlavor::CurrentThread;
         let runtime = Handle::try_current().ok().filter(is_driven).unwrap_or_else(|| own.clone());
@@ -419,7 +425,7 @@ impl Node {
     }
 }
 
-/// Finds out how topics are routed, and passes messages on to the groups.
+/// Looks up the route of each topic, and forwards messages to their groups.
 async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut groups: BTreeMap<u32, mpsc::Sender<(Sender, Card, Routed)>> = BTreeMap::new();
     let mut all: Vec<Waiting> = Vec::new();
@@ -428,7 +434,7 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut command_route: Option<(Instant, Routes)> = None;
     while !all.is_empty() || waiting.recv_many(&mut all, WAITING_MAX).await > 0 {
         if all.len() >= MANY {
-            // Publishers come together, so a moment later there are more.
+            // Publishers tend to arrive in bursts, so wait briefly for more.
             let Some(inner) = node.upgrade() else { return };
             Node { inner }.pause(GATHER).await;
             while let Ok(more) = waiting.try_recv() {
@@ -480,7 +486,7 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
                         tokio::spawn(order_all(Weak::clone(&node), group, waiting));
                         queue
                     });
-                    // The task ends with the node.
+                    // The task exits only when the node stops.
                     _ = queue.send((sender.clone(), card.clone(), routed)).await;
                 }
                 (Some(Route::Ordered { authority: Authority::Preferred, .. }), None)
@@ -496,7 +502,7 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
                 }
                 (Some(Route::Ordered { .. }), None) => from.end(Err(handle.no_authority().await)),
                 (Some(Route::None(why)), _) => from.end(Err(handle.unknown_topic(why.clone()))),
-                // The topic was replaced. The caller tries another way.
+                // The topic was replaced. Dropping the reply tells the caller.
                 (Some(Route::Direct) | None, _) => drop(from),
             }
         }
@@ -524,33 +530,34 @@ fn no_quorum(reached: u32, voters: u32) -> String {
     format!("no quorum: {reached} of {voters} voters reachable")
 }
 
-/// This member's state with one group.
+/// This member's publishing state for one group.
 #[derive(Debug, Default)]
 struct Standing {
     /// The number of the last request.
     number: u64,
-    /// The publisher of the last request. The authority knows it once it has sequenced a message of it.
+    /// The publisher of the last request. The authority knows a publisher once it has sequenced one of its messages.
     known_as: Option<Sender>,
-    /// The beginning of an outage, and when it was last seen.
+    /// When an outage started, and when it was last observed.
     outage: Option<[Instant; 2]>,
-    /// When it was last checked whether this member distrusts the group's key, and the result.
+    /// When this member last checked whether it distrusts the group's key, and the result.
     doubt: Option<(Instant, bool)>,
     /// The topics whose numbers were checked for reuse in the last [`DOUBT`], and when.
     checked: BTreeMap<u64, Instant>,
 }
 
 impl Standing {
-    /// Draws a higher number at random, so that a rolled-back memory does not repeat one.
+    /// Advances the request number by a random step, so that a rolled-back process does not repeat a number.
     fn next_number(&mut self) {
         let mut chance = [0; 8];
-        // Without random numbers, the clock has to do.
+        // If this fails, the clock is the only source of randomness.
         _ = getrandom::fill(&mut chance);
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_le_bytes();
         let step = thane_wire::gossip::digest(&[&chance[..], &now[..]].concat()) >> 32;
         self.number = self.number.wrapping_add(1 + step);
     }
 
-    /// Whether to check that these messages get unused numbers. A busy topic is only checked now and then: reuse begins after an outage.
+    /// Whether to check that these messages get unused numbers. A busy topic is checked only periodically, because
+    /// reuse starts after an outage.
     fn is_reuse_check_due(&mut self, all: &[Routed]) -> bool {
         let now = Instant::now();
         self.checked.retain(|_, at| now - *at < DOUBT);
@@ -561,11 +568,11 @@ impl Standing {
         self.checked.len() > before
     }
 
-    /// How long the outage has lasted, now that it is seen again.
+    /// Records that the outage continues, and returns its duration.
     fn is_out(&mut self) -> Duration {
         let now = Instant::now();
         let since = match self.outage {
-            // An outage that was seen long ago may have ended in between.
+            // An outage that was last observed long ago may have ended in between.
             Some([since, last]) if now - last < PATIENCE_WITHOUT_QUORUM => since,
             _ => now,
         };
@@ -573,7 +580,8 @@ impl Standing {
         now - since
     }
 
-    /// Whether this member drops what the group signs. Voters that were set up anew have another key, and an operator has to confirm it.
+    /// Whether this member drops messages signed by the group. Reinstalled voters have a new key, which an operator has
+    /// to confirm.
     async fn is_doubted(&mut self, node: &Node, group: u32) -> bool {
         match self.doubt {
             Some((at, is_doubted)) if at.elapsed() < DOUBT => is_doubted,
@@ -587,7 +595,7 @@ impl Standing {
     }
 }
 
-/// Sends requests to one group, one after the other.
+/// Sends requests to one group, one at a time.
 async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::Receiver<(Sender, Card, Routed)>) {
     let mut way = Way::new(group);
     let mut standing = Standing::default();
@@ -606,7 +614,7 @@ async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::Receiver<(S
         while let Ok((sender, card, routed)) = waiting.try_recv() {
             bytes += size(&routed);
             messages += routed.item.payloads.len();
-            // Voters of earlier versions refuse commands, and must not refuse messages with them.
+            // Voters on earlier versions reject commands, so do not batch ordinary messages with them.
             let differs = is_command(&routed) != is_command(&all[0]);
             if bytes > QUESTION_BYTES || messages > BATCH_MESSAGES_MAX || differs {
                 next = Some((sender, card, routed));
@@ -619,7 +627,7 @@ async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::Receiver<(S
     }
 }
 
-/// Has messages sequenced, and answers their publishers.
+/// Gets messages sequenced, and responds to their publishers.
 async fn order(
     node: &Node,
     way: &mut Way,
@@ -670,7 +678,8 @@ async fn order(
                 return end_all(node, all, Error::in_doubt(why));
             }
             Ok(Answer::Forgotten) => {
-                // This publisher has sent later requests: this member, before its memory was rolled back.
+                // The authority has seen later requests from this publisher, which this member sent before its memory
+                // was rolled back.
                 match node.renew_sender(&sender).await {
                     Ok(renewed) => sender = renewed,
                     Err(error) => return end_all(node, all, error.into()),
@@ -699,7 +708,7 @@ async fn order(
         let is_certain = is_out_of_reach && !may_be_there;
         let is_outage = is_out_of_reach && standing.is_out() >= PATIENCE_WITHOUT_QUORUM;
         if !may_be_there && (is_outage || since.elapsed() > PATIENCE) {
-            // The authority has not accepted these and will not, so they may go out unordered.
+            // The authority has not accepted these messages and never will, so they can be sent unordered.
             let (preferred, required) =
                 all.into_iter().partition::<Vec<_>, _>(|it| it.authority == Authority::Preferred);
             all = required;
@@ -707,7 +716,7 @@ async fn order(
                 publish_unordered(node, routed.from).await;
             }
         }
-        // These wait until it is certain that it is no election.
+        // These messages wait until it is certain that this is an outage rather than an election.
         let waits = |it: &Routed| is_certain && it.authority == Authority::Preferred;
         let patience =
             |it: &Routed| if is_out_of_reach && !waits(it) { PATIENCE_WITHOUT_QUORUM } else { PATIENCE };
@@ -730,8 +739,9 @@ async fn order(
     }
 }
 
-/// Fails the publishers whose messages got numbers that this member already has, and returns the others. This happens if
-/// a voter was recovered without the last messages, or if reinstalled voters used a new log before they met any member that remembers the earlier one.
+/// Fails the publishers whose messages were assigned numbers that this member already has, and returns the rest. This
+/// happens if a voter was recovered without the last messages, or if reinstalled voters used a new log before meeting
+/// any member that remembers the old one.
 fn reject_reused(
     node: &Node,
     known_ends: &BTreeMap<u64, u64>,
@@ -748,7 +758,7 @@ fn reject_reused(
     others
 }
 
-/// Answers publishers with the sequence numbers of their messages.
+/// Responds to publishers with the sequence numbers of their messages.
 async fn end_published(
     node: &Node,
     standing: &mut Standing,
@@ -779,7 +789,7 @@ fn end_all(node: &Node, all: Vec<Routed>, error: Error) {
 }
 
 impl Node {
-    /// Goes on as another publisher.
+    /// Switches to a new publisher identity.
     async fn renew_sender(&self, before: &Sender) -> Result<Sender, CommandError> {
         let mut life = [0; 4];
         getrandom::fill(&mut life)
@@ -802,7 +812,7 @@ impl Node {
         }
     }
 
-    /// Waits until this member has all messages of the group before this number. False if it takes too long.
+    /// Waits until this member has all of the group's messages before this number. Returns false on timeout.
     async fn has_told(&self, (group, topic): (u32, u64), end: u64, until: Instant) -> bool {
         loop {
             match self.tell_from_authority(Request::Progress(vec![(group, topic)])).await {

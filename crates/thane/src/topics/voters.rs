@@ -1,11 +1,11 @@
-//! Diagnoses why named voters do not form an authority.
+//! Diagnoses why the configured voters have not formed an authority.
 
 use std::net::{IpAddr, SocketAddr};
 
-/// Members that an error names, so that an operator sees what names look like.
+/// Maximum number of members listed in an error as examples of valid names.
 const NAMED_MAX: usize = 8;
 
-/// Why these voters have not begun, for their operator. `members` has all members and their addresses.
+/// Explains to the operator why these voters have not started. `members` lists all members and their addresses.
 pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)]) -> String {
     let is_member = |voter: &&String| members.iter().any(|(name, _)| name == voter);
     let strangers: Vec<String> =
@@ -41,7 +41,8 @@ fn described(voter: &str, members: &[(&str, SocketAddr)]) -> String {
     }
 }
 
-/// The one member that a wrong name may mean: its address, its port, its domain name or capitals, as other programs want them.
+/// Guesses the one member that a wrong name refers to. The operator may have given an address, added a port or domain,
+/// or used different case, as other software expects.
 fn meant<'a>(voter: &str, members: &[(&'a str, SocketAddr)]) -> Option<&'a str> {
     let addr = voter.parse::<SocketAddr>().ok();
     let ip = addr.map(|it| it.ip()).or_else(|| voter.parse::<IpAddr>().ok());

@@ -33,7 +33,7 @@ impl World {
         Contender::new(LOCK.into(), id(number), Bytes::new(), wait.map(|wait| self.now + wait))
     }
 
-    /// A contender in a new session, which has gone as far as it can.
+    /// Creates a contender in a new session and runs it until it waits or is done.
     fn arrive(&mut self, number: u8) -> Contender {
         self.open(number, OnEnd::Delete);
         let mut contender = self.request(number, None);
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// Runs a contender to its end, and returns how long that took.
+    /// Runs a contender to completion, and returns how long that took.
     fn finish(&mut self, contender: &mut Contender) -> (Action, Duration) {
         let start = self.now;
         loop {

@@ -14,7 +14,8 @@ pub(super) struct Download {
     revision: u64,
     size: u64,
     bytes: Vec<u8>,
-    /// Whether the voter checked with the leader before it sent the first part. Only then may the snapshot take the replica back.
+    /// Whether the voter checked with the leader before it sent the first part. Only then may the snapshot roll the
+    /// replica back.
     is_assured: bool,
 }
 

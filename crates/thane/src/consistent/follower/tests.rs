@@ -180,7 +180,7 @@ fn reads_wait_for_an_election_and_fail_promptly_in_an_outage() {
         (problem.kind(), problem.message()),
         (ErrorKind::Unavailable, "no quorum: 1 of 3 voters reachable")
     );
-    // A read does not wait for voters that have turned silent.
+    // A read does not wait for voters that have stopped responding.
     let ticket = script.follower.start_read(script.now);
     script.after(OUTAGE_READ_TIMEOUT);
     assert!(script.follower.tickets().failed >= ticket);

@@ -10,7 +10,7 @@ use thane_wire::wire::{self, Last, Reader, Wire, Writer, wire};
 
 use super::{Answer, Question};
 
-/// The tag of a question that a voter passes on to the leader. The member's question follows unchanged.
+/// The tag of a question that a voter relays to the leader. The member's question follows unchanged.
 const RELAYED: u8 = 10;
 
 /// Information that a member adds to a question.
@@ -53,7 +53,7 @@ fn encode_with(message: &impl Wire, trailer: &impl Wire) -> Bytes {
 fn decode_with<M: Wire, T: Wire>(bytes: &Bytes) -> Result<(M, Option<T>), DecodeError> {
     let r = &mut Reader::of(bytes);
     let message = M::read(r, "message")?;
-    // A refusal has a different trailer, which only the caller's error kind depends on.
+    // A refusal has a different trailer, which affects only the caller's error kind.
     Ok((message, if r.is_empty() { None } else { T::read(r, "trailer").ok() }))
 }
 

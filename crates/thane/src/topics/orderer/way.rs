@@ -24,11 +24,11 @@ pub(super) struct Way {
     unreachable: Option<(String, Instant)>,
 }
 
-/// Why a request to a voter has failed.
+/// Why a request to a voter failed.
 #[derive(Debug)]
 pub(super) enum Failed {
     Refused(Error),
-    /// No usable response has come.
+    /// No usable response arrived.
     Silent {
         problem: String,
         may_have_arrived: bool,
@@ -42,8 +42,8 @@ impl Way {
 
     /// Sends a question to the leader, or to a voter that may know it.
     ///
-    /// A voter without a quorum may be cut off alone, or may have been removed while it was down. So that response only counts once all
-    /// other voters have been tried.
+    /// A voter without a quorum may be the only one that is cut off, or may have been removed while it was down. That
+    /// response is therefore accepted only after all other voters have been tried.
     pub(super) async fn ask(
         &mut self,
         node: &Node,
