@@ -41,7 +41,7 @@
 //! * [`Events`] is a subscription with a bounded queue. A subscriber that falls behind misses events and is notified of
 //!   the gap, but never slows the node.
 //!
-//! # Leaving, stopping, dropping
+//! # Leaving and shutting down
 //!
 //! [`Node::leave`] announces a graceful departure, after which the node stays up to respond to other members.
 //! [`Node::shutdown`] stops the node and frees its ports. Without a prior leave, the other members see the node fail
@@ -75,7 +75,7 @@
 //!
 //! Only [`Builder::start`] must be called in a tokio runtime. The node's other futures can be awaited in any executor.
 //!
-//! # What runs
+//! # Runtime model
 //!
 //! One tokio task owns the protocol state machine ([`thane_core`], which does no I/O) and both sockets. Each TCP stream
 //! has a separate task, and all tasks exit with the node. Both current-thread and multi-thread runtimes work. There is
@@ -90,9 +90,9 @@
 //!
 //! # Cargo features
 //!
-//! `dns` (default) compiles in a DNS client, which resolves SRV records and serves [`Builder::dns_servers`]. Disable it with
-//! `default-features = false` to drop the `domain` crate and its dependencies. The API stays the same, and the operating
-//! system still resolves host names. Joining a service name or configuring DNS servers then returns an error.
+//! `dns` (default) compiles in a DNS client, which resolves SRV records and serves [`Builder::dns_servers`]. Disable it
+//! with `default-features = false` to drop the `domain` crate and its dependencies. The API stays the same, and the
+//! operating system still resolves host names. Joining a service name or configuring DNS servers then returns an error.
 
 mod addr;
 pub mod addresses;
