@@ -1,30 +1,30 @@
-//! Messages that travel among members of Thane's only, to those that have announced that they know them. They are as short as they can be:
-//! fixed fields, the lowest byte first.
+//! Thane-only messages, sent only to members that have announced support for them. They are as compact as possible,
+//! with fixed little-endian fields.
 
 use crate::DecodeError;
 use crate::gossip::kind;
 
-/// A message of a layer above membership.
+/// A message from a layer on top of membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LayerMessage<'a> {
-    /// Which layer.
+    /// The number of the layer.
     pub layer: u8,
-    /// Its own bytes.
+    /// The message, in the layer's own encoding.
     pub message: &'a [u8],
 }
 
-/// "Are you there?", for members that know each other. The answer goes back to where it came from.
+/// A compact ping between members that already know each other. The ack is sent to the ping's source address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShortPing {
     /// Chosen by the sender.
     pub seq: u32,
     /// Identifies the target, so that a node that has taken over its address ignores the ping: see [`short_name`].
     pub target: u32,
-    /// The [`fingerprint`] of the target's coordinate that the sender has; 0 for none.
+    /// The [`fingerprint`] of the sender's copy of the target's coordinate, or 0 if it has none.
     pub coordinate: u16,
 }
 
-/// Answer to a short ping.
+/// The response to a short ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShortAck<'a> {
     /// Copied from the ping.
@@ -34,19 +34,19 @@ pub struct ShortAck<'a> {
     pub payload: Option<&'a [u8]>,
 }
 
-/// A number for a name, the same everywhere. It is no secret and no proof.
+/// A stable hash of a name. It is not cryptographic.
 pub fn short_name(name: &str) -> u32 {
     let hash = digest(name.as_bytes());
     (hash ^ hash >> 32) as u32
 }
 
-/// A number for some bytes, never 0.
+/// A 16-bit hash that is never 0.
 pub fn fingerprint(bytes: &[u8]) -> u16 {
     let hash = digest(bytes);
     ((hash ^ hash >> 16 ^ hash >> 32 ^ hash >> 48) as u16).max(1)
 }
 
-/// A number for some bytes, the same everywhere: Fowler, Noll and Vo's hash of 64 bits, variant 1a.
+/// A stable 64-bit hash: FNV-1a.
 pub fn digest(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)

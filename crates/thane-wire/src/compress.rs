@@ -1,4 +1,4 @@
-//! The compress message: LZW as Go's `compress/lzw` writes it (least significant bit first, literals of 8 bits).
+//! The compress message: LZW in the format of Go's `compress/lzw` (least significant bit first, 8-bit literals).
 
 use std::borrow::Cow;
 
@@ -12,10 +12,10 @@ use crate::msgpack::{Reader, Writer};
 use crate::packet::PacketError;
 
 const LITERAL_BITS: u8 = 8;
-/// Smallest first buffer for what a message expands to. Longer ones begin at twice the length of the LZW data.
+/// Minimum initial size of the decompression buffer. For longer messages, it starts at twice the compressed length.
 const FIRST_BYTES_MIN: usize = 64;
 
-/// The whole compress message around `message`, type byte first.
+/// Wraps `message` in a compress message, type byte first.
 pub(crate) fn compress(message: &[u8]) -> Vec<u8> {
     let lzw = Encoder::new(BitOrder::Lsb, LITERAL_BITS)
         .encode(message)
@@ -26,7 +26,7 @@ pub(crate) fn compress(message: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Reads the body of a compress message and gives its LZW data.
+/// Decodes the body of a compress message and returns its LZW data.
 pub(crate) fn decode(body: &[u8]) -> Result<Cow<'_, [u8]>, PacketError> {
     let (mut algorithm, mut lzw) = (0, None);
     Reader::new(body)
@@ -44,14 +44,15 @@ pub(crate) fn decode(body: &[u8]) -> Result<Cow<'_, [u8]>, PacketError> {
     Ok(lzw.unwrap_or_default())
 }
 
-/// Expands LZW data. Its tables are allocated once and used again for the next data.
+/// Decompresses LZW data. Its tables are allocated once and reused.
 #[derive(Default)]
 pub(crate) struct Expander {
     decoder: Option<Decoder>,
 }
 
 impl Expander {
-    /// Expands to 1 to `limit` bytes, and stops as soon as there are more. What follows the end code is ignored.
+    /// Decompresses to between 1 and `limit` bytes, failing as soon as the limit is exceeded. Data after the end code
+    /// is ignored.
     pub(crate) fn expand(&mut self, mut lzw: &[u8], limit: usize) -> Result<Vec<u8>, PacketError> {
         let decoder = self.decoder.get_or_insert_with(|| Decoder::new(BitOrder::Lsb, LITERAL_BITS));
         decoder.reset();
@@ -77,7 +78,7 @@ impl Expander {
                 }
                 Ok(_) if filled == out.len() => {
                     let length = (2 * filled).min(limit + 1);
-                    // Growing by itself, the vector would take twice its size, over the limit.
+                    // The vector's own growth strategy could double its capacity past the limit.
                     out.reserve_exact(length - filled);
                     out.resize(length, 0);
                 }

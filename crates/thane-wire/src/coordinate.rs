@@ -1,25 +1,25 @@
-//! A network coordinate, as probe acknowledgements and the RPC carry it. (Serf: `ping_delegate.go`,
-//! `coordinate/coordinate.go`.)
+//! Network coordinates, as carried in probe acks and the RPC. (Serf: `ping_delegate.go`, `coordinate/coordinate.go`.)
 
 use crate::DecodeError;
 use crate::msgpack::{Reader, Writer};
 use crate::serf::list;
 
-/// First byte of an acknowledgement's payload.
+/// The first byte of an ack's payload.
 pub const PING_VERSION: u8 = 1;
 
-/// The version of the short form, which only Thane's members use: four bytes for each number.
+/// The version byte of the Thane-only short form, which uses four bytes per number.
 pub const SHORT_VERSION: u8 = 200;
 
-/// Most dimensions that are read. Serf has 8; another number is the receiver's to refuse, this is to bound memory.
+/// Maximum number of dimensions decoded, to bound memory. Serf uses 8, and the receiver is responsible for rejecting
+/// other counts.
 pub const DIMENSIONS_MAX: usize = 64;
 
-/// A point in Vivaldi's space. The receiver has to check that the numbers are finite, and the dimensions right.
+/// A point in Vivaldi space. The receiver must check that the numbers are finite and the number of dimensions is right.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Coordinate {
-    /// Position, in seconds. Empty is nil on the wire.
+    /// The position, in seconds. An empty vector is encoded as nil.
     pub vec: Vec<f64>,
-    /// Confidence in the position: 0 is certain, 1.5 the start.
+    /// The error estimate of the position: 0 means certain, and the initial value is 1.5.
     pub error: f64,
     /// Added to a distance, in seconds.
     pub adjustment: f64,
@@ -28,11 +28,11 @@ pub struct Coordinate {
 }
 
 impl Coordinate {
-    /// Reads the payload of an acknowledgement. An empty one is `None`: the peer has no coordinates. Unknown keys and
-    /// bytes after the coordinate are ignored.
+    /// Decodes the payload of an ack. Returns `None` for an empty payload, which means that the peer has no
+    /// coordinates. Unknown keys and trailing bytes are ignored.
     ///
     /// # Errors
-    /// [`DecodeError::UnknownType`] for another version byte, and whatever is wrong with the coordinate.
+    /// [`DecodeError::UnknownType`] for an unknown version byte, or another error if the coordinate is malformed.
     pub fn decode_ack(payload: &[u8]) -> Result<Option<Self>, DecodeError> {
         match payload.split_first() {
             None => Ok(None),
@@ -42,13 +42,13 @@ impl Coordinate {
         }
     }
 
-    /// Appends the payload of an acknowledgement.
+    /// Appends the payload of an ack.
     pub fn encode_ack(&self, out: &mut Vec<u8>) {
         out.push(PING_VERSION);
         self.write(&mut Writer::gossip(out));
     }
 
-    /// Appends the short form of it. What is read from that is written as the same bytes again.
+    /// Appends the short form. Decoding and re-encoding it produces the same bytes.
     pub fn encode_short(&self, out: &mut Vec<u8>) {
         out.push(SHORT_VERSION);
         let numbers = [self.error, self.adjustment, self.height].into_iter().chain(self.vec.iter().copied());

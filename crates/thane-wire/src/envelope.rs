@@ -8,15 +8,15 @@ use crate::packet::PacketError;
 const VERSION_BYTES: usize = 1;
 const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
-/// Padding of version 0 fills blocks of this size, and adds a whole one to a plaintext that fills its last.
+/// Version 0 pads to blocks of this size. A plaintext that fills its last block gets a whole block of padding.
 const BLOCK_BYTES: usize = 16;
 
-/// Which envelope is written. Both are read, whatever is written.
+/// The envelope version to write. Both versions are always accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Version {
-    /// 0, of protocol version 1: the plaintext is padded.
+    /// Version 0, used by protocol version 1: the plaintext is padded.
     Padded,
-    /// 1.
+    /// Version 1: no padding.
     Plain,
 }
 
@@ -28,7 +28,7 @@ impl Version {
         }
     }
 
-    /// The most bytes that sealing adds; what memberlist subtracts from a packet's budget.
+    /// Maximum number of bytes that encryption adds. memberlist subtracts this from a packet's budget.
     pub(crate) fn overhead(self) -> usize {
         let padding = if self == Self::Padded { BLOCK_BYTES } else { 0 };
         VERSION_BYTES + NONCE_BYTES + TAG_BYTES + padding
@@ -47,10 +47,10 @@ impl Version {
     }
 }
 
-/// Appends the envelope around `plaintext`, sealed with the primary key.
+/// Encrypts `plaintext` with the primary key, and appends the envelope.
 ///
 /// # Panics
-/// Without a key, which the callers have ruled out, and for plaintexts of more than 64 GiB.
+/// If there is no key, which callers rule out, or if the plaintext exceeds 64 GiB.
 pub(crate) fn seal(
     keyring: &Keyring,
     version: Version,
@@ -75,7 +75,7 @@ pub(crate) fn seal(
     out.extend_from_slice(tag.as_ref());
 }
 
-/// Opens an envelope with the first key of the ring that fits. The plaintext may be empty.
+/// Decrypts an envelope with the first key in the keyring that works. The plaintext may be empty.
 pub(crate) fn open(keyring: &Keyring, associated: &[u8], envelope: &[u8]) -> Result<Vec<u8>, PacketError> {
     let version = match envelope.first() {
         None => return Err(PacketError::Empty),
@@ -104,7 +104,8 @@ pub(crate) fn open(keyring: &Keyring, associated: &[u8], envelope: &[u8]) -> Res
     Ok(plaintext)
 }
 
-/// The version byte is not authenticated, so even a genuine plaintext may come without the padding it should have.
+/// Validates the padding. The version byte is not authenticated, so even an authentic plaintext may be missing its
+/// padding.
 fn unpadded_len(plaintext: &[u8]) -> Result<usize, PacketError> {
     let wrong = PacketError::Envelope("its padding is wrong");
     let Some(&padding) = plaintext.last() else { return Err(wrong) };

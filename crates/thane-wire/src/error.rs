@@ -1,22 +1,22 @@
-//! Why bytes could not be read.
+//! Decoding errors.
 
 use thiserror::Error;
 
-/// The bytes are no valid message. This is always the sender's fault.
+/// The bytes are not a valid message. This is always the sender's fault.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DecodeError {
     /// The bytes end in the middle of a value.
     #[error("the message ends in the middle of a value")]
     Truncated,
-    /// A value has another type than the field wants.
+    /// A value has the wrong type for its field.
     #[error("field {field} holds {found} where {wanted} belongs")]
     WrongType {
-        /// Name of the field, or a word for the value's place.
+        /// The name of the field, or a description of the value's position.
         field: &'static str,
-        /// The value that was there, for example "a string".
+        /// The type that was found, for example "a string".
         found: &'static str,
-        /// The expected value.
+        /// The expected type.
         wanted: &'static str,
     },
     /// A number does not fit the field.
@@ -25,7 +25,7 @@ pub enum DecodeError {
         /// Name of the field.
         field: &'static str,
     },
-    /// Text that is not UTF-8.
+    /// A string is not valid UTF-8.
     #[error("field {field} is not UTF-8")]
     NotUtf8 {
         /// Name of the field.
@@ -34,15 +34,15 @@ pub enum DecodeError {
     /// Nested deeper than [`crate::limits::NESTING_MAX`].
     #[error("values are nested too deeply")]
     TooDeep,
-    /// A first byte that names no message.
+    /// The first byte is not a known message type.
     #[error("unknown message type {0}")]
     UnknownType(u8),
-    /// A length or count over its limit.
+    /// A length or count exceeds its limit.
     #[error("{what} of {found} is over the limit of {limit}")]
     TooLarge {
         /// The part that is too large.
         what: &'static str,
-        /// The announced size.
+        /// The declared size.
         found: u64,
         /// The limit.
         limit: u64,

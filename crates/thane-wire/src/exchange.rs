@@ -1,9 +1,9 @@
-//! State exchanges that begin with a digest: the messages of two members of Thane's, on one stream.
+//! Digest-based state exchange between two Thane members, over one stream.
 //!
-//! The first message has a digest of the sender's whole state. If the other member has the same state, its answer
-//! ends the exchange. Otherwise it answers with a number for each member, and then both send the records that the
-//! other lacks or has in another version. Each message may end with sections of layers, which have their own
-//! conversation in the same messages.
+//! The first message holds a digest of the sender's whole state. If the other member has the same state, its response
+//! ends the exchange. Otherwise it responds with a digest of each member, and both sides then send the records that the
+//! other is missing or has in a different version. Any message may end with layer sections, through which the layers
+//! run their own exchanges.
 
 use std::ops::Range;
 
@@ -15,12 +15,12 @@ use crate::limits::STREAM_VALUE_BYTES_MAX;
 use crate::msgpack::Skipper;
 use crate::stream::PushPull;
 
-/// Most sections in one message: one a layer.
+/// Maximum number of sections in one message: one per layer.
 const SECTIONS_MAX: usize = 64;
 /// The section that names the receiver. No layer has this number, so older versions ignore it.
 const RECEIVER: u8 = 0;
 
-/// One message.
+/// One message of an exchange.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Turn {
     /// The core's part.
@@ -32,26 +32,26 @@ pub struct Turn {
 /// The core's part of a message.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Body {
-    /// The core has finished; layers go on.
+    /// The core has finished, but the layers continue.
     Nothing,
-    /// "This is what I know. And you?"
+    /// Opens the exchange with the sender's digest.
     Ask(Digest),
-    /// "The same." What is in the digest then are the clocks.
+    /// The states match. Only the clocks in the digest are meaningful.
     Same(Digest),
-    /// "Something else: this of each member."
+    /// The states differ, so the responder lists a digest of each member.
     List {
-        /// The digest of the answering member.
+        /// The digest of the responder's state.
         digest: Digest,
-        /// Each member's, in no order.
+        /// The digest of each member, in no particular order.
         members: Vec<MemberDigest>,
     },
-    /// "You do not know this, and I want to know these."
+    /// Sends the records that the receiver needs, and requests the ones that the sender needs.
     Differ {
-        /// The records that the other member lacks or has in another version.
+        /// The records that the receiver is missing or has in a different version.
         state: PushPull,
-        /// The [`MemberDigest::name`] of each member whose record the sender lacks or has in another version.
+        /// The [`MemberDigest::name`] of each member whose record the sender is missing or has in a different version.
         wanted: Vec<u32>,
-        /// Of which Lamport times it wants the user events as well.
+        /// The range of Lamport times for which the sender also wants user events.
         events: Range<u64>,
     },
     /// The requested records.
@@ -63,22 +63,22 @@ pub enum Body {
 /// A digest of a member's whole state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Digest {
-    /// Of the members with their states.
+    /// A digest of the members and their states.
     pub members: u64,
     /// The next Lamport times of intents, user events and queries.
     pub clocks: [u64; 3],
-    /// User events of these Lamport times are compared.
+    /// The range of Lamport times within which user events are compared.
     pub event_times: Range<u64>,
-    /// Of those that are remembered.
+    /// A digest of the remembered user events in that range.
     pub events: u64,
 }
 
 /// The digest of one member's record, in 8 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberDigest {
-    /// [`crate::gossip::short_name`] of its name.
+    /// The [`crate::gossip::short_name`] of the member's name.
     pub name: u32,
-    /// Of its whole record.
+    /// A digest of the member's whole record.
     pub state: u32,
 }
 
@@ -93,13 +93,13 @@ mod kind {
 }
 
 impl Turn {
-    /// A section with the receiver's name. It goes with the first message that has sections of layers: the address
-    /// may have passed to a member of another cluster.
+    /// Builds a section that names the receiver. It accompanies the first message that has layer sections, because the
+    /// address may now belong to a member of a different cluster.
     pub fn receiver(name: &str) -> (u8, Bytes) {
         (RECEIVER, Bytes::copy_from_slice(&short_name(name).to_le_bytes()))
     }
 
-    /// Whether the message is for the member with this name, as far as it says.
+    /// Whether the message is for the member with this name. True if it names no receiver.
     pub fn is_for(&self, name: &str) -> bool {
         let mut receivers = self.sections.iter().filter(|(number, _)| *number == RECEIVER);
         receivers.all(|(_, receiver)| **receiver == short_name(name).to_le_bytes())
@@ -146,10 +146,10 @@ impl Turn {
         }
     }
 
-    /// Reads one whole message.
+    /// Decodes a complete message.
     ///
     /// # Errors
-    /// When it is malformed.
+    /// If the message is malformed.
     pub fn decode(message: &Bytes) -> Result<Self, DecodeError> {
         let mut rest = Rest(message.clone());
         let body = match rest.take(1)?[0] {
@@ -211,7 +211,7 @@ fn put_state(state: &PushPull, out: &mut Vec<u8>) {
     out.extend_from_slice(&state.user_state);
 }
 
-/// The unread rest.
+/// The bytes that have not been read yet.
 struct Rest(Bytes);
 
 impl Rest {
@@ -232,7 +232,8 @@ impl Rest {
         Ok(u32::from_le_bytes(*bytes.first_chunk().ok_or(DecodeError::Truncated)?) as usize)
     }
 
-    /// As many pieces of this size as are announced. They are there, or it is an error: nothing is allocated for what is only announced.
+    /// Reads a length-prefixed list of `size`-byte elements. Fails if they are not all present, so a false length
+    /// causes no allocation.
     fn list(&mut self, size: usize) -> Result<Bytes, DecodeError> {
         let count = self.length()?;
         self.take(count.checked_mul(size).ok_or(DecodeError::Truncated)?)
@@ -244,7 +245,7 @@ impl Rest {
         Ok(Digest { members, clocks, event_times: self.number()?..self.number()?, events: self.number()? })
     }
 
-    /// A part of a state, each record of which is as short as on any stream.
+    /// Reads a partial state. Each record has the same size limit as on any other stream.
     fn state(&mut self) -> Result<PushPull, DecodeError> {
         let count = self.length()?;
         let records = self.list(1)?;

@@ -1,24 +1,24 @@
-//! Filters: the receivers of a query. (Serf: `query.go`, filterNode and filterTag.)
+//! Filters that select the receivers of a query. (Serf: `query.go`, filterNode and filterTag.)
 //!
-//! A query carries a list of encoded filters, all of which must admit a node. This module only decodes them. The
-//! receiver matches the expression of a tag filter.
+//! A query carries a list of encoded filters, and a node must pass all of them. This module only handles their
+//! encoding. The receiver evaluates a tag filter's expression.
 
 use crate::DecodeError;
 use crate::msgpack::{Reader, Writer};
 use crate::serf::{LIST_ENTRIES_MAX, list};
 
-/// Type byte of a filter by name.
+/// The type byte of a name filter.
 const NODES: u8 = 0;
-/// Type byte of a filter by tag.
+/// The type byte of a tag filter.
 const TAG: u8 = 1;
 
-/// A filter.
+/// A query filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Filter<'a> {
-    /// Admits nodes with exactly these names. An empty list admits none.
+    /// Matches nodes with exactly these names. An empty list matches none.
     Nodes(Vec<&'a str>),
-    /// Lets nodes pass whose tag matches the expression somewhere in its value. A tag that is not set is empty.
+    /// Matches nodes whose tag value contains a match for the expression. A missing tag is treated as empty.
     Tag {
         /// The tag's key.
         tag: &'a str,
@@ -28,10 +28,10 @@ pub enum Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// Decodes a filter, type byte first. Bytes after it are ignored. A node that cannot decode a filter must not
+    /// Decodes a filter, type byte first. Trailing bytes are ignored. A node that cannot decode a filter must not
     /// process the query.
     ///
-    /// Names that are not UTF-8 are left out, since no node of Thane's can have one.
+    /// Names that are not UTF-8 are omitted, because no Thane node can have such a name.
     ///
     /// # Errors
     /// If the filter is empty, its type unknown, or its body malformed.

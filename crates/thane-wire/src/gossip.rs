@@ -1,4 +1,4 @@
-//! memberlist's messages: one struct a message, borrowing from the packet.
+//! memberlist's messages: one struct per message, borrowing from the packet.
 //!
 //! Source: memberlist `net.go`; field names on the wire are Go's.
 
@@ -8,7 +8,7 @@ pub use crate::among_us::{LayerMessage, ShortAck, ShortPing, digest, fingerprint
 use crate::msgpack::{Reader, Writer};
 use crate::{DecodeError, limits};
 
-/// First byte of each message.
+/// The type byte that starts each message.
 pub mod kind {
     #![allow(missing_docs, reason = "each constant is the message of that name")]
     pub const PING: u8 = 0;
@@ -25,14 +25,15 @@ pub mod kind {
     pub const NACK: u8 = 11;
     pub const HAS_CRC: u8 = 12;
     pub const ERROR: u8 = 13;
-    /// From here on only among members of Thane's that have announced that they know it: Serf would log it.
+    /// This and the following two types are sent only to Thane members that have announced support. Serf would log them
+    /// as unknown.
     pub const LAYER: u8 = 128;
     pub const SHORT_PING: u8 = 129;
     pub const SHORT_ACK: u8 = 130;
     pub const HAS_LABEL: u8 = 244;
 }
 
-/// One message of a packet, its type byte removed.
+/// A decoded message from a packet.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Message<'a> {
@@ -48,7 +49,7 @@ pub enum Message<'a> {
     Alive(Alive<'a>),
     /// Type 5.
     Dead(Dead<'a>),
-    /// Type 8: the bytes after the type byte, meant for the layer above.
+    /// Type 8: the bytes after the type byte, for the layer above.
     User(&'a [u8]),
     /// Type 11.
     Nack(Nack),
@@ -61,10 +62,10 @@ pub enum Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// Reads one whole message, type byte first. Bytes after it are ignored, as memberlist does.
+    /// Decodes a complete message, type byte first. Trailing bytes are ignored, as in memberlist.
     ///
     /// # Errors
-    /// When the type is not one of a packet's messages or its body is malformed.
+    /// If the type is not valid in a packet, or the body is malformed.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let (&kind, body) =
             bytes.split_first().ok_or(DecodeError::Malformed("an empty message has no type"))?;
@@ -84,7 +85,7 @@ impl<'a> Message<'a> {
         })
     }
 
-    /// The name of the member that a statement is about.
+    /// The name of the member that an alive, suspect or dead message is about.
     pub fn about(&self) -> Option<&'a str> {
         match self {
             Self::Alive(alive) => Some(alive.node),
@@ -112,7 +113,7 @@ impl<'a> Message<'a> {
     }
 }
 
-/// "Are you there?" The answer is an [`Ack`] with the same sequence number.
+/// A direct probe. The response is an [`Ack`] with the same sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Ping<'a> {
     /// Chosen by the sender.
@@ -127,7 +128,7 @@ pub struct Ping<'a> {
     pub source_node: &'a str,
 }
 
-/// "Ping that one for me."
+/// A request to probe a target on the sender's behalf.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct IndirectPing<'a> {
     /// The requester's sequence number.
@@ -138,68 +139,70 @@ pub struct IndirectPing<'a> {
     pub port: u16,
     /// Name of the target.
     pub node: &'a str,
-    /// Whether the requester wants a [`Nack`] when the target stays silent.
+    /// Whether the requester wants a [`Nack`] if the target does not respond.
     pub nack: bool,
-    /// Requester's advertised address, may be empty.
+    /// The requester's advertised address. May be empty.
     pub source_addr: &'a [u8],
-    /// Requester's advertised port, may be 0.
+    /// The requester's advertised port. May be 0.
     pub source_port: u16,
-    /// Requester's name, may be empty.
+    /// The requester's name. May be empty.
     pub source_node: &'a str,
 }
 
-/// Answer to a ping, direct or relayed.
+/// The response to a direct or relayed ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Ack<'a> {
     /// Copied from the ping.
     pub seq: u32,
-    /// The payload of the layer above (Serf: the coordinate). `None` is nil on the wire.
+    /// The payload of the layer above (Serf: the coordinate). `None` is encoded as nil.
     pub payload: Option<&'a [u8]>,
 }
 
-/// A relay's "no answer so far".
+/// A relay's report that the target has not responded yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Nack {
     /// The requester's sequence number.
     pub seq: u32,
 }
 
-/// "I suspect that one."
+/// An accusation that a member may have failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Suspect<'a> {
     /// The incarnation that is accused.
     pub incarnation: u32,
-    /// The accused.
+    /// The name of the suspect.
     pub node: &'a str,
-    /// The accuser.
+    /// The name of the accuser.
     pub from: &'a str,
 }
 
-/// "That one is dead", or, when `node` equals `from`, "I am leaving".
+/// Declares a member dead. If `node` equals `from`, announces that the member is leaving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Dead<'a> {
     /// The incarnation that is declared dead.
     pub incarnation: u32,
     /// The dead member.
     pub node: &'a str,
-    /// The accuser, or the member itself for a goodbye.
+    /// The accuser, or the member itself if it is leaving.
     pub from: &'a str,
 }
 
-/// "That one is alive, here, with this metadata."
+/// Announces that a member is alive, with its address and metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Alive<'a> {
     /// The incarnation.
     pub incarnation: u32,
     /// Name of the member.
     pub node: &'a str,
-    /// Advertised address exactly as its owner wrote it: 4 or 16 bytes; anything else is for the receiver to refuse.
+    /// The advertised address, exactly as its owner encoded it. The receiver must reject any length other than 4 or 16
+    /// bytes.
     pub addr: &'a [u8],
     /// Advertised port.
     pub port: u16,
-    /// Metadata; `None` is nil on the wire.
+    /// The metadata. `None` is encoded as nil.
     pub meta: Option<&'a [u8]>,
-    /// Version bytes: memberlist's and the delegate's minimum, maximum and current. Usually six; kept as they came.
+    /// The minimum, maximum and current protocol versions of memberlist and of the delegate. Usually six bytes, and
+    /// preserved as received.
     pub versions: &'a [u8],
 }
 
@@ -207,15 +210,15 @@ pub struct Alive<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeStateKind {
-    /// 0.
+    /// Encoded as 0.
     Alive,
-    /// 1.
+    /// Encoded as 1.
     Suspect,
-    /// 2.
+    /// Encoded as 2.
     Dead,
-    /// 3.
+    /// Encoded as 3.
     Left,
-    /// A number without a meaning; the record is to be ignored.
+    /// An unknown value. The record must be ignored.
     Unknown(i64),
 }
 
@@ -224,17 +227,17 @@ pub enum NodeStateKind {
 pub struct NodeState<'a> {
     /// Name of the member. (The field is `Name` here and `Node` in [`Alive`].)
     pub name: &'a str,
-    /// As in [`Alive::addr`].
+    /// See [`Alive::addr`].
     pub addr: &'a [u8],
-    /// As in [`Alive::port`].
+    /// See [`Alive::port`].
     pub port: u16,
-    /// As in [`Alive::meta`].
+    /// See [`Alive::meta`].
     pub meta: Option<&'a [u8]>,
     /// The incarnation.
     pub incarnation: u32,
-    /// The member's state in the view of the sender.
+    /// The member's state according to the sender.
     pub state: NodeStateKind,
-    /// As in [`Alive::versions`].
+    /// See [`Alive::versions`].
     pub versions: &'a [u8],
 }
 
@@ -243,7 +246,7 @@ pub struct NodeState<'a> {
 pub struct PushPullHeader {
     /// Number of node records that follow.
     pub nodes: usize,
-    /// Bytes of user state after them.
+    /// Size of the user state after the records, in bytes.
     pub user_state_len: usize,
     /// Whether this exchange is part of a join.
     pub join: bool,
@@ -253,7 +256,7 @@ impl<'a> Ping<'a> {
     /// Reads the body after the type byte.
     ///
     /// # Errors
-    /// When the bytes are no such map.
+    /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut ping = Self::default();
         let names = ["SeqNo", "Node", "SourceAddr", "SourcePort", "SourceNode"];
@@ -280,7 +283,7 @@ impl<'a> Ping<'a> {
     }
 }
 
-/// The three fields with the origin of a ping. Each is left out when it is empty.
+/// The three fields that identify a ping's source. Each is omitted if empty.
 struct Source<'a> {
     addr: &'a [u8],
     node: &'a str,
@@ -305,7 +308,7 @@ impl Source<'_> {
     }
 }
 
-/// Empty bytes as Go writes a slice that was never set.
+/// Maps empty bytes to nil, which is how Go encodes a slice that was never set.
 fn nil_if_empty(bytes: &[u8]) -> Option<&[u8]> {
     Some(bytes).filter(|bytes| !bytes.is_empty())
 }
@@ -314,7 +317,7 @@ impl<'a> IndirectPing<'a> {
     /// Reads the body after the type byte.
     ///
     /// # Errors
-    /// When the bytes are no such map.
+    /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut ping = Self::default();
         let names = ["SeqNo", "Target", "Port", "Node", "Nack", "SourceAddr", "SourcePort", "SourceNode"];
@@ -350,7 +353,7 @@ impl<'a> Ack<'a> {
     /// Reads the body after the type byte.
     ///
     /// # Errors
-    /// When the bytes are no such map.
+    /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut ack = Self::default();
         Reader::new(body).fields("ack", &["SeqNo", "Payload"], |index, r| {
@@ -374,7 +377,7 @@ impl Nack {
     /// Reads the body after the type byte.
     ///
     /// # Errors
-    /// When the bytes are no such map.
+    /// If the bytes are not a valid map for this message.
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
         let mut nack = Self::default();
         Reader::new(body).fields("nack", &["SeqNo"], |_seq, r| {
@@ -395,7 +398,7 @@ impl<'a> Suspect<'a> {
     /// Reads the body after the type byte.
     ///
     /// # Errors
-    /// When the bytes are no such map.
+    /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let (incarnation, node, from) = decode_accusation("suspect", body)?;
         Ok(Self { incarnation, node, from })
@@ -411,7 +414,7 @@ impl<'a> Dead<'a> {
     /// Reads the body after the type byte.
     ///
     /// # Errors
-    /// When the bytes are no such map.
+    /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let (incarnation, node, from) = decode_accusation("dead", body)?;
         Ok(Self { incarnation, node, from })
@@ -423,7 +426,7 @@ impl<'a> Dead<'a> {
     }
 }
 
-/// Suspect and dead have the same body: incarnation, accused, accuser.
+/// Suspect and dead messages have the same body: incarnation, accused member and accuser.
 fn decode_accusation<'a>(what: &'static str, body: &'a [u8]) -> Result<(u32, &'a str, &'a str), DecodeError> {
     let (mut incarnation, mut node, mut from) = (0, "", "");
     Reader::new(body).fields(what, &["Incarnation", "Node", "From"], |index, r| {
@@ -447,7 +450,7 @@ impl<'a> Alive<'a> {
     /// Reads the body after the type byte.
     ///
     /// # Errors
-    /// When the bytes are no such map.
+    /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut alive = Self::default();
         let names = ["Incarnation", "Node", "Addr", "Port", "Meta", "Vsn"];
@@ -499,15 +502,15 @@ impl NodeStateKind {
 }
 
 impl<'a> NodeState<'a> {
-    /// Reads one record (it has no type byte). Bytes after it are ignored.
+    /// Decodes one record, which has no type byte. Trailing bytes are ignored.
     ///
     /// # Errors
-    /// When the bytes are no such map.
+    /// If the bytes are not a valid map for this message.
     pub fn decode(record: &'a [u8]) -> Result<Self, DecodeError> {
         Self::read(&mut Reader::new(record))
     }
 
-    /// Reads one record and stands behind it then.
+    /// Reads one record and advances past it.
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let mut node = Self {
             name: "",
@@ -548,8 +551,8 @@ impl PushPullHeader {
     /// Reads the map after the type byte.
     ///
     /// # Errors
-    /// When the bytes are no such map, or a count is negative or over its limit
-    /// ([`limits::PUSH_PULL_NODES_MAX`], [`limits::STREAM_FRAME_BYTES_MAX`]).
+    /// If the bytes are not a valid header, or a count is negative or over its limit ([`limits::PUSH_PULL_NODES_MAX`],
+    /// [`limits::STREAM_FRAME_BYTES_MAX`]).
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
         let mut header = Self::default();
         Reader::new(body).fields("push/pull header", &["Nodes", "UserStateLen", "Join"], |index, r| {
@@ -563,7 +566,7 @@ impl PushPullHeader {
         Ok(header)
     }
 
-    /// Appends the map; the type byte goes before it.
+    /// Appends the map. The caller writes the type byte first.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut w = Writer::gossip(out);
         w.map(3).str("Join").bool(self.join).str("Nodes").uint(self.nodes as u64);
@@ -571,7 +574,7 @@ impl PushPullHeader {
     }
 }
 
-/// Reads a Go `int` that announces how many of something follow.
+/// Reads a Go `int` that holds a count, and checks it against `limit`.
 pub(crate) fn count(
     reader: &mut Reader<'_>,
     field: &'static str,
@@ -584,14 +587,14 @@ pub(crate) fn count(
     Ok(found as usize)
 }
 
-/// Appends a user message for a packet: the type byte and the payload as it is.
+/// Appends a user message for a packet: the type byte, followed by the raw payload.
 pub fn encode_user(payload: &[u8], out: &mut Vec<u8>) {
     out.push(kind::USER);
     out.extend_from_slice(payload);
 }
 
-/// The address in four or sixteen raw bytes, or `None` for any other length. An IPv4 address in mapped form stays
-/// [`IpAddr::V6`], so that [`ip_bytes`] gives back the very bytes.
+/// Parses an address from 4 or 16 raw bytes, or returns `None` for any other length. An IPv4-mapped address stays
+/// [`IpAddr::V6`], so that [`ip_bytes`] returns the same bytes.
 pub fn ip_from_bytes(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
@@ -600,7 +603,7 @@ pub fn ip_from_bytes(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Raw bytes of an address and how many of them count (4 or 16).
+/// Returns the raw bytes of an address, and how many of them are used (4 or 16).
 pub fn ip_bytes(ip: IpAddr) -> ([u8; 16], usize) {
     match ip {
         IpAddr::V4(v4) => {

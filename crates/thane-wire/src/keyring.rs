@@ -1,4 +1,4 @@
-//! Keys and key rings. (Serf: memberlist's `keyring.go`.)
+//! Keys and keyrings. (Serf: memberlist's `keyring.go`.)
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use base64::alphabet::STANDARD;
 use base64::engine::{Engine, GeneralPurpose, GeneralPurposeConfig};
 use thiserror::Error;
 
-/// Go's `base64.StdEncoding`: padding is required, left-over bits need not be zero.
+/// Go's `base64.StdEncoding`: padding is required, and trailing bits need not be zero.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
-/// An AES key of 16, 24 or 32 bytes. Its `Debug` never shows the bytes.
+/// An AES key of 16, 24 or 32 bytes. Its `Debug` output never shows the bytes.
 #[derive(Clone)]
 pub struct Key {
     bytes: Vec<u8>,
@@ -27,25 +27,26 @@ impl PartialEq for Key {
 
 impl Eq for Key {}
 
-/// Why a key or a change of the ring was refused. The texts of the first three are Serf's: they travel to its users.
+/// Why a key or a keyring change was rejected. The first three messages match Serf's, because they are sent to Serf
+/// users.
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// Not 16, 24 or 32 bytes.
+    /// The key is not 16, 24 or 32 bytes long.
     #[error("key size must be 16, 24 or 32 bytes")]
     Length(usize),
-    /// `use` of a key that is not installed.
+    /// An attempt to `use` a key that is not installed.
     #[error("requested key is not in the keyring")]
     NotInRing,
-    /// `remove` of the primary key.
+    /// An attempt to `remove` the primary key.
     #[error("removing the primary key is not allowed")]
     RemovesPrimary,
-    /// Not base64.
+    /// The key is not valid base64.
     #[error("the key is not standard base64: {0}")]
     Base64(String),
 }
 
-/// A `main` that returns it shows its `Debug`, so that is the sentence too.
+/// Prints the error message, because a failing `main` shows its error with `Debug`.
 impl std::fmt::Debug for KeyError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{self}")
@@ -53,10 +54,10 @@ impl std::fmt::Debug for KeyError {
 }
 
 impl Key {
-    /// Takes the raw bytes of a key.
+    /// Creates a key from raw bytes.
     ///
     /// # Errors
-    /// [`KeyError::Length`] unless there are 16, 24 or 32.
+    /// [`KeyError::Length`] unless there are 16, 24 or 32 bytes.
     pub fn new(bytes: &[u8]) -> Result<Self, KeyError> {
         let length = KeyError::Length(bytes.len());
         let algorithm = match bytes.len() {
@@ -65,13 +66,13 @@ impl Key {
             32 => &AES_256_GCM,
             _ => return Err(length),
         };
-        // The provider refuses a key for its length alone, and that fits here.
+        // The provider rejects a key only for its length, which was checked above.
         let key = UnboundKey::new(algorithm, bytes).map_err(|_unspecified| length)?;
         Ok(Self { bytes: bytes.to_vec(), cipher: Arc::new(LessSafeKey::new(key)) })
     }
 
-    /// Reads standard base64 with padding, as config files and the command line carry keys. Like Go, it skips line
-    /// breaks and does not mind bits beyond the last byte.
+    /// Parses standard base64 with padding, the format used in configuration files and on the command line. Like Go, it
+    /// skips line breaks and ignores trailing bits.
     ///
     /// # Errors
     /// [`KeyError::Base64`] or [`KeyError::Length`].
@@ -81,7 +82,7 @@ impl Key {
         Self::new(&bytes)
     }
 
-    /// Standard base64 with padding.
+    /// Encodes the key as standard base64 with padding.
     pub fn to_base64(&self) -> String {
         BASE64.encode(&self.bytes)
     }
@@ -102,15 +103,15 @@ impl std::fmt::Debug for Key {
     }
 }
 
-/// An ordered list of distinct keys, the primary first. Sending uses the primary, receiving tries all.
-/// An empty ring means "encryption is off".
+/// An ordered list of distinct keys, with the primary key first. Encryption uses the primary key, and decryption tries
+/// every key. An empty keyring disables encryption.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Keyring {
     keys: Vec<Key>,
 }
 
 impl Keyring {
-    /// A ring of these keys, in this order without repetitions, the first one primary.
+    /// Creates a keyring from these keys, in order and without duplicates. The first becomes the primary key.
     pub fn new(keys: impl IntoIterator<Item = Key>) -> Self {
         let mut ring = Self::default();
         for key in keys {
@@ -124,7 +125,7 @@ impl Keyring {
         self.keys.is_empty()
     }
 
-    /// The key that seals.
+    /// The key used for encryption.
     pub fn primary(&self) -> Option<&Key> {
         self.keys.first()
     }
@@ -134,7 +135,7 @@ impl Keyring {
         &self.keys
     }
 
-    /// Appends a key unless it is there already. The first key of an empty ring becomes the primary.
+    /// Appends a key unless it is already installed. The first key in an empty keyring becomes the primary.
     pub fn install(&mut self, key: Key) {
         if !self.keys.contains(&key) {
             self.keys.push(key);
@@ -144,7 +145,7 @@ impl Keyring {
     /// Makes an installed key the primary; the others keep their order.
     ///
     /// # Errors
-    /// [`KeyError::NotInRing`]; the ring is unchanged.
+    /// [`KeyError::NotInRing`], leaving the keyring unchanged.
     pub fn use_key(&mut self, key: &Key) -> Result<(), KeyError> {
         let at = self.keys.iter().position(|k| k == key).ok_or(KeyError::NotInRing)?;
         let key = self.keys.remove(at);
@@ -152,10 +153,10 @@ impl Keyring {
         Ok(())
     }
 
-    /// Removes a key; one that is not installed is no change.
+    /// Removes a key. Does nothing if it is not installed.
     ///
     /// # Errors
-    /// [`KeyError::RemovesPrimary`]; the ring is unchanged.
+    /// [`KeyError::RemovesPrimary`], leaving the keyring unchanged.
     pub fn remove(&mut self, key: &Key) -> Result<(), KeyError> {
         if self.primary() == Some(key) {
             return Err(KeyError::RemovesPrimary);

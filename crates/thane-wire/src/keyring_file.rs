@@ -1,7 +1,7 @@
-//! The key ring file: a JSON array of keys in base64, the primary first.
+//! The keyring file: a JSON array of base64 keys, with the primary key first.
 //!
-//! A node with a key ring file starts with its keys and writes the file anew after each change of the ring. (Serf:
-//! `keymanager.go` writes it, `cmd/serf/command/agent/agent.go` reads it.)
+//! A node loads its keys from this file at startup, and rewrites it after every keyring change. (Serf: `keymanager.go`
+//! writes it, `cmd/serf/command/agent/agent.go` reads it.)
 //!
 //! ```
 //! use thane_wire::keyring_file;
@@ -18,19 +18,19 @@ use thiserror::Error;
 
 use crate::{Key, KeyError, Keyring, text};
 
-/// Why a key ring file was refused. The texts begin as Serf's do, and never show a key.
+/// Why a keyring file was rejected. The messages start like Serf's, and never contain a key.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum KeyringFileError {
-    /// Not JSON.
+    /// The file is not valid JSON.
     #[error("Failed to decode keyring file: {0}")]
     Json(String),
-    /// JSON, but something else than an array of strings.
+    /// The file is JSON, but not an array of strings.
     #[error("Failed to decode keyring file: {found} stands where {wanted} belongs")]
     Shape {
-        /// The value that was there, for example "an object".
+        /// The type that was found, for example "an object".
         found: &'static str,
-        /// The expected value.
+        /// The expected type.
         wanted: &'static str,
     },
     /// An empty array.
@@ -39,7 +39,7 @@ pub enum KeyringFileError {
     /// A string that is not base64.
     #[error("Failed to decode key from keyring: key {number}: {error}")]
     Base64 {
-        /// Which key, from 1.
+        /// The position of the key, starting at 1.
         number: usize,
         /// The error.
         error: KeyError,
@@ -47,20 +47,21 @@ pub enum KeyringFileError {
     /// A key of the wrong length.
     #[error("Failed to restore keyring: {error} (key {number})")]
     Length {
-        /// Which key, from 1.
+        /// The position of the key, starting at 1.
         number: usize,
         /// The error.
         error: KeyError,
     },
 }
 
-/// Reads a key ring file. Repeated keys count once.
+/// Parses a keyring file. Duplicate keys are ignored.
 ///
 /// # Errors
-/// When the file is not a JSON array of strings, has no key, or has one that is not the base64 of 16, 24 or 32 bytes.
+/// If the file is not a JSON array of strings, is empty, or contains a string that is not the base64 encoding of 16, 24
+/// or 32 bytes.
 pub fn parse(file: &[u8]) -> Result<Keyring, KeyringFileError> {
     let text = text::decode(file).map_err(|error| KeyringFileError::Json(error.to_string()))?;
-    // Through a `Value`, because the errors of a typed parse would quote the offending string: perhaps a key.
+    // Parse into a `Value`, because errors from a typed parse would quote the offending string, which may be a key.
     let value: Value =
         serde_json::from_str(&text).map_err(|error| KeyringFileError::Json(error.to_string()))?;
     let entries = match &value {
@@ -102,8 +103,8 @@ fn kind_of(value: &Value) -> &'static str {
     }
 }
 
-/// Writes a key ring file: one key a line, indented by two spaces, without a newline at the end. An empty ring gives
-/// `[]`, which [`parse`] refuses.
+/// Encodes a keyring file: one key per line, indented by two spaces, with no trailing newline. An empty keyring
+/// produces `[]`, which [`parse`] rejects.
 pub fn encode(ring: &Keyring) -> String {
     if ring.is_empty() {
         return "[]".to_owned();

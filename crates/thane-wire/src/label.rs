@@ -3,12 +3,12 @@
 use crate::gossip::kind;
 use crate::packet::{CodecConfig, PacketError};
 
-/// Bytes that the header takes.
+/// The size of the header, in bytes.
 pub(crate) fn header_len(label: &str) -> usize {
     if label.is_empty() { 0 } else { 2 + label.len() }
 }
 
-/// Appends the header, nothing for the empty label.
+/// Appends the header. An empty label has no header.
 pub(crate) fn write(label: &str, out: &mut Vec<u8>) {
     if !label.is_empty() {
         out.extend_from_slice(&[kind::HAS_LABEL, label.len() as u8]);
@@ -16,8 +16,8 @@ pub(crate) fn write(label: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Checks the header at the start of `bytes` against the settings and gives its length (0 where there is none), or
-/// `None` when the bytes end inside it.
+/// Checks the header at the start of `bytes` against the configuration. Returns its length (0 if there is no header),
+/// or `None` if it is incomplete.
 pub(crate) fn check(config: &CodecConfig, bytes: &[u8]) -> Result<Option<usize>, PacketError> {
     let Some(&first) = bytes.first() else { return Ok(None) };
     if first != kind::HAS_LABEL {

@@ -78,7 +78,8 @@ pub fn agent_error(message: &str) -> Error {
     Error::new(known.map_or(ErrorKind::Internal, |(_, kind)| *kind), message)
 }
 
-/// Classifies a voter's refusal that has no kind. [`ErrorKind::Disabled`] means that the voter does not know the request.
+/// Classifies a voter's refusal that has no kind. [`ErrorKind::Disabled`] means that the voter does not support the
+/// request.
 pub fn voter_refusal(message: &str) -> Error {
     let kind = if message.ends_with("the authority has no answer to this")
         || message.ends_with(&UNKNOWN.to_string())
@@ -96,13 +97,13 @@ pub fn voter_refusal(message: &str) -> Error {
 
 /// Whether a peer rejected a stream because the two sides have no gossip key in common, or only one of them encrypts.
 ///
-/// memberlist's error message has no room for a kind. It reads "No installed keys could decrypt the message" or
+/// memberlist's error message has no field for a kind. It reads "No installed keys could decrypt the message" or
 /// "Remote state is encrypted and ...".
 pub fn is_key_mismatch(message: &str) -> bool {
     message.contains("crypt") || message.contains("opens the envelope")
 }
 
-/// Whether a member responded to a query for its keys that it does not encrypt.
+/// Whether a member's response to a key query means that it has encryption disabled.
 pub fn is_empty_keyring(message: &str) -> bool {
     message == "Keyring is empty (encryption not enabled)"
 }

@@ -1,27 +1,27 @@
-//! Bytes to messages and back, exactly as memberlist and Serf write them.
+//! Encoding and decoding of messages, byte for byte as in memberlist and Serf.
 //!
-//! This crate keeps no state, opens no socket and reads no clock. What it decodes borrows from the bytes that
-//! arrived; what it encodes is appended to a buffer of the caller.
+//! This crate keeps no state, opens no socket and reads no clock. Decoded messages borrow from the received bytes, and
+//! encoded messages are appended to the caller's buffer.
 //!
-//! A packet's way in: [`Codec::open_packet`] removes label, encryption, checksum, compression and compound
-//! framing and leaves the single messages as slices of one buffer; [`gossip::Message::decode`] reads each.
-//! A stream's way in: [`stream::StreamDecoder`] takes bytes in any pieces and gives a message when one is whole.
+//! To decode a packet, [`Codec::open_packet`] removes the label, encryption, checksum, compression and compound
+//! framing, and returns the individual messages as slices of one buffer. [`gossip::Message::decode`] then decodes each.
+//! To decode a stream, feed its bytes to a [`stream::StreamDecoder`], which returns each message once it is complete.
 //!
-//! | module | what |
+//! | Module | Contents |
 //! | --- | --- |
-//! | [`msgpack`] | the msgpack reader (both dialects) and writer (the one every released Serf accepts) |
+//! | [`msgpack`] | the msgpack reader (both dialects) and writer (the dialect that every Serf release accepts) |
 //! | [`gossip`] | memberlist's messages |
-//! | [`packet`] | UDP packets: the layers around messages, and [`Codec`], which knows label and keys |
+//! | [`packet`] | UDP packet framing, and [`Codec`], which holds the label and keys |
 //! | [`stream`] | TCP streams: push/pull, user messages, pings, error replies |
-//! | [`keyring`] | keys, key rings, sealing and opening of encrypted envelopes |
+//! | [`keyring`] | keys and keyrings for encrypting and decrypting envelopes |
 //! | [`serf`] | Serf's messages, carried as memberlist user messages and push/pull user state |
-//! | [`tags`], [`filter`], [`coordinate`] | what travels inside them |
+//! | [`tags`], [`filter`], [`coordinate`] | the data carried inside those messages |
 //! | [`rpc`] | the agent's RPC: headers, bodies, records |
-//! | [`Error`], [`legacy_errors`] | the kinds of errors that requests have, and how those without a kind are classified |
-//! | [`snapshot`], [`keyring_file`] | lines and files that Serf leaves on disk |
-//! | [`text`] | text files in any form of Unicode |
+//! | [`Error`], [`legacy_errors`] | the kinds of request errors, and the classification of errors without a kind |
+//! | [`snapshot`], [`keyring_file`] | Serf's file formats |
+//! | [`text`] | text files in UTF-8 or UTF-16 |
 //! | [`mod@wire`] | one definition for each of Thane's own messages |
-//! | [`limits`] | every bound, named |
+//! | [`limits`] | all size limits |
 
 mod among_us;
 mod compress;

@@ -1,12 +1,12 @@
 //! msgpack in the dialects of memberlist and Serf: a tolerant reader and an exact writer.
 //!
-//! There are two dialects on the wire. The *gossip* dialect is the oldest msgpack: one "raw" family for text and
-//! bytes alike, no `str8`, no `bin`. The *RPC* dialect is today's: `str8` for text, the `bin` family for bytes. The
-//! [`Reader`] reads both everywhere, as current Go peers do. The [`Writer`] writes the selected one.
+//! Two dialects appear on the wire. The *gossip* dialect is the original msgpack: one "raw" family for both strings and
+//! bytes, with no `str8` or `bin`. The *RPC* dialect is modern msgpack: `str8` for strings and the `bin` family for
+//! bytes. The [`Reader`] accepts both everywhere, as current Go peers do. The [`Writer`] writes the selected dialect.
 //!
-//! Reading allocates nothing: text and bytes are borrowed, and each announced length is checked against the remaining
-//! bytes. [`DecodeError::Truncated`] always means that more bytes could complete the value, so that a stream can try
-//! again later. [`Skipper`] finds the end of a value that arrives in pieces without starting over.
+//! Reading does not allocate: strings and bytes are borrowed, and every declared length is checked against the
+//! remaining input. [`DecodeError::Truncated`] always means that more bytes could complete the value, so a stream can
+//! retry later. [`Skipper`] incrementally finds the end of a value that arrives in pieces.
 
 use std::borrow::Cow;
 
@@ -18,15 +18,15 @@ use crate::limits::NESTING_MAX;
 /// The kind of the next value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Go's zero value of whatever was meant.
+    /// Nil, which stands for the Go zero value of the expected type.
     Nil,
     /// True or false.
     Bool,
     /// Any integer, signed or not.
     Integer,
-    /// 32 or 64 bits.
+    /// A 32-bit or 64-bit float.
     Float,
-    /// The raw family, today called str. In the gossip dialect it carries bytes too.
+    /// The raw family, now called str. In the gossip dialect, it also carries bytes.
     Text,
     /// The bin family.
     Binary,
@@ -34,12 +34,12 @@ pub enum Kind {
     Array,
     /// Keys and values.
     Map,
-    /// An application's type. Nothing in Serf uses one, but an unknown field may.
+    /// An application-defined type. Serf uses none, but an unknown field might.
     Extension,
 }
 
 impl Kind {
-    /// The kind with its article, as error texts show it.
+    /// The name of the kind with its article, for error messages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Nil => "nil",
@@ -55,13 +55,13 @@ impl Kind {
     }
 }
 
-/// The first bytes of a value: what it is and what follows them.
+/// The header of a value, which gives its kind and size.
 #[derive(Debug, Clone, Copy)]
 struct Head {
     kind: Kind,
-    /// Bytes of the head itself: the marker, and the length or number behind it.
+    /// The size of the header itself: the marker, plus any length or number after it.
     size: usize,
-    /// Text, binary, extension: bytes that follow. Array and map: elements or entries that follow.
+    /// The number of bytes (string, binary, extension), elements (array) or entries (map) that follow.
     count: usize,
     /// The number, for integers and booleans (0 or 1).
     integer: i128,
@@ -69,12 +69,12 @@ struct Head {
     float: f64,
 }
 
-/// Reads the head at the start of `bytes`.
+/// Reads the header at the start of `bytes`.
 fn head(bytes: &[u8]) -> Result<Head, DecodeError> {
     let marker = *bytes.first().ok_or(DecodeError::Truncated)?;
     let fixed = |kind, count| Head { kind, size: 1, count, integer: 0, float: 0.0 };
     let number = |integer| Head { integer, ..fixed(Kind::Integer, 0) };
-    // The big-endian number of `width` bytes behind the marker.
+    // The big-endian number of `width` bytes after the marker.
     let unsigned = |width: usize| -> Result<u64, DecodeError> {
         let digits = bytes.get(1..=width).ok_or(DecodeError::Truncated)?;
         Ok(digits.iter().fold(0, |sum, &digit| sum << 8 | u64::from(digit)))
@@ -127,30 +127,31 @@ impl Head {
     }
 }
 
-/// Reads values one after the other from a slice, borrowing what it can.
+/// Reads consecutive values from a slice, borrowing where possible.
 ///
-/// Copying a reader is the way to look ahead or to come back. After an error the position means nothing.
-/// `field` arguments name the value in errors.
+/// Copy a reader to look ahead or backtrack. After an error, the position is unspecified. `field` arguments name the
+/// value in errors.
 #[derive(Debug, Clone, Copy)]
 pub struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
-    /// The message that [`Reader::share`] gives slices of.
+    /// The message from which [`Reader::share`] returns slices.
     whole: Option<&'a Bytes>,
 }
 
 impl<'a> Reader<'a> {
-    /// A reader at the start of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, at: 0, whole: None }
     }
 
-    /// A reader at the start of a message with which values can [share](Reader::share) memory.
+    /// Creates a reader at the start of a message whose memory the values can [share](Reader::share).
     pub fn of(message: &'a Bytes) -> Self {
         Self { bytes: message, at: 0, whole: Some(message) }
     }
 
-    /// Calls `read` with a reader at the same place whose values share memory with `whole`, which has this reader's bytes.
+    /// Calls `read` with a reader at the same position whose values share memory with `whole`, which must contain this
+    /// reader's bytes.
     pub fn sharing<T>(&mut self, whole: &Bytes, read: impl FnOnce(&mut Reader<'_>) -> T) -> T {
         let mut sharing = Reader { bytes: self.bytes, at: self.at, whole: Some(whole) };
         let value = read(&mut sharing);
@@ -173,16 +174,16 @@ impl<'a> Reader<'a> {
         self.at == self.bytes.len()
     }
 
-    /// The kind of the next value, which stays unread.
+    /// Peeks at the kind of the next value.
     ///
     /// # Errors
-    /// [`DecodeError::Truncated`] at the end of the bytes or inside the value's head; [`DecodeError::Malformed`] for
-    /// a byte that begins no value.
+    /// [`DecodeError::Truncated`] if the input ends before the value's header does, or [`DecodeError::Malformed`] for
+    /// an invalid marker byte.
     pub fn kind(&self) -> Result<Kind, DecodeError> {
         Ok(head(self.rest())?.kind)
     }
 
-    /// Skips a nil if it is next. Returns whether it was.
+    /// Skips the next value if it is nil, and returns whether it was.
     ///
     /// # Errors
     /// [`DecodeError::Truncated`] at the end of the bytes.
@@ -201,10 +202,10 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Reads past the next value, and gives a reader of it alone.
+    /// Skips the next value, and returns a reader limited to that value.
     ///
     /// # Errors
-    /// As [`Reader::skip`].
+    /// See [`Reader::skip`].
     pub fn inside(&mut self) -> Result<Self, DecodeError> {
         let value = *self;
         self.skip()?;
@@ -219,34 +220,34 @@ impl<'a> Reader<'a> {
         self.integer(field)
     }
 
-    /// As [`Reader::u8`], up to 65,535.
+    /// Like [`Reader::u8`], but accepts values up to 65,535.
     ///
     /// # Errors
-    /// As [`Reader::u8`].
+    /// See [`Reader::u8`].
     pub fn u16(&mut self, field: &'static str) -> Result<u16, DecodeError> {
         self.integer(field)
     }
 
-    /// As [`Reader::u8`], up to 2³² - 1.
+    /// Like [`Reader::u8`], but accepts values up to 2³² - 1.
     ///
     /// # Errors
-    /// As [`Reader::u8`].
+    /// See [`Reader::u8`].
     pub fn u32(&mut self, field: &'static str) -> Result<u32, DecodeError> {
         self.integer(field)
     }
 
-    /// As [`Reader::u8`], up to 2⁶⁴ - 1.
+    /// Like [`Reader::u8`], but accepts values up to 2⁶⁴ - 1.
     ///
     /// # Errors
-    /// As [`Reader::u8`].
+    /// See [`Reader::u8`].
     pub fn u64(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         self.integer(field)
     }
 
-    /// As [`Reader::u8`], from -2⁶³ to 2⁶³ - 1.
+    /// Like [`Reader::u8`], but accepts values from -2⁶³ to 2⁶³ - 1.
     ///
     /// # Errors
-    /// As [`Reader::u8`].
+    /// See [`Reader::u8`].
     pub fn i64(&mut self, field: &'static str) -> Result<i64, DecodeError> {
         self.integer(field)
     }
@@ -259,7 +260,7 @@ impl<'a> Reader<'a> {
         T::try_from(head.integer).map_err(|_too_large| DecodeError::OutOfRange { field })
     }
 
-    /// Reads a boolean; the integers 0 and 1 stand for false and true, and nil is false.
+    /// Reads a boolean. The integers 0 and 1 mean false and true, and nil is false.
     ///
     /// # Errors
     /// [`DecodeError::WrongType`] for anything else, [`DecodeError::OutOfRange`] for another integer.
@@ -280,7 +281,7 @@ impl<'a> Reader<'a> {
         Ok(if head.kind == Kind::Integer { head.integer as f64 } else { head.float })
     }
 
-    /// Reads text of either dialect (binary data too, as current Go does); nil is empty.
+    /// Reads a string in either dialect, or binary data, as current Go does. Nil is the empty string.
     ///
     /// # Errors
     /// [`DecodeError::WrongType`], or [`DecodeError::NotUtf8`]: Go allows any bytes in a string, Thane does not.
@@ -288,7 +289,7 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(self.text(field)?).map_err(|_not_text| DecodeError::NotUtf8 { field })
     }
 
-    /// Reads text as [`Reader::str`] does, without asking that it be UTF-8.
+    /// Like [`Reader::str`], but does not require UTF-8.
     ///
     /// # Errors
     /// [`DecodeError::WrongType`].
@@ -302,9 +303,8 @@ impl<'a> Reader<'a> {
 
     /// Reads bytes of either dialect; nil is `None`.
     ///
-    /// Go also takes an array of small integers here. Such an array is borrowed as long as each number is encoded in
-    /// one byte (0 to 127), because then the numbers stand there as the bytes they mean. [`Reader::bytes_cow`] reads
-    /// the rest of them.
+    /// Go also accepts an array of small integers here. If every element is encoded in one byte (0 to 127), the
+    /// encoding equals the bytes that it represents, so it can be borrowed. Use [`Reader::bytes_cow`] for other arrays.
     ///
     /// # Errors
     /// [`DecodeError::WrongType`] for anything else.
@@ -319,16 +319,17 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads bytes as [`Reader::bytes`] does; nil is none. They are a slice of the message if the reader [has it](Reader::of), and otherwise a copy.
+    /// Like [`Reader::bytes`], but nil is empty. Returns a slice of the message if the reader [has it](Reader::of), and
+    /// a copy otherwise.
     ///
     /// # Errors
-    /// As [`Reader::bytes`].
+    /// See [`Reader::bytes`].
     pub fn share(&mut self, field: &'static str) -> Result<Bytes, DecodeError> {
         let bytes = self.bytes(field)?.unwrap_or_default();
         Ok(self.whole.map_or_else(|| Bytes::copy_from_slice(bytes), |whole| whole.slice_ref(bytes)))
     }
 
-    /// Reads bytes as [`Reader::bytes`] does, from any array of numbers up to 255 too.
+    /// Like [`Reader::bytes`], but also accepts any array of numbers up to 255.
     ///
     /// # Errors
     /// [`DecodeError::WrongType`], or [`DecodeError::OutOfRange`] for an element over 255.
@@ -353,11 +354,11 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the head of an array and gives the number of its elements, never more than there are bytes left;
-    /// nil is `None`.
+    /// Reads an array header and returns the number of elements, which never exceeds the number of remaining bytes. Nil
+    /// is `None`.
     ///
     /// # Errors
-    /// [`DecodeError::WrongType`], or [`DecodeError::Truncated`] when the elements cannot all be there.
+    /// [`DecodeError::WrongType`], or [`DecodeError::Truncated`] if the remaining bytes cannot hold that many elements.
     pub fn array(&mut self, field: &'static str) -> Result<Option<usize>, DecodeError> {
         if let Some(count) = self.short_array() {
             return Ok(Some(count));
@@ -366,11 +367,11 @@ impl<'a> Reader<'a> {
         self.counted(head, 1)
     }
 
-    /// Reads an array; nil is an empty one. Memory grows with the elements that are there, not with their announced
-    /// number.
+    /// Reads an array, treating nil as empty. Memory use grows with the elements actually present, not with the
+    /// declared count.
     ///
     /// # Errors
-    /// As [`Reader::array`], and those of `read`.
+    /// Any error from [`Reader::array`] or from `read`.
     pub fn list<T>(
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
@@ -379,10 +380,11 @@ impl<'a> Reader<'a> {
         (0..count).map(|_| read(self)).collect()
     }
 
-    /// Reads the head of a map and gives the number of its entries, never more than half the bytes left; nil is `None`.
+    /// Reads a map header and returns the number of entries, which never exceeds half the remaining bytes. Nil is
+    /// `None`.
     ///
     /// # Errors
-    /// [`DecodeError::WrongType`], or [`DecodeError::Truncated`] when the entries cannot all be there.
+    /// [`DecodeError::WrongType`], or [`DecodeError::Truncated`] if the remaining bytes cannot hold that many entries.
     pub fn map(&mut self, field: &'static str) -> Result<Option<usize>, DecodeError> {
         let head = self.head(field, "a map", &[Kind::Map])?;
         self.counted(head, 2)
@@ -398,15 +400,15 @@ impl<'a> Reader<'a> {
         Ok(Some(head.count))
     }
 
-    /// Reads a Go struct: calls `read` with the index in `names` of each field that is there.
+    /// Reads a Go struct, calling `read` for each field that is present with the field's index in `names`.
     ///
-    /// A struct is a map with the names as keys in any order; unknown keys are skipped, and of a repeated key `read`
-    /// sees each value, so that the last one wins. It may also be an array of the values in the order of `names`
-    /// (Go's declaration order), where missing ones keep their zero and surplus ones are skipped, or nil, which is
-    /// a struct of zeros. `read` must read exactly the field's value.
+    /// A struct is usually a map with the names as keys, in any order. Unknown keys are skipped. `read` sees every
+    /// value of a repeated key, so the last one wins. A struct may also be an array of values in the order of `names`
+    /// (Go's declaration order), in which missing values stay zero and extra values are skipped. Nil is a struct of
+    /// zero values. `read` must consume exactly the field's value.
     ///
     /// # Errors
-    /// [`DecodeError::WrongType`] for any other value or for a key that is not text, and whatever `read` returns.
+    /// [`DecodeError::WrongType`] for any other value or for a key that is not a string, and any error from `read`.
     pub fn fields(
         &mut self,
         what: &'static str,
@@ -434,9 +436,9 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    // ---- the commonest values, without the general case's detour; `None` leaves the reader where it is ----
+    // ---- fast paths for the most common values; `None` leaves the position unchanged ----
 
-    /// Text or bytes with the length in the marker, or in the byte behind it.
+    /// A string or bytes with the length in the marker or in the next byte.
     #[inline]
     fn short_text(&mut self) -> Option<&'a [u8]> {
         let (size, length) = match *self.rest() {
@@ -451,7 +453,7 @@ impl<'a> Reader<'a> {
         Some(text)
     }
 
-    /// An array with the number of its elements in the marker. They must be there.
+    /// An array with its length in the marker. The remaining bytes must be able to hold the elements.
     #[inline]
     fn short_array(&mut self) -> Option<usize> {
         let (marker, rest) = self.rest().split_first()?;
@@ -463,7 +465,7 @@ impl<'a> Reader<'a> {
         Some(count)
     }
 
-    /// A map with the number of its entries in the marker.
+    /// A map with its length in the marker.
     #[inline]
     fn short_map(&mut self) -> Option<usize> {
         let marker = *self.bytes.get(self.at)?;
@@ -488,7 +490,7 @@ impl<'a> Reader<'a> {
         Some(number)
     }
 
-    /// Reads the head of a value that must be nil or of one of the kinds.
+    /// Reads the header of a value that must be nil or one of `kinds`.
     fn head(
         &mut self,
         field: &'static str,
@@ -510,7 +512,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether a key of a map is this field's name. Names of one length mostly differ in their first letter.
+/// Whether a map key equals a field name. Names of equal length usually differ in their first letter.
 #[inline]
 fn is_key(name: &[u8], key: &[u8]) -> bool {
     name.len() == key.len() && name.first() == key.first() && name == key
@@ -518,12 +520,12 @@ fn is_key(name: &[u8], key: &[u8]) -> bool {
 
 /// Finds the end of one value whose bytes arrive in pieces.
 ///
-/// It remembers how far it came: a value of n bytes costs O(n) however it is cut up.
+/// It remembers its progress, so a value of n bytes costs O(n) however it is split.
 #[derive(Debug, Clone)]
 pub struct Skipper {
-    /// The number of the value's bytes that were skipped.
+    /// The number of bytes skipped so far.
     at: usize,
-    /// Values still to come at each open level; level 0 is the value itself.
+    /// The number of values remaining at each open nesting level. Level 0 is the value itself.
     open: [u64; NESTING_MAX + 1],
     level: usize,
 }
@@ -535,19 +537,19 @@ impl Default for Skipper {
 }
 
 impl Skipper {
-    /// A skipper before the value's first byte.
+    /// Creates a skipper at the value's first byte.
     pub fn new() -> Self {
         let mut open = [0; NESTING_MAX + 1];
         open[0] = 1;
         Self { at: 0, open, level: 0 }
     }
 
-    /// Takes all bytes of the value that have arrived, from its first one on (not only the new ones; what lies beyond
-    /// the value does not matter), and gives its length once it is whole.
+    /// Returns the value's length once it is complete. `bytes` must contain everything received so far, starting at the
+    /// value's first byte, and may extend past its end.
     ///
     /// # Errors
-    /// [`DecodeError::Truncated`] until the value is whole: call again with more. [`DecodeError::TooDeep`] and
-    /// [`DecodeError::Malformed`] are final.
+    /// [`DecodeError::Truncated`] until the value is complete; call again with more bytes. [`DecodeError::TooDeep`] and
+    /// [`DecodeError::Malformed`] are permanent.
     pub fn advance(&mut self, bytes: &[u8]) -> Result<usize, DecodeError> {
         loop {
             while self.open[self.level] == 0 {
@@ -557,7 +559,7 @@ impl Skipper {
                 self.level -= 1;
             }
             let rest = bytes.get(self.at..).ok_or(DecodeError::Truncated)?;
-            // Most values end with their marker, or with the few bytes whose number it has.
+            // Fast path: most values are just a marker, or a marker and a short string.
             let short = match rest {
                 [0..=0x7f | 0xc0 | 0xc2 | 0xc3 | 0xe0..=0xff, ..] => Some(1),
                 [marker @ 0xa0..=0xbf, ..] => Some(1 + usize::from(marker & 0x1f)),
@@ -602,10 +604,11 @@ enum Dialect {
     Rpc,
 }
 
-/// Appends values to a buffer, each in its shortest form. Keys of a map are the caller's to sort.
+/// Appends values to a buffer, each in its shortest form. The caller is responsible for sorting map keys.
 ///
 /// # Panics
-/// Text, bytes and containers of 2³² or more bytes or elements cannot be expressed: a bug of the caller.
+/// If a string, byte array or container has 2³² or more bytes or elements. msgpack cannot express that, so it is a bug
+/// in the caller.
 #[derive(Debug)]
 pub struct Writer<'o> {
     out: &'o mut Vec<u8>,
@@ -613,12 +616,13 @@ pub struct Writer<'o> {
 }
 
 impl<'o> Writer<'o> {
-    /// Writes what every released memberlist and Serf reads: the raw family for text and bytes, never `str8` or `bin`.
+    /// Creates a writer for the dialect that every memberlist and Serf release reads: the raw family for strings and
+    /// bytes, never `str8` or `bin`.
     pub fn gossip(out: &'o mut Vec<u8>) -> Self {
         Self { out, dialect: Dialect::Gossip }
     }
 
-    /// Writes today's msgpack: the `str` family with `str8` for text, the `bin` family for bytes.
+    /// Creates a writer for modern msgpack: the `str` family with `str8` for strings, and the `bin` family for bytes.
     pub fn rpc(out: &'o mut Vec<u8>) -> Self {
         Self { out, dialect: Dialect::Rpc }
     }
@@ -648,7 +652,7 @@ impl<'o> Writer<'o> {
         self
     }
 
-    /// Writes a signed integer; one that is not negative takes the unsigned form, which old peers write as well.
+    /// Writes a signed integer. Nonnegative values use the unsigned form, as old peers do.
     pub fn int(&mut self, value: i64) -> &mut Self {
         if let Ok(value) = u64::try_from(value) {
             return self.uint(value);
@@ -673,12 +677,12 @@ impl<'o> Writer<'o> {
         self
     }
 
-    /// Writes text; also a map's key.
+    /// Writes a string or a map key.
     pub fn str(&mut self, value: &str) -> &mut Self {
         self.text(value.as_bytes())
     }
 
-    /// Writes text that need not be UTF-8.
+    /// Writes a string that need not be UTF-8.
     pub fn text(&mut self, value: &[u8]) -> &mut Self {
         let marker8 = (self.dialect == Dialect::Rpc).then_some(0xd9);
         self.length(value.len(), Some((0xa0, 31)), marker8, 0xda, 0xdb);
@@ -704,19 +708,19 @@ impl<'o> Writer<'o> {
         }
     }
 
-    /// Writes the head of an array; its elements follow.
+    /// Writes an array header. The elements must follow.
     pub fn array(&mut self, elements: usize) -> &mut Self {
         self.length(elements, Some((0x90, 15)), None, 0xdc, 0xdd);
         self
     }
 
-    /// Writes the head of a map; its keys and values follow in turn.
+    /// Writes a map header. Alternating keys and values must follow.
     pub fn map(&mut self, entries: usize) -> &mut Self {
         self.length(entries, Some((0x80, 15)), None, 0xde, 0xdf);
         self
     }
 
-    /// Writes a length: in the marker itself up to `fix`'s limit, else behind the shortest marker that there is.
+    /// Writes a length: inside the marker up to `fix`'s limit, and otherwise after the shortest suitable marker.
     fn length(
         &mut self,
         length: usize,

@@ -12,10 +12,10 @@ use crate::limits::{
 };
 use crate::{DecodeError, Keyring, label};
 
-/// Bytes of the checksum header: the type and the CRC-32.
+/// The size of the checksum header: the type byte and the CRC-32.
 const CHECKSUM_BYTES: usize = 5;
 
-/// The settings of all packets and streams of one node.
+/// The settings that apply to all of a node's packets and streams.
 #[derive(Debug, Clone, Default)]
 #[allow(
     clippy::struct_excessive_bools,
@@ -26,19 +26,20 @@ pub struct CodecConfig {
     pub label: String,
     /// Keys; empty for no encryption.
     pub keyring: Keyring,
-    /// Whether plaintext is refused while there are keys.
+    /// Whether to reject plaintext if there are keys.
     pub verify_incoming: bool,
     /// Whether outgoing messages are encrypted if there are keys.
     pub verify_outgoing: bool,
     /// Whether outgoing messages are compressed.
     pub compression: bool,
-    /// Protocol version 1 seals with the padded envelope version 0; all later ones with version 1.
+    /// Whether to encrypt with the padded envelope version 0, as protocol version 1 does. Later protocols use envelope
+    /// version 1.
     pub padded_envelopes: bool,
-    /// For proxies that strip the label: inbound label headers are refused, and their absence is accepted.
+    /// For proxies that strip the label: rejects inbound messages with a label header, and accepts those without one.
     pub skip_inbound_label_check: bool,
 }
 
-/// Seals and opens packets, and frames streams (see [`crate::stream`]).
+/// Encodes and decodes packets, and frames streams (see [`crate::stream`]).
 #[derive(Debug, Clone)]
 pub struct Codec {
     config: CodecConfig,
@@ -47,9 +48,9 @@ pub struct Codec {
 /// The contents of a packet.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct OpenedPacket {
-    /// Single messages in the order in which they stand in the packet, type byte first; each is a slice of one buffer.
+    /// The individual messages in packet order, each starting with its type byte. All are slices of one buffer.
     pub messages: Vec<Bytes>,
-    /// Parts that had to be dropped while others were kept.
+    /// Errors for the parts that were dropped while others were kept.
     pub dropped: Vec<PacketError>,
 }
 
@@ -57,65 +58,65 @@ pub struct OpenedPacket {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PacketError {
-    /// A label header that is cut short or empty.
+    /// The label header is truncated or empty.
     #[error("the label header is malformed")]
     LabelHeader,
     /// There is a label header, although a proxy should have removed it.
     #[error("there is a label header, although the inbound label check is left to a proxy that removes it")]
     LabelUnexpected,
-    /// Another cluster's packet.
+    /// The packet belongs to a different cluster.
     #[error("the label is {found:?}, ours is {ours:?}")]
     LabelMismatch {
-        /// The label found, lossily as text.
+        /// The packet's label, lossily converted to a string.
         found: String,
-        /// The configured one.
+        /// The configured label.
         ours: String,
     },
-    /// Something else than an encrypted envelope, or one that was tampered with.
+    /// The data is not an encrypted envelope, or has been tampered with.
     #[error("the encrypted envelope is malformed: {0}")]
     Envelope(&'static str),
-    /// No key of this node decrypts it.
+    /// None of this node's keys decrypts the envelope.
     #[error("none of our {keys} keys opens the envelope; compare the key rings of both nodes")]
     Decrypt {
         /// The number of keys that were tried.
         keys: usize,
     },
-    /// The checksum differs.
+    /// The checksum does not match.
     #[error("the checksum is wrong: found {found:08x}, computed {computed:08x}")]
     Checksum {
-        /// The sender's.
+        /// The checksum in the packet.
         found: u32,
         /// The checksum of the received bytes.
         computed: u32,
     },
-    /// Compressed data that does not expand, expands to nothing or expands over the limit.
+    /// The compressed data is invalid, is empty when decompressed, or exceeds the size limit.
     #[error("the compressed message cannot be expanded: {0}")]
     Compression(&'static str),
-    /// The compound is truncated; the number of missing parts.
+    /// The compound is truncated. Contains the number of missing parts.
     #[error("{0} parts of the compound message are missing")]
     CompoundTruncated(usize),
-    /// More layers than [`crate::limits::PACKET_NESTING_MAX`].
+    /// The nesting is deeper than [`crate::limits::PACKET_NESTING_MAX`].
     #[error("compound and compressed messages are nested too deeply")]
     TooDeep,
-    /// A packet or part without a byte.
+    /// The packet or part is empty.
     #[error("an empty message")]
     Empty,
-    /// A message that could not be read.
+    /// A message could not be decoded.
     #[error(transparent)]
     Message(#[from] DecodeError),
 }
 
-/// Whether a checksum header goes around a packet: only for peers whose maximum protocol version is 5 or more.
+/// Whether to add a checksum header to a packet. Only peers whose maximum protocol version is at least 5 support it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Checksum {
-    /// Add it.
+    /// Add the header.
     Add,
-    /// Leave it out.
+    /// Omit the header.
     Omit,
 }
 
 impl Codec {
-    /// A codec with these settings.
+    /// Creates a codec with these settings.
     ///
     /// # Errors
     /// [`DecodeError::TooLarge`] when the label is longer than [`LABEL_BYTES_MAX`] bytes.
@@ -140,20 +141,21 @@ impl Codec {
         &mut self.config.keyring
     }
 
-    /// Bytes that label and encryption take from every packet (memberlist counts encryption as soon as there are keys).
+    /// The number of bytes that the label and encryption add to every packet. As in memberlist, encryption counts
+    /// whenever there are keys.
     pub fn packet_overhead(&self) -> usize {
         let encryption = if self.config.keyring.is_empty() { 0 } else { self.envelope_version().overhead() };
         label::header_len(&self.config.label) + encryption
     }
 
-    /// Removes all layers, and returns the single messages. Their bodies are not decoded, so an unknown type shows
-    /// only later.
+    /// Removes all framing, and returns the individual messages. Their bodies are not decoded, so an unknown type is
+    /// detected only later.
     ///
     /// Memory stays within [`crate::limits::PACKET_MEMORY_FIXED`] + [`crate::limits::PACKET_MEMORY_PER_BYTE`] times
     /// the packet's length.
     ///
     /// # Errors
-    /// If no part of the packet is usable. A compound without parts is no error.
+    /// If no part of the packet is usable. An empty compound is not an error.
     pub fn open_packet(&self, mut packet: Bytes) -> Result<OpenedPacket, PacketError> {
         if packet.is_empty() {
             return Err(PacketError::Empty);
@@ -170,7 +172,7 @@ impl Codec {
         Ok(opened)
     }
 
-    /// The plaintext. Unencrypted bytes are accepted if encryption is optional.
+    /// Decrypts the packet. Unencrypted bytes are accepted if encryption is optional.
     fn open_envelope(&self, sealed: Bytes) -> Result<Bytes, PacketError> {
         if self.config.keyring.is_empty() {
             return Ok(sealed);
@@ -182,18 +184,20 @@ impl Codec {
         }
     }
 
-    /// Puts messages (each type byte first) into one packet: a single one bare, several as a compound, at most
-    /// [`crate::limits::COMPOUND_PARTS_MAX`]. `nonce` must never repeat under one key; it is used only when encrypting.
+    /// Builds a packet from up to [`crate::limits::COMPOUND_PARTS_MAX`] messages, each starting with its type byte. A
+    /// single message is sent bare, and several as a compound. `nonce` is used only for encryption, and must never
+    /// repeat under one key.
     ///
     /// # Panics
-    /// If `messages` is empty, has more than the allowed parts, or a part is longer than 65,535 bytes: a bug of the caller.
+    /// If `messages` is empty or has too many parts, or a part is longer than 65,535 bytes. This is a bug in the
+    /// caller.
     pub fn seal_packet<M: AsRef<[u8]>>(
         &self,
         messages: &[M],
         checksum: Checksum,
         nonce: [u8; 12],
     ) -> Vec<u8> {
-        // Room for the checksum comes first, so that nothing moves when it is known.
+        // Reserve space for the checksum first, so that the body does not have to move later.
         let header = if checksum == Checksum::Add { CHECKSUM_BYTES } else { 0 };
         let mut body = pack(messages, header);
         if self.config.compression && body.len() - header >= COMPRESSION_BYTES_MIN {
@@ -232,11 +236,11 @@ impl Codec {
     }
 }
 
-/// Packets below this size are sent as they are: LZW saves nothing on a ping or an ack, and trying costs more than all the rest.
-/// Differs from Serf: it always tries. Receivers accept both.
+/// Minimum size of a packet worth compressing. LZW saves nothing on a ping or an ack, and trying would dominate the
+/// cost of sending it. Differs from Serf: it always tries. Receivers accept both.
 const COMPRESSION_BYTES_MIN: usize = 128;
 
-/// A single message unchanged, several as a compound, with room for a header in front.
+/// Packs a single message as is, or several as a compound, after `header` reserved bytes.
 fn pack<M: AsRef<[u8]>>(messages: &[M], header: usize) -> Vec<u8> {
     if let [message] = messages {
         let message = message.as_ref();
@@ -265,7 +269,7 @@ fn pack<M: AsRef<[u8]>>(messages: &[M], header: usize) -> Vec<u8> {
     out
 }
 
-/// Checks and removes the checksum header. Without one, or with one that is cut short, the bytes stay as they are.
+/// Verifies and removes the checksum header. If it is missing or truncated, returns the bytes unchanged.
 fn strip_checksum(mut bytes: Bytes) -> Result<Bytes, PacketError> {
     let header = match bytes.first_chunk::<CHECKSUM_BYTES>() {
         Some(header) if header[0] == kind::HAS_CRC => header,
@@ -280,15 +284,15 @@ fn strip_checksum(mut bytes: Bytes) -> Result<Bytes, PacketError> {
     Ok(body)
 }
 
-/// Takes compounds and compressed messages apart, in order and depth first.
+/// Unpacks compound and compressed messages, in order and depth first.
 struct Opener {
     opened: OpenedPacket,
     expander: Expander,
-    /// Compressed messages that may still be expanded.
+    /// The remaining budget of compressed messages.
     compressed: usize,
-    /// Bytes that they may still expand to, all together.
+    /// The remaining budget of decompressed bytes.
     expandable: usize,
-    /// Parts of compounds that may still be looked at, all together.
+    /// The remaining budget of compound parts.
     parts: usize,
 }
 
@@ -305,7 +309,7 @@ impl Default for Opener {
 }
 
 impl Opener {
-    /// Opens what lies inside `layers` compounds and compressed messages.
+    /// Unpacks bytes that are nested inside `layers` compound and compressed messages.
     fn open(&mut self, bytes: Bytes, layers: usize) {
         let kind = bytes.first().copied();
         let layered = matches!(kind, Some(kind::COMPOUND | kind::COMPRESS));

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A failed request: a [kind](ErrorKind) for programs, and a message for people.
+/// A failed request, with a machine-readable [kind](ErrorKind) and a human-readable message.
 ///
 /// Every error of the library converts into this type, and the agent's RPC and HTTP API report its kind and code.
 /// Messages may be reworded in any release. Kinds and codes are stable.
@@ -43,7 +43,7 @@ impl Error {
         self.code
     }
 
-    /// The explanation for people.
+    /// The human-readable message.
     pub fn message(&self) -> &str {
         &self.message
     }
@@ -79,7 +79,7 @@ macro_rules! kinds {
                 match self { $(Self::$kind => $name),+ }
             }
 
-            /// The kind of this name, unless only a later release knows it.
+            /// Looks up a kind by name. Returns `None` for a name that this release does not know.
             pub fn from_name(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|kind| kind.name() == name)
             }
@@ -105,7 +105,7 @@ kinds! {
     Conflict = "conflict", conflict;
     /// The caller is not allowed to make the request.
     Denied = "denied", denied;
-    /// The feature is turned off, or the release that would have to serve it is too old.
+    /// The feature is disabled, or the member that would serve it runs a release that is too old.
     Disabled = "disabled", disabled;
     /// A limit on rate or capacity is reached. The request had no effect, and can be retried later.
     Overloaded = "overloaded", overloaded;
@@ -138,7 +138,7 @@ macro_rules! codes {
                 match self { $(Self::$code => $name),+ }
             }
 
-            /// The code of this name, unless only a later release knows it.
+            /// Looks up a code by name. Returns `None` for a name that this release does not know.
             pub fn from_name(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|code| code.name() == name)
             }
@@ -163,7 +163,7 @@ codes! {
     UnknownTopic = "unknown-topic", NotFound;
     /// The session has ended, or never existed. It holds no locks.
     UnknownSession = "unknown-session", NotFound;
-    /// Another session holds the lock, or the lock delay of a lost holder is not over.
+    /// Another session holds the lock, or the lock delay after a lost holder has not elapsed.
     LockHeld = "lock-held", Conflict;
     /// A user event exceeds the size limit.
     EventTooLarge = "event-too-large", Invalid;
@@ -171,7 +171,7 @@ codes! {
     QueryTooLarge = "query-too-large", Invalid;
     /// The tags of a member exceed the size limit.
     TagsTooLarge = "tags-too-large", Invalid;
-    /// The name of a query is reserved for the members' own queries.
+    /// The query name is reserved for internal queries.
     ReservedQueryName = "reserved-query-name", Invalid;
     /// The log level does not exist.
     InvalidLogLevel = "invalid-log-level", Invalid;

@@ -1,10 +1,10 @@
-//! The agent's RPC: what travels between an agent and its command line or any other client.
+//! The RPC protocol between an agent and the CLI or any other client.
 //!
 //! Each direction of a connection is a plain sequence of msgpack values. A request is a header with a command and a
-//! sequence number, for most commands followed by a body; a response is a header with the same sequence number and an
-//! error, for some commands followed by a body. Nothing on the wire says whether a body follows: the command does, see
-//! [`Command::has_body`] and [`Command::has_response_body`]. After a `stream`, `monitor` or `query`, records follow:
-//! each a response header with the number of that request and a [`Record`].
+//! sequence number, followed by a body for most commands. A response is a header with the same sequence number and an
+//! error, followed by a body for some commands. Only the command determines whether a body follows; see
+//! [`Command::has_body`] and [`Command::has_response_body`]. After `stream`, `monitor` or `query`, the agent sends
+//! records, each as a response header with that request's sequence number followed by a [`Record`].
 //!
 //! | | client | agent |
 //! | --- | --- | --- |
@@ -12,24 +12,25 @@
 //! | response | [`ResponseDecoder`] | [`Response::encode`] |
 //! | record | [`ResponseDecoder`] | [`Record::encode`] |
 //!
-//! Each command that only Thane's agent knows is a type too, an [`RpcCommand`], which names the type of its answer.
+//! Each Thane-only command also has a type that implements [`RpcCommand`], which names its response type.
 //!
-//! A client that opens with [`encode_typed_handshake`] learns the [kind](crate::ErrorKind) of each error, from
+//! A client that starts with [`encode_typed_handshake`] can get the [kind](crate::ErrorKind) of each error from
 //! [`ResponseDecoder::error_of`].
 //!
-//! Types of both sides own their text. `Option` keeps nil apart from empty where Serf's clients or agents send both.
+//! The types on both sides own their strings. `Option` distinguishes nil from empty where Serf clients or agents send
+//! both.
 //!
 //! ```
 //! use thane_wire::rpc::{Command, Incoming, Request, RequestDecoder, Response, ResponseBody, ResponseDecoder};
 //!
-//! // A client asks...
+//! // A client sends a request...
 //! let mut client = ResponseDecoder::new();
 //! let request = Request::Join { existing: Some(vec!["10.0.0.1".to_owned()]), replay: false };
 //! let mut bytes = Vec::new();
 //! request.encode(7, &mut bytes);
 //! client.expect(7, request.command());
 //!
-//! // ...the agent reads and answers...
+//! // ...the agent decodes it and responds...
 //! let mut agent = RequestDecoder::new();
 //! agent.push(&bytes);
 //! assert_eq!(agent.next_request()?, Some((7, request)));
@@ -37,7 +38,7 @@
 //! let mut bytes = Vec::new();
 //! response.encode(&mut bytes);
 //!
-//! // ...and the client has its answer.
+//! // ...and the client decodes the response.
 //! client.push(&bytes);
 //! assert_eq!(client.next_incoming()?, Some(Incoming::Response(response)));
 //! # Ok::<(), thane_wire::DecodeError>(())
@@ -98,11 +99,11 @@ pub use typed_errors::{encode_typed_error, encode_typed_handshake};
 /// The only version of this protocol.
 pub const VERSION: i32 = 1;
 
-/// The fixed error texts of an agent. Every other text is that of the failure underneath.
+/// The agent's fixed error messages. Any other message comes from the underlying failure.
 pub mod error_text {
-    /// A command that the agent does not know. It then closes the connection.
+    /// The agent does not know the command. It then closes the connection.
     pub const UNSUPPORTED_COMMAND: &str = "Unsupported command";
-    /// A handshake with another version than [`super::VERSION`].
+    /// A handshake with a version other than [`super::VERSION`].
     pub const UNSUPPORTED_VERSION: &str = "Unsupported IPC version";
     /// A second successful handshake.
     pub const DUPLICATE_HANDSHAKE: &str = "Handshake already performed";
@@ -110,14 +111,14 @@ pub mod error_text {
     pub const HANDSHAKE_REQUIRED: &str = "Handshake required";
     /// A second `monitor`.
     pub const MONITOR_EXISTS: &str = "Monitor already exists";
-    /// A `stream` whose type is no list of event filters.
+    /// A `stream` whose type is not a valid list of event filters.
     pub const INVALID_FILTER: &str = "Invalid event filter";
-    /// A `stream` under a sequence number that has one.
+    /// A `stream` with a sequence number that is already in use by a stream.
     pub const STREAM_EXISTS: &str = "Stream with given sequence exists";
-    /// A `respond` to a query that is unknown or over.
+    /// A `respond` to a query that is unknown or has ended.
     pub const INVALID_QUERY_ID: &str = "No pending queries matching ID";
-    /// A command before `auth`, where the agent wants one. No body follows, whatever the command.
+    /// A command before `auth`, if the agent requires authentication. No body follows, regardless of the command.
     pub const AUTH_REQUIRED: &str = "Authentication required";
-    /// A wrong key.
+    /// An `auth` with the wrong token.
     pub const INVALID_AUTH_TOKEN: &str = "Invalid authentication token";
 }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use crate::DecodeError;
 use crate::msgpack::Reader;
 
-/// First byte of each message.
+/// The type byte that starts each message.
 pub mod kind {
     #![allow(missing_docs, reason = "each constant is the message of that name")]
     pub const LEAVE: u8 = 0;
@@ -23,14 +23,14 @@ pub mod kind {
     pub const RELAY: u8 = 9;
 }
 
-/// Query flag: the originator wants an acknowledgement.
+/// Query flag: the originator wants an ack.
 pub const QUERY_FLAG_ACK: u32 = 1;
-/// Query flag: do not pass the query on.
+/// Query flag: do not rebroadcast the query.
 pub const QUERY_FLAG_NO_BROADCAST: u32 = 2;
-/// Query response flag: this is an acknowledgement.
+/// Query response flag: this is an ack.
 pub const RESPONSE_FLAG_ACK: u32 = 1;
 
-/// A message by its first byte.
+/// A decoded Serf message.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum SerfMessage<'a> {
@@ -57,12 +57,12 @@ pub enum SerfMessage<'a> {
 }
 
 impl<'a> SerfMessage<'a> {
-    /// Reads a message, type byte first. Bytes after it are ignored.
+    /// Decodes a message, type byte first. Trailing bytes are ignored.
     ///
-    /// Messages are read as tolerantly as current Serf reads them: keys in any order, unknown ones skipped, missing ones
-    /// zero, structs as arrays, bytes as arrays of numbers from 0 to 127. Two things are stricter: text must be UTF-8 (in
-    /// a push/pull only the offending entry is dropped), and lists have the limits [`LIST_ENTRIES_MAX`] and
-    /// [`EVENTS_MAX`].
+    /// Decoding is as tolerant as in current Serf: keys may be in any order, unknown keys are skipped, missing keys are
+    /// zero, structs may be arrays, and bytes may be arrays of numbers from 0 to 127. It is stricter in two ways:
+    /// strings must be UTF-8 (in a push/pull, only the offending entry is dropped), and lists are limited by
+    /// [`LIST_ENTRIES_MAX`] and [`EVENTS_MAX`].
     ///
     /// # Errors
     /// When the type is unknown or the body malformed.
@@ -120,10 +120,11 @@ impl<'a> SerfMessage<'a> {
     }
 }
 
-/// Most entries of a list or map inside one message. A node record in a push/pull has the same limit.
+/// Maximum number of entries in a list or map within one message. Same as the limit on node records in a push/pull.
 pub const LIST_ENTRIES_MAX: usize = crate::limits::PUSH_PULL_NODES_MAX;
 
-/// Most slots, and most user events in all of them, of one push/pull. A Go node sends 512 slots by default.
+/// Maximum number of event slots in one push/pull, and of user events across all slots. A Go node sends 512 slots by
+/// default.
 pub const EVENTS_MAX: usize = 1 << 16;
 
 /// Reads a list of at most `limit` elements; `None` is nil.
@@ -138,7 +139,7 @@ pub(crate) fn list<'a, T>(
     (0..count).map(|_element| element(reader)).collect::<Result<Vec<_>, _>>().map(Some)
 }
 
-/// Refuses a count over its limit: an element may take a byte on the wire and tens of bytes in memory.
+/// Rejects a count over its limit. An element may take one byte on the wire but tens of bytes in memory.
 pub(crate) fn check_count(what: &'static str, count: usize, limit: usize) -> Result<(), DecodeError> {
     if count > limit {
         return Err(DecodeError::TooLarge { what, found: count as u64, limit: limit as u64 });
@@ -173,22 +174,23 @@ pub struct PushPullState<'a> {
     pub ltime: u64,
     /// Status time of every member the sender knows.
     pub status_ltimes: Vec<(&'a str, u64)>,
-    /// Members that the sender knows to have left. `None` is nil on the wire.
+    /// The members that the sender knows have left. `None` is encoded as nil.
     pub left_members: Option<Vec<&'a str>>,
     /// Sender's event clock.
     pub event_ltime: u64,
-    /// Recent user events; `None` entries are empty slots of a Go node's ring (the outer `None` is a nil list).
+    /// Recent user events. `None` entries are empty slots in a Go node's ring buffer, and the outer `None` is a nil
+    /// list.
     pub events: Option<Vec<Option<UserEvents<'a>>>>,
     /// Sender's query clock.
     pub query_ltime: u64,
 }
 
-/// The user events of one Lamport time.
+/// The user events with one Lamport time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UserEvents<'a> {
-    /// Their time.
+    /// The Lamport time.
     pub ltime: u64,
-    /// Name and payload of each (`None` is nil on the wire).
+    /// The name and payload of each event. `None` is encoded as nil.
     pub events: Vec<(&'a str, Option<&'a [u8]>)>,
 }
 
@@ -199,9 +201,9 @@ pub struct UserEvent<'a> {
     pub ltime: u64,
     /// Name.
     pub name: &'a str,
-    /// Payload; `None` is nil on the wire.
+    /// The payload. `None` is encoded as nil.
     pub payload: Option<&'a [u8]>,
-    /// `CC` on the wire: receivers may coalesce it.
+    /// Whether receivers may coalesce the event. Encoded as `CC`.
     pub coalesce: bool,
 }
 
@@ -210,7 +212,7 @@ pub struct UserEvent<'a> {
 pub struct Query<'a> {
     /// Time on the query clock.
     pub ltime: u64,
-    /// Random identity.
+    /// A random ID.
     pub id: u32,
     /// Originator's advertised address, raw.
     pub addr: &'a [u8],
@@ -222,17 +224,17 @@ pub struct Query<'a> {
     pub filters: Option<Vec<&'a [u8]>>,
     /// See [`QUERY_FLAG_ACK`].
     pub flags: u32,
-    /// The number of extra copies of each answer that are relayed by other members.
+    /// The number of extra copies of each response that are relayed through other members.
     pub relay_factor: u8,
-    /// Nanoseconds from delivery to the answering deadline.
+    /// The time from delivery to the response deadline, in nanoseconds.
     pub timeout_ns: i64,
-    /// Name; those that begin with `_serf_` are internal.
+    /// The name. Names that start with `_serf_` are internal.
     pub name: &'a str,
-    /// Payload; `None` is nil on the wire.
+    /// The payload. `None` is encoded as nil.
     pub payload: Option<&'a [u8]>,
 }
 
-/// Answer or acknowledgement to a query.
+/// A response to a query, or an ack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueryResponse<'a> {
     /// Copied from the query.
@@ -243,7 +245,7 @@ pub struct QueryResponse<'a> {
     pub from: &'a str,
     /// See [`RESPONSE_FLAG_ACK`].
     pub flags: u32,
-    /// Answer; `None` is nil on the wire.
+    /// The response payload. `None` is encoded as nil.
     pub payload: Option<&'a [u8]>,
 }
 
@@ -264,19 +266,19 @@ pub struct MemberRecord<'a> {
     pub versions: [u8; 6],
 }
 
-/// Request of a key query.
+/// The request in a key query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyRequest<'a> {
-    /// The raw key; empty for list.
+    /// The raw key, or empty when listing keys.
     pub key: &'a [u8],
 }
 
-/// Response of a key query.
+/// The response to a key query.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyResponse<'a> {
-    /// Success.
+    /// Whether the operation succeeded.
     pub result: bool,
-    /// Error or remark.
+    /// An error or other message.
     pub message: &'a str,
     /// Installed keys in base64, the primary first. `None` is nil on the wire.
     pub keys: Option<Vec<&'a str>>,
@@ -284,13 +286,13 @@ pub struct KeyResponse<'a> {
     pub primary_key: &'a str,
 }
 
-/// "Pass this on."
+/// A request to forward a message to another node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Relay<'a> {
-    /// Where to, or `None` when the address is not one of 4 or 16 bytes with a port of 16 bits.
+    /// The destination, or `None` if it is not a 4-byte or 16-byte address with a 16-bit port.
     pub dest: Option<SocketAddr>,
     /// Name of the final receiver.
     pub dest_name: &'a str,
-    /// The message to pass on, its own type byte first.
+    /// The message to forward, starting with its own type byte.
     pub inner: &'a [u8],
 }

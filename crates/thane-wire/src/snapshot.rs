@@ -1,8 +1,8 @@
-//! The lines of a snapshot file, and what a replay of the whole file gives.
+//! The lines of a Serf snapshot file, and the state that replaying them produces.
 //!
-//! A snapshot is a text log: a node appends a line when a member joins or goes and when a clock advances, and reads the
-//! file back at its next start, to rejoin the members it knew and to leave old events alone. Here are only the bytes;
-//! who reads and writes the file is elsewhere. (Serf: `snapshot.go`, processLine and replay.)
+//! A snapshot is a text log. A node appends a line when a member joins or leaves and when a clock advances. At the next
+//! start, it reads the file back to rejoin the members that it knew and to ignore old events. This module handles only
+//! the format, not file I/O. (Serf: `snapshot.go`, processLine and replay.)
 //!
 //! ```
 //! use thane_wire::snapshot::{Line, replay};
@@ -24,7 +24,7 @@ use std::net::SocketAddr;
 
 use thiserror::Error;
 
-/// The number of skipped lines that a replay describes. The others are only counted.
+/// Maximum number of skipped lines that a replay reports in detail. The rest are only counted.
 pub const SKIPPED_KEPT_MAX: usize = 16;
 
 /// One line, without its newline.
@@ -33,9 +33,9 @@ pub const SKIPPED_KEPT_MAX: usize = 16;
 pub enum Line<'a> {
     /// `alive: NAME ADDRESS`: a member joined.
     Alive {
-        /// Its name, spaces included.
+        /// The member's name, which may contain spaces.
         name: &'a str,
-        /// Its address as text, see [`address_text`]. Not checked when read.
+        /// The member's address as a string; see [`address_text`]. Not validated when parsed.
         addr: &'a str,
     },
     /// `not-alive: NAME`: a member left or failed.
@@ -49,11 +49,11 @@ pub enum Line<'a> {
     EventClock(u64),
     /// `query-clock: N`: the newest time of a query.
     QueryClock(u64),
-    /// `leave`: the node left the cluster on purpose.
+    /// `leave`: the node left the cluster gracefully.
     Leave,
-    /// `coordinate: ...`, which Serf 0.7 and 0.8 wrote. Passed over by all readers.
+    /// `coordinate: ...`, which Serf 0.7 and 0.8 wrote. All readers skip it.
     Coordinate(&'a str),
-    /// `#...`. Passed over by all readers.
+    /// `#...`. All readers skip it.
     Comment(&'a str),
 }
 
@@ -61,19 +61,19 @@ pub enum Line<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum LineError {
-    /// Not one of the lines of a snapshot.
+    /// The line is not of any known type.
     #[error("the line is none that a snapshot holds")]
     Unknown,
     /// An `alive` line without a space between name and address.
     #[error("the alive line has no address")]
     NoAddress,
-    /// A clock that is not a decimal number of 64 bits.
+    /// A clock that is not a 64-bit decimal number.
     #[error("the clock is not a number from 0 to 18446744073709551615")]
     Clock,
-    /// Bytes that are not UTF-8, which no name can be.
+    /// The line is not valid UTF-8, which every name must be.
     #[error("the line is not UTF-8")]
     NotUtf8,
-    /// A name, an address or a remark that would end the line early.
+    /// A name, address or comment that contains a line break.
     #[error("a name with a line break cannot be kept in a snapshot; rename the member")]
     LineBreak,
     /// An address with a space, which would be read back as part of the name.
@@ -82,10 +82,10 @@ pub enum LineError {
 }
 
 impl<'a> Line<'a> {
-    /// Reads a line, given without its newline.
+    /// Parses a line without its newline.
     ///
     /// # Errors
-    /// When Serf would warn about the line and pass over it, and when it is not UTF-8.
+    /// If Serf would skip the line with a warning, or if it is not UTF-8.
     pub fn parse(line: &'a [u8]) -> Result<Self, LineError> {
         let line = std::str::from_utf8(line).map_err(|_not_utf8| LineError::NotUtf8)?;
         if let Some(rest) = line.strip_prefix("alive: ") {
@@ -113,8 +113,8 @@ impl<'a> Line<'a> {
     /// Appends the line and its newline.
     ///
     /// # Errors
-    /// [`LineError::LineBreak`] or [`LineError::AddressSpace`] when the line would not be read back as it is; `out` is
-    /// then unchanged.
+    /// [`LineError::LineBreak`] or [`LineError::AddressSpace`] if the line would not parse back to the same value.
+    /// `out` is then unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), LineError> {
         let (text, addr) = match *self {
             Self::Alive { name, addr } => (name, addr),
@@ -134,7 +134,8 @@ impl<'a> Line<'a> {
     }
 }
 
-/// The line without its newline, names as they are. To write a file, use [`Line::encode`], which checks them.
+/// Formats the line without its newline and without validating names. To write a file, use [`Line::encode`], which
+/// validates them.
 impl fmt::Display for Line<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -150,7 +151,7 @@ impl fmt::Display for Line<'_> {
     }
 }
 
-/// Digits only: Rust would take a `+`, Serf does not.
+/// Accepts only digits. Rust would accept a leading `+`, but Serf does not.
 fn parse_clock(text: &str) -> Result<u64, LineError> {
     if text.starts_with('+') {
         return Err(LineError::Clock);
@@ -158,7 +159,7 @@ fn parse_clock(text: &str) -> Result<u64, LineError> {
     text.parse().map_err(|_not_a_number| LineError::Clock)
 }
 
-/// An address as an `alive` line holds it: an IPv4 address mapped into IPv6 appears as IPv4, and a scope is left out.
+/// Formats an address for an `alive` line. An IPv4-mapped address is written as IPv4, and the scope is omitted.
 ///
 /// ```
 /// use thane_wire::snapshot::address_text;
@@ -173,17 +174,17 @@ pub fn address_text(addr: SocketAddr) -> String {
 /// The contents of a snapshot file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Replay {
-    /// Address (as text, unchecked) of each member that was alive, by name.
+    /// The unvalidated address string of each member that was alive, by name.
     pub alive: BTreeMap<String, String>,
-    /// Newest time on the member clock; the clock goes on after it. Any value of 64 bits, the largest included, can
-    /// stand in a damaged file: check it before counting on.
+    /// The latest time on the member clock, from which the clock resumes. A damaged file can contain any 64-bit value,
+    /// including the maximum, so validate it before incrementing.
     pub clock: u64,
-    /// Newest time of a user event. The same warning holds.
+    /// The latest time of a user event. The same warning applies.
     pub event_clock: u64,
-    /// Newest time of a query. The same warning holds.
+    /// The latest time of a query. The same warning applies.
     pub query_clock: u64,
-    /// Length in bytes of the file up to its last newline. What follows was cut off in the middle of a line: remove it
-    /// before appending, or the next line is glued to it.
+    /// The length of the file up to its last newline, in bytes. Anything after that is a truncated line. Remove it
+    /// before appending, or it will corrupt the next line.
     pub whole_bytes: usize,
     /// The first [`SKIPPED_KEPT_MAX`] lines that could not be read.
     pub skipped: Vec<SkippedLine>,
@@ -194,7 +195,7 @@ pub struct Replay {
 /// A line that a replay could not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SkippedLine {
-    /// Its number, from 1.
+    /// The line number, starting at 1.
     pub number: usize,
     /// The error.
     pub error: LineError,
@@ -205,8 +206,9 @@ fn whole_bytes(file: &[u8]) -> usize {
     file.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1)
 }
 
-/// The whole lines of a file, without their ends. What editors of Windows add is left out as well: a byte-order mark, and a carriage
-/// return at the end of every line. If the first line has none, others are part of their lines, as for Serf.
+/// The complete lines of a file, without their line endings. Also strips what Windows editors add: a byte-order mark,
+/// and a carriage return at the end of every line. If the first line has no carriage return, any later ones are kept as
+/// part of their lines, as in Serf.
 pub fn lines(file: &[u8]) -> impl Iterator<Item = &[u8]> {
     let whole = &file[..whole_bytes(file)];
     let whole = whole.strip_prefix(b"\xef\xbb\xbf").unwrap_or(whole);
@@ -217,9 +219,9 @@ pub fn lines(file: &[u8]) -> impl Iterator<Item = &[u8]> {
         .map(move |line| line.strip_suffix(end).or_else(|| line.strip_suffix(b"\n")).unwrap_or(line))
 }
 
-/// Replays a file from its start. A last line without a newline is not read. A line that cannot be read is passed over.
+/// Replays a file from the start. Skips unreadable lines, and a last line without a newline.
 ///
-/// A `leave` line forgets everything before it, unless `rejoin_after_leave`. (Serf: snapshot.go, replay.)
+/// A `leave` line discards everything before it, unless `rejoin_after_leave` is set. (Serf: snapshot.go, replay.)
 pub fn replay(file: &[u8], rejoin_after_leave: bool) -> Replay {
     let mut state = Replay { whole_bytes: whole_bytes(file), ..Replay::default() };
     for (index, line) in lines(file).enumerate() {
@@ -240,7 +242,7 @@ impl Replay {
             Line::NotAlive { name } => {
                 self.alive.remove(name);
             }
-            // The last line counts, even where an earlier one was higher: so does Serf.
+            // As in Serf, the last line wins even if an earlier value was higher.
             Line::Clock(time) => self.clock = time,
             Line::EventClock(time) => self.event_clock = time,
             Line::QueryClock(time) => self.query_clock = time,
@@ -260,8 +262,8 @@ impl Replay {
         }
     }
 
-    /// Appends the lines of a compacted file: the members alive, then the three clocks, even those at 0. Returns how
-    /// many members were left out because their name or address cannot be written.
+    /// Appends the lines of a compacted file: the live members, and then all three clocks, even if they are 0. Returns
+    /// the number of members that were omitted because their name or address cannot be written.
     pub fn encode_compacted(&self, out: &mut Vec<u8>) -> usize {
         let mut left_out = 0;
         for (name, addr) in &self.alive {
@@ -272,7 +274,7 @@ impl Replay {
         for line in
             [Line::Clock(self.clock), Line::EventClock(self.event_clock), Line::QueryClock(self.query_clock)]
         {
-            // Clock lines have no text that could be refused.
+            // Clock lines contain no strings, so they need no validation.
             out.extend_from_slice(line.to_string().as_bytes());
             out.push(b'\n');
         }

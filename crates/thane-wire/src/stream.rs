@@ -1,4 +1,4 @@
-//! TCP streams: one request and at most one reply a connection.
+//! TCP streams: one request and at most one reply per connection.
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -12,19 +12,19 @@ use crate::msgpack::{Reader, Skipper, Writer};
 use crate::packet::{Codec, PacketError};
 use crate::{DecodeError, envelope, label};
 
-/// Bytes before an encrypted envelope: the type and the envelope's length.
+/// The size of the header before an encrypted envelope: the type byte and the envelope's length.
 const FRAME_HEADER_BYTES: usize = 5;
 
 /// The role of this side of the stream. A dialer writes the label header, and an acceptor expects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// This side has opened the stream, and sends the request.
+    /// This side opened the stream, and sends the request.
     Dialer,
-    /// The peer has opened the stream, and this side sends the reply.
+    /// The peer opened the stream, and this side sends the reply.
     Acceptor,
 }
 
-/// One whole message from a stream.
+/// A complete message from a stream.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum StreamMessage {
@@ -36,9 +36,9 @@ pub enum StreamMessage {
     Ping(Bytes),
     /// An ack's body, after the type byte: decode it with [`crate::gossip::Ack::decode`].
     Ack(Bytes),
-    /// The peer's complaint, for people.
+    /// A human-readable error from the peer.
     Error(String),
-    /// A message of a conversation between members of Thane's. More may follow: see [`StreamDecoder::go_on`].
+    /// A message in a conversation between Thane members. More may follow: see [`StreamDecoder::go_on`].
     Talk {
         /// The receiving layer; 0 is the core.
         layer: u8,
@@ -47,29 +47,29 @@ pub enum StreamMessage {
     },
 }
 
-/// A push/pull, its records still encoded.
+/// A push/pull whose records are still encoded.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PushPull {
-    /// As sent.
+    /// The header, as received.
     pub header: PushPullHeader,
     nodes: Bytes,
-    /// The layer above's state, possibly empty.
+    /// The state of the layer above, possibly empty.
     pub user_state: Bytes,
 }
 
 impl PushPull {
-    /// A push/pull of `count` encoded [`NodeState`]s, one after the other, and a state of the layer above.
+    /// Creates a push/pull from `count` concatenated, encoded [`NodeState`]s and the state of the layer above.
     pub fn new(join: bool, count: usize, records: Bytes, user_state: Bytes) -> Self {
         let header = PushPullHeader { nodes: count, user_state_len: user_state.len(), join };
         Self { header, nodes: records, user_state }
     }
 
-    /// The records as they were sent, one after the other.
+    /// The concatenated records, as received.
     pub(crate) fn records(&self) -> &[u8] {
         &self.nodes
     }
 
-    /// The records in order. One that cannot be read is an error of its own and does not end the iteration.
+    /// Iterates over the records in order. An unreadable record yields an error, but does not end the iteration.
     pub fn nodes(&self) -> impl Iterator<Item = Result<NodeState<'_>, DecodeError>> {
         let mut records = &self.nodes[..];
         std::iter::from_fn(move || {
@@ -79,7 +79,7 @@ impl PushPull {
             let mut reader = Reader::new(records);
             let node = NodeState::read(&mut reader);
             if node.is_err() {
-                // The stream's decoder has found the end of each record before, so this finds it again.
+                // The stream decoder has already found the end of each record, so skipping it should succeed.
                 reader = Reader::new(records);
                 if reader.skip().is_err() {
                     records = &[];
@@ -91,7 +91,7 @@ impl PushPull {
         })
     }
 
-    /// Appends a whole push/pull message, type byte first. `records` are encoded [`NodeState`]s, one after the other.
+    /// Appends a complete push/pull message, type byte first. `records` holds concatenated, encoded [`NodeState`]s.
     pub fn encode(join: bool, count: usize, records: &[u8], user_state: &[u8], out: &mut Vec<u8>) {
         out.push(kind::PUSH_PULL);
         PushPullHeader { nodes: count, user_state_len: user_state.len(), join }.encode(out);
@@ -116,7 +116,7 @@ pub fn encode_error(text: &str, out: &mut Vec<u8>) {
 /// Appends one message of a conversation, type byte first.
 ///
 /// # Panics
-/// If it has 4 GiB or more: a bug of the caller.
+/// If the message is 4 GiB or larger, which is a bug in the caller.
 pub fn encode_talk(layer: u8, message: &[u8], out: &mut Vec<u8>) {
     out.push(kind::LAYER);
     let length = u32::try_from(message.len() + 1).expect("the length of a message has 32 bits");
@@ -125,15 +125,15 @@ pub fn encode_talk(layer: u8, message: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(message);
 }
 
-/// Longer messages of layers are sent uncompressed: compressing them would take longer than sending them within a
-/// data centre.
+/// Maximum size of a layer message that is compressed. Compressing a longer one would take more time than sending it
+/// within a datacenter.
 const TALK_COMPRESSED_MAX: usize = 64 << 10;
 
-/// The layer whose messages are never compressed: members wait for their answers.
+/// The layer whose messages are never compressed, because members are waiting for the responses.
 pub const CALLS_LAYER: u8 = 17;
 
 fn is_better_sent_as_it_is(message: &[u8]) -> bool {
-    /// Where the number of the layer is. The core's own is 0.
+    /// The offset of the layer number. The core's number is 0.
     const LAYER_AT: usize = 5;
     match message {
         [kind::LAYER, ..] => match message.get(LAYER_AT) {
@@ -145,20 +145,20 @@ fn is_better_sent_as_it_is(message: &[u8]) -> bool {
     }
 }
 
-/// Why a stream was given up.
+/// Why a stream was abandoned.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// A fault in label, encryption or compression.
+    /// An error in the label, encryption or compression.
     #[error(transparent)]
     Layer(#[from] PacketError),
     /// The peer encrypts and this node has no key, or the reverse.
     #[error("{0}")]
     Encryption(&'static str),
-    /// The message itself is bad.
+    /// The message itself is malformed.
     #[error(transparent)]
     Message(#[from] DecodeError),
-    /// The peer closed the stream before the message was whole.
+    /// The peer closed the stream before the message was complete.
     #[error("the peer closed the stream after {0} bytes, before its message was complete")]
     Ended(usize),
 }
@@ -175,18 +175,18 @@ impl StreamError {
     }
 }
 
-/// Collects the bytes of one direction of a stream until its message is whole.
+/// Buffers one direction of a stream until its message is complete.
 ///
-/// Memory grows with what has arrived, never with what was announced: see [`crate::limits::STREAM_MEMORY_FIXED`].
-/// The work for n bytes is O(n), however they are cut up.
+/// Memory use grows with the bytes received, never with a declared length: see [`crate::limits::STREAM_MEMORY_FIXED`].
+/// The work for n bytes is O(n), however they are split.
 #[derive(Debug)]
 pub struct StreamDecoder {
     role: Role,
-    /// The received bytes that are still needed. Once a layer is opened, its contents.
+    /// The received bytes that are still needed. After decryption or decompression, holds the result instead.
     buffer: Vec<u8>,
-    /// Whether `buffer` came out of a layer, so that nothing can follow.
+    /// Whether `buffer` is the result of decryption or decompression, so that no more bytes can follow.
     whole: bool,
-    /// Bytes behind the message, for the case that the conversation goes on.
+    /// The bytes after the message, in case the conversation continues.
     following: Vec<u8>,
     stage: Stage,
 }
@@ -194,20 +194,20 @@ pub struct StreamDecoder {
 /// The state of `buffer`.
 #[derive(Debug)]
 enum Stage {
-    /// A label header, or none.
+    /// Expecting an optional label header.
     Label,
-    /// An encrypted frame, or none.
+    /// Expecting an optional encrypted frame.
     Frame,
-    /// A compress message, or none. The skipper looks for the end of its map.
+    /// Expecting an optional compress message. The skipper finds the end of its map.
     Compress(Skipper),
-    /// The message.
+    /// Reading the message.
     Message(Progress),
-    /// The stream has been decoded or given up.
+    /// The stream has been decoded, or has failed.
     Over,
 }
 
 impl StreamDecoder {
-    /// A decoder for the peer's messages. `role` is that of this side.
+    /// Creates a decoder for the peer's messages. `role` is this side's role.
     pub fn new(role: Role) -> Self {
         let stage = match role {
             Role::Dialer => Stage::Frame,
@@ -216,10 +216,10 @@ impl StreamDecoder {
         Self { role, buffer: Vec::new(), whole: false, following: Vec::new(), stage }
     }
 
-    /// Adds received bytes. Returns the message once it is complete. Bytes behind it are ignored.
+    /// Adds received bytes. Returns the message once it is complete. Trailing bytes are ignored.
     ///
     /// # Errors
-    /// If the stream can no longer contain a valid message. The decoder is useless afterwards.
+    /// If the stream can no longer contain a valid message. The decoder cannot be used afterward.
     pub fn push(&mut self, codec: &Codec, bytes: &[u8]) -> Result<Option<StreamMessage>, StreamError> {
         if matches!(self.stage, Stage::Over) {
             return Ok(None);
@@ -233,15 +233,15 @@ impl StreamDecoder {
         result
     }
 
-    /// Expects another message after one of a conversation. It may have arrived already: then the next [`StreamDecoder::push`] gives it, even
-    /// without further bytes.
+    /// Prepares for the next message of a conversation. If it has already arrived, the next [`StreamDecoder::push`]
+    /// returns it even without new bytes.
     pub fn go_on(&mut self) {
         self.buffer = std::mem::take(&mut self.following);
         self.whole = false;
         self.stage = Stage::Frame;
     }
 
-    /// Goes through as many stages as the bytes allow.
+    /// Advances through as many stages as the buffered bytes allow.
     fn advance(&mut self, codec: &Codec) -> Result<Option<StreamMessage>, StreamError> {
         loop {
             let opened = match &mut self.stage {
@@ -264,7 +264,7 @@ impl StreamDecoder {
         }
     }
 
-    /// Removes the label header; false when it may still be coming.
+    /// Removes the label header. Returns false if more bytes are needed.
     fn open_label(&mut self, codec: &Codec) -> Result<bool, StreamError> {
         let Some(header) = label::check(codec.config(), &self.buffer)? else { return Ok(false) };
         self.buffer.drain(..header);
@@ -272,7 +272,8 @@ impl StreamDecoder {
         Ok(true)
     }
 
-    /// Opens the encrypted frame if there is one, and insists on it if the settings do; false when bytes are missing.
+    /// Decrypts the frame if there is one, or fails if the configuration requires one. Returns false if more bytes are
+    /// needed.
     fn open_frame(&mut self, codec: &Codec) -> Result<bool, StreamError> {
         let Some(&first) = self.buffer.first() else { return Ok(false) };
         let config = codec.config();
@@ -301,7 +302,7 @@ impl StreamDecoder {
         Ok(true)
     }
 
-    /// Expands the compress message if there is one; false when bytes are missing.
+    /// Decompresses the message if it is compressed. Returns false if more bytes are needed.
     fn open_compress(&mut self) -> Result<bool, StreamError> {
         let Some((&first, body)) = self.buffer.split_first() else { return Ok(false) };
         if let (kind::COMPRESS, Stage::Compress(skipper)) = (first, &mut self.stage) {
@@ -328,7 +329,7 @@ impl StreamDecoder {
         Ok(())
     }
 
-    /// Cuts the message out of the buffer once `progress` has found its end.
+    /// Extracts the message from the buffer once `progress` has found its end.
     fn take_message(&mut self) -> Result<StreamMessage, StreamError> {
         let Stage::Message(progress) = std::mem::replace(&mut self.stage, Stage::Over) else {
             unreachable!("only a message in progress is taken");
@@ -359,9 +360,9 @@ impl StreamDecoder {
 #[derive(Debug, Default)]
 struct Progress {
     step: Step,
-    /// Everything before this has been read.
+    /// The offset up to which the message has been read.
     at: usize,
-    /// Where the part that is handed out begins.
+    /// The offset of the part that is returned to the caller.
     parts_at: usize,
     /// Finds the end of the value that begins at `at`.
     skipper: Skipper,
@@ -380,15 +381,15 @@ enum Step {
     PushPullHeader,
     Records,
     UserHeader,
-    /// The length of a message of a conversation.
+    /// The length of a conversation message.
     TalkLength,
-    /// Raw bytes, and how many.
+    /// This many raw bytes.
     Raw(usize),
     Done,
 }
 
 impl Progress {
-    /// Finds the end of the message; [`DecodeError::Truncated`] while it is not there.
+    /// Finds the end of the message. Returns [`DecodeError::Truncated`] until it has arrived.
     fn advance(&mut self, role: Role, bytes: &[u8]) -> Result<(), DecodeError> {
         loop {
             self.step = match self.step {
@@ -446,7 +447,7 @@ impl Progress {
         }
     }
 
-    /// Reads past one msgpack value and gives its bytes.
+    /// Skips one msgpack value and returns its bytes.
     fn value<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], DecodeError> {
         let rest = &bytes[self.at..];
         let length = match self.skipper.advance(rest) {
@@ -464,7 +465,7 @@ impl Progress {
     }
 }
 
-/// The part behind a type byte that may begin a stream in this direction.
+/// The step after the type byte, if that type may start a stream in this direction.
 fn first_step(role: Role, first: u8) -> Result<Step, DecodeError> {
     match (role, first) {
         (_, kind::PUSH_PULL) => Ok(Step::PushPullHeader),
@@ -498,13 +499,13 @@ fn too_large(what: &'static str, found: usize, limit: usize) -> DecodeError {
 }
 
 impl Codec {
-    /// Encodes one message (type byte first) for the stream: compressed, encrypted, and with the label header if this
-    /// side has dialed. `nonce` as in [`Codec::seal_packet`].
+    /// Encodes one message (type byte first) for a stream, applying compression, encryption and, if this side dialed,
+    /// the label header. For `nonce`, see [`Codec::seal_packet`].
     ///
-    /// Peers refuse an encrypted message that is longer than [`STREAM_FRAME_BYTES_MAX`] in its envelope.
+    /// Peers reject an encrypted message whose envelope is longer than [`STREAM_FRAME_BYTES_MAX`].
     ///
     /// # Panics
-    /// If the message is encrypted and has 4 GiB or more, which is a bug of the caller.
+    /// If the message is encrypted and 4 GiB or larger, which is a bug in the caller.
     pub fn seal_stream(&self, role: Role, message: &[u8], nonce: [u8; 12]) -> Vec<u8> {
         let label = if role == Role::Dialer { self.config().label.as_str() } else { "" };
         // memberlist compresses streams even when that makes them longer.
@@ -559,7 +560,7 @@ mod tests {
         };
         let mut records = Vec::new();
         node("first").encode(&mut records);
-        // A name that is not UTF-8, a port that is too large, something else than a map.
+        // A name that is not UTF-8, a port that is too large, and a value that is not a map.
         records.extend_from_slice(b"\x81\xa4Name\xa1\xff\x81\xa4Port\xce\0\x01\0\0\x07");
         node("last").encode(&mut records);
         let mut message = Vec::new();

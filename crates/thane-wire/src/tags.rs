@@ -17,8 +17,8 @@ use crate::msgpack::{Reader, Writer};
 /// A member's tags, by key.
 pub type Tags = BTreeMap<String, String>;
 
-/// The first byte of metadata that is a map. Metadata of Serf's second protocol version has no such byte: it is only
-/// the value of the tag `role`.
+/// The first byte of metadata that holds a map. In Serf protocol version 2, metadata has no such byte and is just the
+/// value of the `role` tag.
 const MAGIC: u8 = 0xff;
 
 /// Encodes tags as node metadata: a magic byte and a msgpack map. The caller checks the length against
@@ -33,12 +33,12 @@ pub fn encode(tags: &Tags) -> Vec<u8> {
     out
 }
 
-/// Decodes node metadata; never fails. Metadata without the magic byte is the value of the tag `role`, as Serf reads it;
-/// a map that breaks off gives the entries read so far. Text that is not UTF-8 is repaired with U+FFFD.
+/// Decodes node metadata, and never fails. As in Serf, metadata without the magic byte is the value of the `role` tag.
+/// A truncated map yields the entries read so far. Invalid UTF-8 is replaced with U+FFFD.
 pub fn decode(meta: &[u8]) -> Tags {
     let mut tags = Tags::new();
     match meta.split_first() {
-        // Like Serf, this returns the tags before the error: the caller needs the tags, not the reason.
+        // Like Serf, ignore the error and return the tags that precede it.
         Some((&MAGIC, map)) => {
             _ = read_entries(map, |key, value| {
                 let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -50,7 +50,7 @@ pub fn decode(meta: &[u8]) -> Tags {
     tags
 }
 
-/// The value of one tag exactly as it came, UTF-8 or not; of several with this key the last one.
+/// The raw value of one tag, which may not be UTF-8. If the key is repeated, returns the last value.
 pub fn raw_value<'a>(meta: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let mut found = None;
     match meta.split_first() {
@@ -68,7 +68,7 @@ pub fn raw_value<'a>(meta: &'a [u8], key: &str) -> Option<&'a [u8]> {
 }
 
 fn read_entries<'a>(map: &'a [u8], mut take: impl FnMut(&'a [u8], &'a [u8])) -> Result<(), DecodeError> {
-    // The head is read by hand, because `Reader::map` refuses a map whose entries cannot all be there.
+    // Parse the header manually, because `Reader::map` rejects a truncated map up front.
     let (entries, rest) = match map {
         [head @ 0x80..=0x8f, rest @ ..] => (u32::from(head & 0x0f), rest),
         [0xde, a, b, rest @ ..] => (u32::from_be_bytes([0, 0, *a, *b]), rest),

@@ -1,7 +1,8 @@
-//! Text files as people have them: the bytes of a file become text, or a sentence that says why they do not.
+//! Decodes user-edited text files, with clear errors for unsupported encodings.
 //!
-//! Editors and shells of Windows write a byte-order mark, or UTF-16. Both are read. Bytes of an older code page are refused with
-//! their place: which letters they stand for depends on the machine that wrote them, and a guess would be wrong for somebody.
+//! Windows editors and shells write a byte-order mark or UTF-16, and both are accepted. Bytes from a legacy code page
+//! are rejected with their position, because their meaning depends on the machine that wrote them and a guess could be
+//! wrong.
 //!
 //! ```
 //! use thane_wire::text;
@@ -18,32 +19,32 @@ use std::fmt;
 
 use thiserror::Error;
 
-/// The byte-order mark as UTF-8 has it.
+/// The UTF-8 byte-order mark.
 const MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Why a file is no text that can be read.
+/// Why a file cannot be decoded as text, and where.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{what} at line {line}, column {column}: save the file as UTF-8")]
 pub struct TextError {
     /// The fault.
     pub what: Fault,
-    /// The line, from 1.
+    /// The line, starting at 1.
     pub line: usize,
-    /// The character in it, from 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
 }
 
-/// The reason why the bytes of a file are no text.
+/// The reason that a file is not valid text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Fault {
-    /// A byte that is not UTF-8, usually a letter in an older code page.
+    /// A byte that is not valid UTF-8, usually a letter in a legacy code page.
     NotUtf8(u8),
-    /// UTF-16 that breaks off in the middle of a character, or has half of a pair.
+    /// UTF-16 that ends in the middle of a character, or has an unpaired surrogate.
     BrokenUtf16,
     /// The text is UTF-32, which is hardly ever used.
     Utf32,
-    /// A byte of value 0, which no text has: the file is something else, or was damaged when the machine lost its power.
+    /// A zero byte, which never appears in text. The file is binary, or was damaged by a power failure.
     Zero,
 }
 
@@ -52,7 +53,7 @@ impl fmt::Display for Fault {
         match self {
             Self::NotUtf8(byte) => {
                 write!(f, "the text is not UTF-8: there is a byte 0x{byte:02X}")?;
-                // From here up Windows-1252 and Latin 1 agree, and they are the most common.
+                // Windows-1252 and Latin 1, the most common code pages, agree from 0xA0 up.
                 if *byte >= 0xa0 {
                     write!(f, " ('{}' in Windows-1252 and Latin 1)", char::from(*byte))?;
                 }
@@ -65,11 +66,11 @@ impl fmt::Display for Fault {
     }
 }
 
-/// The text of a file in UTF-8 or UTF-16 of either byte order, with or without a byte-order mark, which is left out. Line ends stay
-/// as they are.
+/// Decodes a file in UTF-8, or in UTF-16 of either byte order. An optional byte-order mark is removed, and line endings
+/// are preserved.
 ///
 /// # Errors
-/// The first place that cannot be read.
+/// If the file is not valid text. The error gives the first invalid position.
 pub fn decode(file: &[u8]) -> Result<Cow<'_, str>, TextError> {
     let utf16 = |file: &[u8], unit: fn([u8; 2]) -> u16| decode_utf16(file, unit).map(Cow::Owned);
     match file {
@@ -115,7 +116,7 @@ fn decode_utf16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextErr
     if rest.is_empty() { Ok(text) } else { Err(broken(&text, Fault::BrokenUtf16)) }
 }
 
-/// The line and column of what follows this text, each from 1, as editors count them.
+/// The line and column just after this text, starting at 1 as in editors.
 fn position(before: &[u8]) -> (usize, usize) {
     let line_start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
     (

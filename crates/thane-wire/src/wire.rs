@@ -1,7 +1,6 @@
-//! One definition for each of Thane's own messages: a list of fields, from which encoding, decoding and limits
-//! follow.
+//! Declarative definitions of Thane's own messages. Encoding, decoding and limits are derived from a list of fields.
 //!
-//! Serf's messages are written by hand, because Go determines their format. This module is for Thane's own crates,
+//! Serf's messages are implemented manually, because Go determines their format. This module is for Thane's own crates,
 //! and may change at any time.
 
 mod forms;
@@ -18,7 +17,7 @@ use crate::serf::{check_count, list};
 
 /// A value inside a message.
 pub trait Wire: Sized {
-    /// The number of msgpack values that it takes, which the head of an array around it counts.
+    /// The number of msgpack values in the encoding, for the header of an enclosing array.
     fn values(&self) -> usize {
         1
     }
@@ -29,11 +28,11 @@ pub trait Wire: Sized {
     /// Reads the value. `field` names it in errors.
     ///
     /// # Errors
-    /// When the next bytes are something else.
+    /// If the next bytes are not a value of this type.
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError>;
 }
 
-/// Defines how values are written and read. Their types stand beside it:
+/// Defines how values are encoded and decoded. The types themselves are declared separately:
 ///
 /// ```
 /// use thane_wire::wire::{self, Last, Most};
@@ -66,18 +65,21 @@ pub trait Wire: Sized {
 /// let mut bytes = Vec::new();
 /// wire::write_part(&part, &mut bytes);
 /// assert_eq!(bytes, [0x92, 2, 0x91, 0x92, 7, 1]);
-/// // A part of a later version is passed over.
+/// // A part from a later version is skipped.
 /// bytes.extend([0x92, 99, 0]);
 /// assert_eq!(wire::read_parts(&mut wire::Reader::new(&bytes)), Ok(vec![part]));
 /// ```
 ///
-/// * A `struct` is its fields, one after the other, in the order of the list. With `[5]` they are an array of their own, and with `[5..]` one to which
-///   later versions may append fields. After `=>` stands a method that tells whether the values are possible.
-/// * An `enum` is a number, and then the fields of that variant. Numbers without a variant belong to the type in the one after `else`, if there is one.
-/// * A `map` has text as keys, in their order, which is how Go writes a map. They are read in any order. A missing key leaves the field's default, and an
-///   unknown one is skipped, so that a later version can add some. `"Key" if set`: left out if the field has its default.
+/// * A `struct` is encoded as its fields, in the listed order. With `[5]` they are wrapped in an array, and with
+///   `[5..]` in an array to which later versions may append fields. `=>` names a method that validates the decoded
+///   values.
+/// * An `enum` is encoded as a number, followed by the fields of that variant. Numbers without a variant are delegated
+///   to the type in the `else` variant, if there is one.
+/// * A `map` has string keys, written in sorted order as in Go and read in any order. A missing key leaves the field at
+///   its default, and an unknown key is skipped, so that later versions can add keys. `"Key" if set` omits the key if
+///   the field has its default value.
 ///
-/// A [form](crate::wire::Form) stands after the colon of a field that is not written as its type is.
+/// To override a field's encoding, name a [form](crate::wire::Form) after a colon.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! wire {
@@ -189,34 +191,35 @@ macro_rules! wire {
 
 pub use wire;
 
-/// The error for a number that no variant has.
+/// The error for an unknown variant number.
 pub const UNKNOWN: DecodeError = DecodeError::Malformed("this version knows no such kind of message");
 
-/// Writes a whole message.
+/// Encodes a complete message.
 pub fn encode(message: &impl Wire) -> Vec<u8> {
     let mut out = Vec::new();
     message.write(&mut Writer::rpc(&mut out));
     out
 }
 
-/// Reads a whole message, with which its bytes share memory. Whatever follows it is of a later version.
+/// Decodes a complete message. Byte fields share memory with `message`. Trailing bytes belong to a later version and
+/// are ignored.
 ///
 /// # Errors
-/// When the bytes are something else.
+/// If the bytes are not a message of this type.
 pub fn decode<T: Wire>(message: &Bytes) -> Result<T, DecodeError> {
     T::read(&mut Reader::of(message), "message")
 }
 
-/// Appends a part of a message: an array, so that versions without such a part can pass over it.
+/// Appends a part of a message. It is wrapped in an array, so that versions that do not know the part can skip it.
 pub fn write_part(part: &impl Wire, out: &mut Vec<u8>) {
     let mut w = Writer::rpc(out);
     part.write(w.array(part.values()));
 }
 
-/// Reads all parts until the end of the bytes, without those of later versions.
+/// Reads all remaining parts, skipping those from later versions.
 ///
 /// # Errors
-/// When one of them is malformed.
+/// If a part is malformed.
 pub fn read_parts<T: Wire>(r: &mut Reader<'_>) -> Result<Vec<T>, DecodeError> {
     let mut parts = Vec::new();
     while !r.is_empty() {
@@ -233,7 +236,7 @@ pub fn read_parts<T: Wire>(r: &mut Reader<'_>) -> Result<Vec<T>, DecodeError> {
     Ok(parts)
 }
 
-/// Whether a field has another value than its default.
+/// Whether a field differs from its default.
 pub fn is_set<T: Default + PartialEq>(value: &T) -> bool {
     *value != T::default()
 }
@@ -274,7 +277,7 @@ pub(crate) fn read_only<T: Wire + Default>(
     Ok(read)
 }
 
-/// Numbers and flags, with the method of `Writer` and that of `Reader`.
+/// Implements `Wire` for numbers and booleans, given their `Writer` and `Reader` methods.
 macro_rules! numbers {
     ($($number:ty: $write:ident $read:ident),+) => { $(
         impl Wire for $number {
@@ -301,7 +304,7 @@ impl Wire for String {
     }
 }
 
-/// Bytes; nil is none.
+/// Bytes. Nil is decoded as empty.
 impl Wire for Vec<u8> {
     fn write(&self, w: &mut Writer<'_>) {
         w.bytes(self);

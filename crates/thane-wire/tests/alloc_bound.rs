@@ -1,5 +1,5 @@
-//! Hostile bytes never cost more memory than `limits` states. This is a program of its own because it replaces the
-//! allocator to count what is held.
+//! Hostile input never uses more memory than `limits` allows. This is a separate test binary because it replaces the
+//! allocator to track memory use.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
@@ -13,7 +13,7 @@ use thane_wire::packet::Checksum;
 use thane_wire::stream::{self, Role, StreamDecoder};
 use thane_wire::{Codec, CodecConfig, Key, Keyring};
 
-/// Maximum number of bytes that `work` holds at one time. Only this thread counts, because the test harness allocates on
+/// The peak number of bytes that `work` has allocated. Only this thread counts, because the test harness allocates on
 /// its own thread whenever it is scheduled.
 fn peak<T>(work: impl FnOnce() -> T) -> usize {
     allocation_counter::measure(|| drop(work())).bytes_max as usize
@@ -30,19 +30,19 @@ fn encrypting() -> Codec {
     Codec::new(config).unwrap()
 }
 
-/// A compress message, whatever it holds.
+/// Wraps arbitrary bytes in a compress message.
 fn compressed(message: &[u8]) -> Vec<u8> {
     let config = CodecConfig { compression: true, ..CodecConfig::default() };
     Codec::new(config).unwrap().seal_stream(Role::Acceptor, message, [0; 12])
 }
 
-/// A compound of as many equal parts as it can hold.
+/// A compound of `count` identical parts.
 fn compound(part: &[u8], count: u8) -> Vec<u8> {
     let length = u16::try_from(part.len()).unwrap().to_be_bytes();
     [vec![kind::COMPOUND, count], length.repeat(count.into()), part.repeat(count.into())].concat()
 }
 
-/// Bytes that look random and are the same on each run.
+/// Deterministic pseudorandom bytes.
 fn noise(length: usize, mut seed: u64) -> Vec<u8> {
     let mut next = || {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -168,7 +168,7 @@ fn hostile_streams() -> Vec<(&'static str, Codec, Vec<u8>)> {
     ]
 }
 
-/// Most bytes held while the stream arrives in pieces of this length.
+/// The peak memory use while the stream arrives in pieces of this length.
 fn stream_peak(codec: &Codec, bytes: &[u8], piece: usize) -> usize {
     peak(|| {
         let mut decoder = StreamDecoder::new(Role::Acceptor);

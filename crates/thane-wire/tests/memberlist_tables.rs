@@ -1,5 +1,5 @@
-//! What the tests of memberlist itself assert about bytes, where no recording has it: labels, key rings, checksums,
-//! compounds and the limits of compression.
+//! Ports of memberlist's own byte-level tests that no recording covers: labels, keyrings, checksums, compounds and
+//! compression limits.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
@@ -22,7 +22,7 @@ fn with_keys(keys: &[&Key]) -> Codec {
     Codec::new(config).unwrap()
 }
 
-/// What a message costs when it is packed with this codec, more than its own bytes.
+/// The number of bytes that this codec adds to a message.
 fn overhead(codec: &Codec, message: &[u8], checksum: Checksum) -> usize {
     codec.seal_packet(&[message], checksum, NONCE).len() - message.len()
 }
@@ -66,7 +66,7 @@ fn a_label_header_is_removed_and_a_broken_one_is_refused() {
     for broken in [&b"\xf4"[..], b"\xf4\x03", b"\xf4\x03fo", b"\xf4\x00\x08\x09"] {
         assert_eq!(open(&labelled("foo"), broken), Err(PacketError::LabelHeader), "{broken:?}");
     }
-    // The case matters, and a beginning is not enough.
+    // Labels are case-sensitive, and a prefix does not match.
     for other in [&b"\xf4\x03Foo\x08\x09"[..], b"\xf4\x02fo\x08\x09", b"\x08\x09"] {
         let refused = open(&labelled("foo"), other);
         assert!(matches!(refused, Err(PacketError::LabelMismatch { .. })), "{other:?}: {refused:?}");
@@ -74,7 +74,8 @@ fn a_label_header_is_removed_and_a_broken_one_is_refused() {
     assert_eq!(open(&labelled(""), b""), Err(PacketError::Empty));
 }
 
-/// memberlist: `label_test.go`, `TestAddLabelHeaderToStream`, `TestRemoveLabelHeaderFromStream`. Only who dials says it.
+/// memberlist: `label_test.go`, `TestAddLabelHeaderToStream`, `TestRemoveLabelHeaderFromStream`. Only the dialer sends
+/// the label.
 #[test]
 fn a_stream_begins_with_the_label_of_the_dialer_and_its_reply_has_none() {
     let (codec, message) = (labelled("foo"), user(b"hello"));
@@ -84,7 +85,7 @@ fn a_stream_begins_with_the_label_of_the_dialer_and_its_reply_has_none() {
     assert_eq!(push(&codec, Role::Acceptor, &sealed), expected);
     assert_eq!(codec.seal_stream(Role::Acceptor, &message, NONCE), message);
     assert!(push(&codec, Role::Acceptor, &message).is_err(), "a request without the label");
-    // Nothing at all is no fault yet: whoever closes now has said nothing.
+    // Empty input is not an error yet: a peer that closes now has sent nothing.
     assert_eq!(push(&codec, Role::Acceptor, b""), Ok(None));
     assert_eq!(push(&codec, Role::Acceptor, b"\xf4\x03f"), Ok(None));
     let empty = push(&codec, Role::Acceptor, b"\xf4\x00\x08").unwrap_err();
@@ -119,8 +120,8 @@ fn without_a_key_nothing_is_encrypted() {
     assert_eq!(codec.packet_overhead(), 0);
 }
 
-/// memberlist: `security_test.go`, `TestEncryptDecrypt_V0` and `_V1`; the frame of streams, whose length and label are
-/// authenticated with it.
+/// memberlist: `security_test.go`, `TestEncryptDecrypt_V0` and `_V1`. Also covers the stream frame, whose length and
+/// label are authenticated.
 #[test]
 fn an_encrypted_stream_says_its_length_and_stands_for_no_other_label() {
     let keyring = Keyring::new([Key::new(&[7; 16]).unwrap()]);
@@ -180,7 +181,7 @@ fn a_compound_costs_two_bytes_and_two_for_each_part_and_what_is_cut_off_is_lost(
     assert_eq!(opened.dropped, [PacketError::CompoundTruncated(1)]);
     let without_table = codec.open_packet(vec![kind::COMPOUND, 128].into());
     assert_eq!(without_table, Err(PacketError::CompoundTruncated(128)));
-    // A message alone needs no compound.
+    // A single message needs no compound.
     assert_eq!(codec.seal_packet(&[part], Checksum::Omit, NONCE), part);
 }
 
@@ -190,8 +191,8 @@ fn compressing() -> Codec {
     Codec::new(CodecConfig { compression: true, ..CodecConfig::default() }).unwrap()
 }
 
-/// memberlist: `util_test.go`, `TestCompressDecompressPayload`. Streams are compressed whatever comes of it, packets only to
-/// become smaller.
+/// memberlist: `util_test.go`, `TestCompressDecompressPayload`. Streams are always compressed, but packets only if that
+/// makes them smaller.
 #[test]
 fn packets_are_compressed_where_it_helps_and_streams_always() {
     let codec = compressing();
@@ -215,12 +216,12 @@ fn packets_are_compressed_where_it_helps_and_streams_always() {
     assert_eq!(read, Ok(Some(StreamMessage::User(incompressible.into()))));
 }
 
-/// memberlist: `util_test.go`, `TestDecompressPayload_Limit`. Differs from it: a packet has a limit of its own.
+/// memberlist: `util_test.go`, `TestDecompressPayload_Limit`. Differs from memberlist: packets have a separate limit.
 #[test]
 fn what_expands_beyond_the_limit_is_refused() {
     let codec = compressing();
     let expanding_to = |bytes: usize| codec.seal_stream(Role::Dialer, &vec![kind::USER; bytes], NONCE);
-    // What it expands to is no message; beyond the limit nobody comes to see that.
+    // The decompressed data is not a valid message, but beyond the limit, the size error comes first.
     let too_large = |bytes: usize| {
         let read = push(&codec, Role::Acceptor, &expanding_to(bytes));
         let refused = read.unwrap_err().to_string();
@@ -257,7 +258,7 @@ fn announced_sizes_beyond_the_limits_close_a_stream_at_once() {
     assert!(push(&codec, Role::Acceptor, &message).is_err());
 }
 
-/// A message of no bytes is delivered when it comes in a packet; on a stream the application decides.
+/// An empty message is delivered if it arrives in a packet. On a stream, the application decides.
 #[test]
 fn empty_user_messages_are_messages() {
     assert_eq!(Message::decode(&[kind::USER]), Ok(Message::User(b"")));
@@ -265,7 +266,7 @@ fn empty_user_messages_are_messages() {
     assert_eq!(read, Ok(Some(StreamMessage::User(Vec::new().into()))));
 }
 
-/// The parts of a state exchange may arrive one by one, with more after them than was announced.
+/// The parts of a state exchange may arrive one by one, followed by more bytes than were declared.
 #[test]
 fn bytes_after_a_state_exchange_are_ignored() {
     let mut message = Vec::new();

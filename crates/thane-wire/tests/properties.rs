@@ -1,4 +1,4 @@
-//! What must hold for any message and for any bytes.
+//! Properties that must hold for any message and any input.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
@@ -98,7 +98,7 @@ fn codec() -> impl Strategy<Value = Codec> {
     })
 }
 
-/// Bytes with some of them changed, and perhaps the end cut off.
+/// Mutates some bytes, and optionally truncates the result.
 fn mutated(
     mut bytes: Vec<u8>,
     changes: &[(prop::sample::Index, u8)],
@@ -121,19 +121,19 @@ fn mutation() -> impl Strategy<Value = (Vec<(prop::sample::Index, u8)>, Option<p
     (vec((any::<prop::sample::Index>(), byte), 0..6), any::<Option<prop::sample::Index>>())
 }
 
-/// Opens a packet and reads everything in it; whatever comes out, it must come out.
+/// Opens a packet and decodes everything in it. The result does not matter, as long as nothing panics.
 fn read_packet(codec: &Codec, bytes: Vec<u8>) {
     if let Ok(opened) = codec.open_packet(bytes.into()) {
         for message in &opened.messages {
             if let Ok(message) = Message::decode(message) {
-                // What was read can be written, and is then read as the same.
+                // Anything that decodes must survive a round trip.
                 assert_eq!(Message::decode(&encoded(&message)).as_ref(), Ok(&message));
             }
         }
     }
 }
 
-/// Feeds a stream in pieces that end at these places.
+/// Feeds a stream in pieces that end at these positions.
 fn read_stream(
     codec: &Codec,
     role: Role,

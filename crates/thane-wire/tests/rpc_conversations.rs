@@ -1,5 +1,5 @@
-//! RPC conversations recorded from Serf 0.9.4 and 0.10.1: with a hand-made client (`rpc_*`, which also tries what no
-//! client should send), and with Serf's own command line (`client_*`). In the recordings bytes are `{"$bin": "..."}`.
+//! RPC conversations recorded from Serf 0.9.4 and 0.10.1, with a custom client (`rpc_*`, which also sends invalid
+//! requests) and with Serf's own CLI (`client_*`). The recordings represent bytes as `{"$bin": "..."}`.
 #![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
 
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ struct Conversation {
 struct Chunk {
     from_client: bool,
     bytes: Vec<u8>,
-    /// The msgpack values in it; empty where the values do not end with the chunk.
+    /// The msgpack values in the chunk. Empty if the chunk does not end on a value boundary.
     objects: Vec<Value>,
 }
 
@@ -53,7 +53,7 @@ fn conversations(recordings: [&str; 2]) -> Vec<Conversation> {
     all
 }
 
-/// What both sides understood of a conversation.
+/// The messages that both sides decoded from a conversation.
 #[derive(Debug, Default, PartialEq)]
 struct Understood {
     requests: Vec<(u64, Request)>,
@@ -61,8 +61,8 @@ struct Understood {
     incoming: Vec<Incoming>,
 }
 
-/// Plays a conversation with each chunk cut into pieces of at most `piece` bytes. `check` sees what each chunk from the
-/// agent brought.
+/// Replays a conversation, splitting each chunk into pieces of at most `piece` bytes. `check` receives the messages
+/// from each of the agent's chunks.
 fn play(conversation: &Conversation, piece: usize, mut check: impl FnMut(&Chunk, &[Incoming])) -> Understood {
     let (mut agent, mut client) = (RequestDecoder::new(), ResponseDecoder::new());
     let mut understood = Understood::default();
@@ -211,7 +211,7 @@ fn encode(incoming: &Incoming, out: &mut Vec<u8>) {
     }
 }
 
-/// Whether a message holds a dictionary of several entries, whose order on the wire is random.
+/// Whether a message contains a map with several entries, whose order on the wire is random.
 fn has_dictionary(incoming: &Incoming) -> bool {
     let tagged = |members: &[Member]| members.iter().any(|member| member.tags.len() > 1);
     match incoming {
@@ -228,7 +228,7 @@ fn has_dictionary(incoming: &Incoming) -> bool {
     }
 }
 
-/// Numbers with a fraction go through text here, which may cost the last bit; their bytes are compared elsewhere.
+/// Rounds floats, because converting them through text may lose the last bit. Their exact bytes are compared elsewhere.
 fn rounded(value: &Value) -> Value {
     match value {
         Value::Number(number) if number.is_f64() => json!(format!("{:.12e}", number.as_f64().unwrap())),
@@ -252,7 +252,7 @@ fn everything_an_agent_says_is_read_and_written_back() {
                 encode(incoming, &mut written);
             }
             if incoming.iter().any(has_dictionary) {
-                // The same bytes in another order.
+                // The same bytes in a different order.
                 let mut recorded = chunk.bytes.clone();
                 recorded.sort_unstable();
                 written.sort_unstable();
@@ -297,7 +297,7 @@ fn serfs_own_client_is_understood_and_imitated_to_the_byte() {
 fn every_sensible_request_is_read_as_it_was_meant() {
     let mut bodies = 0;
     for conversation in conversations(BY_HAND) {
-        // What is odd has tests of its own below; and after an unknown command the agent reads no further.
+        // Edge cases have separate tests below, and the agent stops reading after an unknown command.
         if conversation.name.starts_with("edge_") || conversation.name == "unknown_command_with_body" {
             continue;
         }
@@ -360,7 +360,7 @@ fn odd_requests_are_refused_where_serf_refuses_them() {
         let understood = play(conversation, usize::MAX, |_, _| {});
         let expected = refused.contains(&conversation.name.as_str());
         assert_eq!(understood.refused.is_some(), expected, "{}: {:?}", conversation.name, understood.refused);
-        // Serf closes the connection over binary data for text; we take it.
+        // Serf closes the connection if it gets binary data for a string, but Thane accepts it.
         listed += usize::from(["edge_bin_for_string", "edge_str_bin"].contains(&&*conversation.name));
     }
     let (cases, same) = (all.len(), all.len() - listed);
@@ -393,7 +393,7 @@ fn odd_requests_are_read_as_serf_reads_them() {
         matches!(&requests_of("edge_int_array_for_bytes")[1].1, Request::Event { payload: Some(p), .. } if !p.is_empty())
     );
     assert_eq!(requests_of("edge_seq_values")[1], (u64::MAX, Request::Members));
-    // What a header leaves out is that of the one before, so a body where none belongs repeats its command.
+    // A header inherits omitted fields from the previous one, so an unexpected body repeats the command.
     let repeated = requests_of("edge_members_with_body");
     assert_eq!(repeated[1..3], [(2, Request::Members), (2, Request::Members)]);
     let reused = requests_of("edge_header_reuse");

@@ -1,4 +1,5 @@
-//! The bytes of Thane's own RPC, held by hashes: programs of other versions and in other languages read them.
+//! Pins the encoding of the Thane-only RPC with hashes, because clients on other versions and in other languages depend
+//! on it.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +9,10 @@ use thane_wire::rpc::{
     ResponseBody, Topic, TopicPart, WatchKeys, Written,
 };
 
-/// So many values of each kind are written.
+/// The number of values generated for each kind.
 const VALUES: usize = 4_000;
 
-/// A stream of values that is the same on every machine. (`SplitMix64`.)
+/// A deterministic stream of values (`SplitMix64`).
 struct Drawn(u64);
 
 impl Drawn {
@@ -20,7 +21,7 @@ impl Drawn {
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        // Small numbers take fewer bytes, and are the common ones.
+        // Favor small numbers, which take fewer bytes and are the most common.
         (mixed ^ (mixed >> 31)) >> (mixed % 64)
     }
 
@@ -182,7 +183,7 @@ impl Drawn {
     }
 }
 
-/// One request of each of Thane's own kinds that has a body.
+/// One request for each Thane-only command that has a body.
 fn requests(it: &mut Drawn) -> Vec<Request> {
     vec![
         Request::Explain { node: it.text() },
@@ -215,7 +216,7 @@ fn requests(it: &mut Drawn) -> Vec<Request> {
     ]
 }
 
-/// One answer of each of Thane's own kinds.
+/// One response of each Thane-only kind.
 fn answers(it: &mut Drawn) -> Vec<(Command, ResponseBody)> {
     let published = Published {
         member: it.text(),

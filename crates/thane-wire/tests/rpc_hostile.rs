@@ -1,4 +1,4 @@
-//! Whatever a client or an agent sends, reading it never panics and does not depend on how the bytes are cut up.
+//! Decoding never panics on any input from a client or an agent, and does not depend on how the bytes are split.
 #![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
 
 use proptest::prelude::*;
@@ -62,7 +62,7 @@ fn incoming(bytes: &[u8], piece: usize) -> (Vec<Incoming>, bool) {
     (all, false)
 }
 
-/// What was sent in the recorded conversations, chunk by chunk.
+/// The chunks of the recorded conversations.
 fn recorded() -> Vec<Vec<u8>> {
     let all: Vec<serde_json::Value> =
         serde_json::from_str(include_str!("vectors/rpc/client_0.10.1.json")).unwrap();

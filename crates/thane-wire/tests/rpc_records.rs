@@ -1,4 +1,4 @@
-//! Requests, responses and records that the recordings do not hold.
+//! Requests, responses and records that the recordings do not cover.
 #![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Whatever arrives, reading it never panics, and what was read can be written and read again.
+//! Decoding never panics on any input, and anything that decodes survives a round trip.
 #![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
 
 use proptest::prelude::*;
@@ -91,7 +91,7 @@ fn counts_beyond_their_limits_are_refused_before_anything_is_built() {
     assert!(matches!(refused, Err(DecodeError::TooLarge { what: "Events", .. })), "{refused:?}");
     let refused = SerfMessage::decode(&push_pull(b"\xabLeftMembers", LIST_ENTRIES_MAX + 1)).map(|_| ());
     assert!(matches!(refused, Err(DecodeError::TooLarge { what: "LeftMembers", .. })), "{refused:?}");
-    // The limit of events holds for all slots together.
+    // The event limit applies to all slots combined.
     let slot = [&b"\x81\xa6Events\xdd\x00\x00\x80\x01"[..], &vec![0xc0; 0x8001]].concat();
     let bytes = [b"\x02\x81\xa6Events\x92", &slot[..], &slot[..]].concat();
     let refused = SerfMessage::decode(&bytes).map(|_| ());

@@ -1,4 +1,4 @@
-//! Snapshot files, whole and damaged, replayed as Serf replays them.
+//! Intact and damaged snapshot files must replay as they do in Serf.
 #![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
 
 use serde_json::{Value, json};
@@ -33,7 +33,8 @@ fn every_file_is_replayed_as_serf_replays_it() {
     for (case, file) in &all {
         let found = [false, true].map(|rejoin| replay_json(&replay(file, rejoin)));
         if case["name"] == "crlf" {
-            // Saved by an editor of Windows. Serf takes the carriage return for a part of the address, and passes over the rest.
+            // Saved by a Windows editor. Serf treats the carriage return as part of the address, and skips the other
+            // lines.
             let told = json!({ "clock": 10, "event_clock": 0, "query_clock": 0, "alive": [] });
             assert_eq!(found, [told.clone(), told]);
             listed += 1;

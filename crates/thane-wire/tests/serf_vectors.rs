@@ -1,5 +1,5 @@
-//! Serf's messages, tags, filters and coordinates against recordings of Serf 0.9.4 ("old") and of its newest source
-//! ("new"). In the recordings bytes are `{"hex": "..."}`, and nil is null.
+//! Checks Serf's messages, tags, filters and coordinates against recordings of Serf 0.9.4 ("old") and its latest source
+//! ("new"). The recordings represent bytes as `{"hex": "..."}`, and nil as null.
 #![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
 
 use serde_json::{Map, Value, json};
@@ -38,7 +38,7 @@ fn encoded(message: &SerfMessage<'_>) -> Vec<u8> {
     out
 }
 
-/// A message as the recordings tell it.
+/// A message in the JSON format of the recordings.
 fn message_json(message: &SerfMessage<'_>) -> Value {
     match message {
         SerfMessage::Leave(m) => json!({ "LTime": m.ltime, "Node": m.node, "Prune": m.prune }),
@@ -108,7 +108,7 @@ fn relay_json(relay: &Relay<'_>) -> Value {
     })
 }
 
-/// What our types do not keep apart: a nil map of status times, and nil for a query's address, are empty.
+/// Our types do not distinguish nil from empty for the status time map or a query's address, so normalize nil to empty.
 fn normalised(mut expected: Value) -> Value {
     let Value::Object(fields) = &mut expected else { return expected };
     if let Some(times) = fields.get_mut("StatusLTimes").filter(|times| times.is_null()) {
@@ -141,7 +141,7 @@ fn every_message_is_read_and_written_as_serf_does() {
             let message = SerfMessage::decode(&bytes).unwrap();
             assert_eq!(u64::from(message.kind()), vector["type"].as_u64().unwrap(), "{name}");
             assert_eq!(message_json(&message), normalised(vector["fields"].clone()), "{name}");
-            // We write as the old library does; maps come out in the recorded order because reading keeps it.
+            // Our encoding matches the old library's. Maps keep their recorded order, because decoding preserves it.
             if name != "push_pull_nil_collections" {
                 assert_eq!(hex(&encoded(&message)), old, "{name}");
             }
@@ -176,7 +176,7 @@ fn odd_encodings_are_taken_as_current_serf_takes_them() {
                 assert_eq!(message(kind::CONFLICT_RESPONSE), Ok(Value::Null));
                 continue;
             }
-            // An address as an array of numbers over 127 cannot be borrowed. No Serf writes that.
+            // An address encoded as an array of numbers over 127 cannot be borrowed. No Serf version writes that.
             "member" => {
                 assert!(message(kind::CONFLICT_RESPONSE).is_err(), "{name}");
                 listed += 1;
@@ -194,7 +194,7 @@ fn odd_encodings_are_taken_as_current_serf_takes_them() {
                 continue;
             }
             "tags" => {
-                // Of an array for a map Serf keeps the first pair, by accident; it is an error all the same.
+                // Given an array instead of a map, Serf keeps the first pair by accident, but still reports an error.
                 if name == "tags_array" {
                     assert!(tags::decode(&body).is_empty(), "{name}");
                     listed += 1;
@@ -235,7 +235,7 @@ fn tags_of(value: &Value) -> Tags {
     })
 }
 
-/// The recorded set of as many tags as need a longer head.
+/// The recorded set that has enough tags to need a longer map header.
 fn sixteen_tags() -> Tags {
     (0..16).map(|n| (format!("k{n:02}"), "v".to_owned())).collect()
 }
@@ -245,13 +245,13 @@ fn tags_are_written_and_read_as_serf_does() {
     let all = vectors(include_str!("vectors/serf/tags.json"));
     let (written, read) = (all["encode"].as_array().unwrap(), all["decode"].as_array().unwrap());
     for case in written {
-        // The metadata of Serf's second protocol version is the bare role; here it is only read.
+        // In Serf protocol version 2, the metadata is just the role. Thane only decodes that form.
         if case["protocol_version"] == 2 {
             let meta = unhex(case["hex"].as_str().unwrap());
             assert_eq!(tags::decode(&meta), tags_of(&case["decoded"]), "{}", case["name"]);
             continue;
         }
-        // Of one only the beginning and the length were written down.
+        // For one case, only the prefix and the length were recorded.
         let beginning = case["hex_prefix"].as_str();
         let set = if beginning.is_some() { sixteen_tags() } else { tags_of(&case["tags"]) };
         let meta = tags::encode(&set);
@@ -265,7 +265,7 @@ fn tags_are_written_and_read_as_serf_does() {
         assert_eq!(fits, case["fits_512"].as_bool().unwrap(), "{}", case["name"]);
         let recorded = case.get("hex").or(case.get("hex_old")).unwrap().as_str().unwrap();
         assert_eq!(tags::decode(&unhex(recorded)), set, "{}", case["name"]);
-        // A recording's order is random, ours ascending.
+        // The recorded order is random, while ours is sorted.
         if set.len() < 2 {
             assert_eq!(hex(&meta), recorded, "{}", case["name"]);
         }
@@ -400,7 +400,7 @@ fn key_lists_have_the_lengths_that_serf_counts() {
     let cases = all["cases"].as_array().unwrap();
     for case in cases {
         let count = |field: &str| usize::try_from(case[field].as_u64().unwrap_or(0)).unwrap();
-        // Nothing was sent where not even an empty list fits.
+        // Nothing was sent if not even an empty list fits.
         let Some(length) = case["encoded_len"].as_u64() else { continue };
         let mut payload = Vec::new();
         SerfMessage::KeyResponse(KeyResponse {
@@ -437,7 +437,7 @@ fn entries_that_are_not_utf8_cost_only_themselves_in_a_push_pull() {
     assert_eq!(state.left_members, Some(vec!["b"]));
     assert_eq!(state.status_ltimes, [("b", 2)]);
     assert_eq!(state.events, Some(vec![Some(UserEvents { ltime: 3, events: vec![("c", None)] })]));
-    // Elsewhere there is nothing left without the name.
+    // In other messages the name is essential, so invalid UTF-8 is an error.
     assert_eq!(SerfMessage::decode(b"\x01\x81\xa4Node\xa1\xff"), Err(DecodeError::NotUtf8 { field: "Node" }));
 }
 

@@ -1,9 +1,10 @@
-//! Backups and exports in the agent's RPC. Only Thane's agent knows these commands.
+//! Thane-only RPC commands for backups and exports.
 
 use super::kv::KeyEntry;
 use crate::wire::wire;
 
-/// Downloads the next part of a backup. The first request on a connection, or the first after a last part, takes a new backup.
+/// Downloads the next part of a backup. The first request on a connection, or the first after a final part, starts a
+/// new backup.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SaveBackup {
     /// Whether to use the agent's own data without contacting the voters.
@@ -48,7 +49,7 @@ pub struct RestoreStatus {
     pub report: Option<RestoreReport>,
 }
 
-/// What a restore has done. A number is missing if its section was not restored.
+/// The result of a restore. A count is absent if its section was not restored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RestoreReport {
     /// The number of consistent keys that were restored.

@@ -1,4 +1,4 @@
-//! Cells and their shared store in the agent's RPC. Only Thane's agent knows them.
+//! Thane-only RPC commands for cells and their shared store.
 
 use super::kv::{KeysStatus, ReadKeys, WatchKeys, WriteKeys};
 use crate::DecodeError;
@@ -7,63 +7,64 @@ use crate::wire::{Reader, Wire, Writer, wire};
 /// Lists the cells of the fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ListCells {
-    /// Ask each cell for its present size, and measure the round trip.
+    /// Whether to fetch each cell's current size and measure its round-trip time.
     pub pings: bool,
 }
 
 /// A cell of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CellEntry {
-    /// Its name.
+    /// The cell's name.
     pub name: String,
-    /// `own`, `alive`, `unreachable` (it did not answer the ping), or `silent` (not heard of for an hour).
+    /// `own`, `alive`, `unreachable` (did not respond to the ping) or `silent` (no update for an hour).
     pub status: String,
-    /// Its live members.
+    /// The number of live members.
     pub live: u64,
-    /// Its failed members.
+    /// The number of failed members.
     pub failed: u64,
-    /// Milliseconds since it was last heard of.
+    /// The time since the last update from the cell, in milliseconds.
     pub age_ms: u64,
-    /// The round trip in nanoseconds; 0 if it was not measured.
+    /// The round-trip time in nanoseconds, or 0 if it was not measured.
     pub round_trip_ns: u64,
     /// The names of its contacts.
     pub contacts: Vec<String>,
 }
 
-/// Has cells execute a command. Without a command, it waits for further answers to the connection's last one.
+/// Executes a command in cells. With an empty command, waits for more responses to the connection's previous command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AskCells {
-    /// The cells. None: all.
+    /// The cells. Empty means all cells.
     pub cells: Vec<String>,
     /// The name of the command.
     pub command: String,
-    /// Its body in msgpack; empty if it has none.
+    /// The command's body in msgpack, or empty if it has none.
     pub body: Vec<u8>,
 }
 
-/// The answers that have arrived since the last request.
+/// The responses that have arrived since the last request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CellAnswers {
-    /// One for each cell, in the order of their arrival.
+    /// One response per cell, in arrival order.
     pub answers: Vec<CellAnswer>,
-    /// No more follow.
+    /// Whether these are the last responses.
     pub is_done: bool,
 }
 
-/// The answer of one cell.
+/// The response from one cell.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CellAnswer {
     /// The cell.
     pub cell: String,
     /// Why there is no response.
     pub error: String,
-    /// The command may have been executed despite the error.
+    /// Whether the command may have been executed despite the error.
     pub is_uncertain: bool,
-    /// All that an agent of the cell would send for the command with sequence number 0: header, body and records.
+    /// Everything that an agent in the cell would send for the command with sequence number 0: header, body and
+    /// records.
     pub response: Vec<u8>,
 }
 
-/// A command of the store, for the one that all cells share.
+/// A store command, applied to the store that all cells share.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Shared<C>(pub C);
 

@@ -1,4 +1,4 @@
-//! Commands by name, and whether bodies follow.
+//! Command names, and which commands have bodies.
 
 use std::fmt;
 
@@ -7,17 +7,17 @@ use super::RpcCommand;
 use super::error_text::{AUTH_REQUIRED, HANDSHAKE_REQUIRED, UNSUPPORTED_COMMAND};
 use super::thane::{ROWS, Row};
 
-/// Defines [`Command`] by the names of commands, with what they are for.
+/// Defines [`Command`] from a list of names and descriptions.
 macro_rules! names {
     ($($name:literal $command:ident $(: $about:literal)?,)+) => {
-        /// A command by its name.
+        /// An RPC command.
         #[derive(Debug, Clone, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum Command {
             $(#[doc = concat!("`", $name, "`" $(, ": ", $about)?, ".")] $command,)+
-            /// Any other command that only Thane's agent knows, by its [`RpcCommand::NAME`].
+            /// Any other Thane-only command, identified by its [`RpcCommand::NAME`].
             Thane(&'static str),
-            /// Any other name. The agent answers "Unsupported command".
+            /// Any other name. The agent responds with "Unsupported command".
             Unknown(String),
         }
 
@@ -46,7 +46,7 @@ names! {
     "respond" Respond: "answer a query that a stream delivered",
     "stats" Stats,
     "get-coordinate" GetCoordinate,
-    // Only Thane's agent knows these. Later ones are a `Command::Thane`, and need no variant.
+    // These are Thane-only. Newer commands use `Command::Thane`, and need no variant.
     "explain" Explain: "why a member is in the state it is in",
     "diagnose" Diagnose: "counters and settings of the agent, beyond `stats`",
     "create-topic" CreateTopic: "define a topic on all members",
@@ -67,7 +67,7 @@ names! {
 }
 
 impl Command {
-    /// The command of this name, case-sensitive.
+    /// Looks up a command by its case-sensitive name.
     pub fn from_name(name: &str) -> Self {
         let serfs = NAMES.iter().find(|(known, _)| *known == name).map(|(_, command)| command.clone());
         let command = serfs.or_else(|| row(name).map(|row| Self::Thane(row.name)));
@@ -89,7 +89,7 @@ impl Command {
         }
     }
 
-    /// Whether the request has a body. An unknown command has none: what follows is read as the next header.
+    /// Whether the request has a body. An unknown command has none, so whatever follows is read as the next header.
     pub fn has_body(&self) -> bool {
         match self {
             Self::Members | Self::Leave | Self::ListKeys | Self::Stats | Self::Unknown(_) => false,
@@ -99,8 +99,8 @@ impl Command {
 
     /// Whether a response with this error (empty for success) has a body.
     ///
-    /// A command that answers with a body does so even when it fails: clients written for Serf read one then too. A command that
-    /// the agent refused before looking at it never has one.
+    /// A Serf command with a response body sends it even on failure, because Serf clients always read one. There is
+    /// never a body if the agent rejected the request before dispatching it.
     pub fn has_response_body(&self, error: &str) -> bool {
         match self {
             Self::Join
@@ -114,7 +114,7 @@ impl Command {
             | Self::GetCoordinate => {
                 !matches!(error, AUTH_REQUIRED | HANDSHAKE_REQUIRED | UNSUPPORTED_COMMAND)
             }
-            // No client of Serf's reads these.
+            // No Serf client reads these.
             _ => error.is_empty() && row(self.name()).is_some_and(|row| row.has_answer),
         }
     }

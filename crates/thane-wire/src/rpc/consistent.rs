@@ -1,24 +1,24 @@
-//! Consistent keys, sessions and locks in the agent's RPC. Only Thane's agent knows them.
+//! Thane-only RPC commands for consistent keys, sessions and locks.
 
 use crate::wire::wire;
 
 /// Reads consistent keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReadConsistentKeys {
-    /// Keys that begin so.
+    /// The key prefix.
     pub prefix: String,
-    /// Only this key, and no longer ones.
+    /// Whether to match only this exact key.
     pub is_whole: bool,
-    /// Only keys behind this one. Empty: from the first one on.
+    /// Start after this key. Empty starts at the first key.
     pub after: String,
-    /// At once, from what the agent has. Otherwise it first gets all that was decided before.
+    /// Whether to read the agent's replica immediately, instead of first catching up with all committed writes.
     pub is_stale: bool,
 }
 
-/// Changes to consistent keys: the voters make all of them, or none.
+/// Changes consistent keys in one transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WriteConsistentKeys {
-    /// In their order.
+    /// The edits, in order.
     pub edits: Vec<ConsistentEdit>,
 }
 
@@ -27,13 +27,13 @@ pub struct WriteConsistentKeys {
 pub struct ConsistentEdit {
     /// The key.
     pub key: String,
-    /// `put` or `delete`; with a session `acquire` or `release`: the key is a lock.
+    /// `put` or `delete`, or `acquire` or `release` to use the key as a lock in a session.
     pub action: String,
     /// The value, unless the key is deleted.
     pub value: Vec<u8>,
-    /// The session of `acquire` and `release`.
+    /// The session, for `acquire` and `release`.
     pub session: String,
-    /// Only if the key has this version; 0: only if there is none.
+    /// If set, the key must have this version. 0 means that the key must not exist.
     pub expects: Option<u64>,
 }
 
@@ -46,26 +46,26 @@ pub struct ConsistentKey {
     pub value: Vec<u8>,
     /// The revision of the last change.
     pub version: u64,
-    /// The session that holds it as a lock; empty if there is none.
+    /// The session that holds the key as a lock, or empty if none does.
     pub session: String,
-    /// The holder's fencing number.
+    /// The holder's fencing token.
     pub fence: u64,
 }
 
-/// Begins, renews or ends a session, which can hold locks.
+/// Creates, renews or ends a session, which can hold locks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ChangeSession {
     /// `open`, `renew` or `end`.
     pub change: String,
-    /// The session, unless it begins.
+    /// The ID of the session. Not used for `open`.
     pub id: String,
-    /// A name for people.
+    /// A human-readable name.
     pub name: String,
-    /// It ends if it was not renewed for so many milliseconds.
+    /// The session expires unless it is renewed within this many milliseconds.
     pub lease_ms: u64,
 }
 
-/// Takes a lock in a session.
+/// Acquires a lock in a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TakeLock {
     /// The name of the lock.
@@ -74,35 +74,35 @@ pub struct TakeLock {
     pub session: String,
     /// A value that others can read.
     pub value: Vec<u8>,
-    /// How long to wait until the lock is free, in nanoseconds.
+    /// Maximum time to wait for the lock, in nanoseconds.
     pub wait_ns: u64,
 }
 
-/// A lock that was taken, or not.
+/// The result of an attempt to acquire a lock.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LockTaken {
-    /// The fencing number; 0: the lock was not free in time.
+    /// The fencing token, or 0 if the wait timed out.
     pub fence: u64,
-    /// The value of the present holder, if it is another one.
+    /// The current holder's value, if another session holds the lock.
     pub holder: Vec<u8>,
 }
 
-/// Asks for all sessions with their locks.
+/// Lists all sessions with their locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ListSessions;
 
 /// A session.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SessionEntry {
-    /// Its id.
+    /// The session's ID.
     pub id: String,
-    /// Its name.
+    /// The session's name.
     pub name: String,
-    /// The member that it belongs to.
+    /// The member that the session belongs to.
     pub member: String,
-    /// It ends if it was not renewed for so many milliseconds; 0: it needs no renewal.
+    /// The session expires unless it is renewed within this many milliseconds. 0 means that it needs no renewal.
     pub lease_ms: u64,
-    /// When it began, in milliseconds since 1970.
+    /// When the session was created, in milliseconds since 1970.
     pub time: u64,
     /// The locks that it holds.
     pub locks: Vec<LockEntry>,
@@ -113,9 +113,9 @@ pub struct SessionEntry {
 pub struct LockEntry {
     /// The key.
     pub key: String,
-    /// The fencing number.
+    /// The fencing token.
     pub fence: u64,
-    /// When it was taken, in milliseconds since 1970.
+    /// When the lock was acquired, in milliseconds since 1970.
     pub time: u64,
 }
 

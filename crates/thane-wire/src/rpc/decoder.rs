@@ -1,4 +1,4 @@
-//! Taking bytes from a socket in any pieces and giving whole requests, responses and records.
+//! Incremental decoders that turn the bytes from a socket into complete requests, responses and records.
 
 use std::collections::VecDeque;
 
@@ -8,37 +8,37 @@ use crate::limits::RPC_BODY_BYTES_MAX;
 use crate::msgpack::Skipper;
 use crate::{DecodeError, Error};
 
-/// Buffers longer than this are given back once they are empty.
+/// Maximum capacity that an empty buffer retains.
 const IDLE_BUFFER_BYTES: usize = 64 << 10;
 
-/// Cuts a stream of bytes into msgpack values.
+/// Splits a byte stream into msgpack values.
 ///
-/// The work is proportional to the bytes, however they are cut up, and the memory to the bytes that have arrived and
-/// were not yet taken. Take all values after each [`push`](Self::push).
+/// The work is linear in the input, however it is split. Memory use is proportional to the bytes that have arrived but
+/// not been consumed, so take all values after each [`push`](Self::push).
 #[derive(Debug, Default)]
 pub struct ValueDecoder {
     buffer: Vec<u8>,
     /// Where the next value begins.
     start: usize,
-    /// How far the next value has been looked at.
+    /// The progress in scanning the next value.
     skipper: Skipper,
     failure: Option<DecodeError>,
 }
 
 impl ValueDecoder {
-    /// A decoder at the start of a stream.
+    /// Creates a decoder for a new stream.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds bytes that have arrived.
+    /// Adds received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         if self.start == self.buffer.len() {
             self.buffer.clear();
             self.buffer.shrink_to(IDLE_BUFFER_BYTES);
             self.start = 0;
         } else if self.start > self.buffer.len() / 2 {
-            // Moves fewer bytes than were taken since the last move.
+            // This moves fewer bytes than were consumed since the last move.
             self.buffer.drain(..self.start);
             self.start = 0;
         }
@@ -48,8 +48,8 @@ impl ValueDecoder {
     /// Takes the next value, or `None` until more bytes arrive.
     ///
     /// # Errors
-    /// When the bytes cannot be a value, or the value is larger than [`RPC_BODY_BYTES_MAX`]. Nothing can be read behind
-    /// that: every later call returns the same error.
+    /// If the bytes are not a valid value, or the value is larger than [`RPC_BODY_BYTES_MAX`]. The error is permanent:
+    /// every later call returns it again.
     pub fn next_value(&mut self) -> Result<Option<&[u8]>, DecodeError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -78,7 +78,7 @@ impl ValueDecoder {
     }
 }
 
-/// Reads the requests of one connection: the agent's side.
+/// Decodes the requests on one connection, on the agent's side.
 #[derive(Debug, Default)]
 pub struct RequestDecoder {
     values: ValueDecoder,
@@ -88,21 +88,21 @@ pub struct RequestDecoder {
 }
 
 impl RequestDecoder {
-    /// A decoder at the start of a connection.
+    /// Creates a decoder for a new connection.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds bytes that have arrived.
+    /// Adds received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.values.push(bytes);
     }
 
-    /// Takes the next request with its sequence number, or `None` until more bytes arrive. An unknown command is a
-    /// request too, [`Request::Unknown`].
+    /// Takes the next request with its sequence number, or `None` until more bytes arrive. An unknown command is
+    /// returned as [`Request::Unknown`].
     ///
     /// # Errors
-    /// When the bytes are no request. An agent then closes the connection without an answer.
+    /// If the bytes are not a request. An agent then closes the connection without responding.
     pub fn next_request(&mut self) -> Result<Option<(u64, Request)>, DecodeError> {
         if !self.body_due {
             let Some(header) = self.values.next_value()? else { return Ok(None) };
@@ -125,35 +125,36 @@ impl RequestDecoder {
         self.wants_typed_errors
     }
 
-    /// The header of a request whose body has not arrived. An agent that will refuse the request need not wait for it.
+    /// The header of a request whose body has not arrived yet. An agent that will reject the request need not wait for
+    /// the body.
     pub fn pending_header(&self) -> Option<&RequestHeader> {
         self.body_due.then_some(&self.header)
     }
 }
 
-/// Something from an agent.
+/// A message from an agent.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Incoming {
-    /// The answer to a request.
+    /// The response to a request.
     Response(Response),
     /// A record of a stream, a monitor or a query.
     Record {
-        /// Sequence number of the request that asked for it.
+        /// The sequence number of the request that started the stream, monitor or query.
         seq: u64,
         /// The record.
         record: Record,
     },
 }
 
-/// Reads responses and records of one connection: the client's side.
+/// Decodes the responses and records on one connection, on the client's side.
 ///
-/// What a header means depends on what was asked, so each request must be announced with
-/// [`expect`](Self::expect) before its answer arrives.
+/// The meaning of a header depends on the request, so register each request with [`expect`](Self::expect) before its
+/// response arrives.
 #[derive(Debug, Default)]
 pub struct ResponseDecoder {
     values: ValueDecoder,
-    /// Requests without an answer, the oldest first.
+    /// The requests that are awaiting a response, oldest first.
     expected: VecDeque<(u64, Command)>,
     /// A header that was read, and what follows it.
     header: Option<(ResponseHeader, Follows)>,
@@ -168,17 +169,17 @@ enum Follows {
 }
 
 impl ResponseDecoder {
-    /// A decoder at the start of a connection.
+    /// Creates a decoder for a new connection.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Announces that a request was sent.
+    /// Registers a request that was sent.
     pub fn expect(&mut self, seq: u64, command: Command) {
         self.expected.push_back((seq, command));
     }
 
-    /// Adds bytes that have arrived.
+    /// Adds received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.values.push(bytes);
     }
@@ -186,7 +187,7 @@ impl ResponseDecoder {
     /// Takes the next response or record, or `None` until more bytes arrive.
     ///
     /// # Errors
-    /// When the bytes are neither. The connection is then of no more use.
+    /// If the bytes are neither. The connection is then unusable.
     pub fn next_incoming(&mut self) -> Result<Option<Incoming>, DecodeError> {
         if self.header.is_none() {
             let Some(bytes) = self.values.next_value()? else { return Ok(None) };
@@ -225,7 +226,7 @@ impl ResponseDecoder {
         if let Some((_, command)) = asked.and_then(|index| self.expected.remove(index)) {
             return command.has_response_body(&header.error).then_some(Follows::Body(command));
         }
-        // Only records arrive unrequested, and their headers never have an error. Go agents refuse a request before
+        // Only records arrive unsolicited, and their headers never have an error. Go agents reject a request before
         // `auth` twice, the second time for its body.
         header.error.is_empty().then_some(Follows::Record)
     }

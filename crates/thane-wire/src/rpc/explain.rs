@@ -1,95 +1,95 @@
-//! `explain` and `diagnose`: what an agent knows of a member and of itself. Commands of Thane; Serf's agent does not know them.
+//! The Thane-only commands `explain` and `diagnose`, which report what an agent knows about a member and about itself.
 //!
-//! All moments are nanoseconds since 1970 on the agent's clock, all spans are nanoseconds.
+//! Timestamps are nanoseconds since 1970 on the agent's clock, and durations are nanoseconds.
 
 use crate::wire::wire;
 
-/// Asks why a member is in the state it is in.
+/// Requests an explanation of a member's current state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Explain {
-    /// Its name.
+    /// The member's name.
     pub node: String,
 }
 
-/// Asks for the agent's counters and settings, beyond those of `stats`.
+/// Requests the agent's counters and settings, beyond what `stats` reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Diagnose;
 
-/// Why a member is in the state it is in, as one agent sees it.
+/// An explanation of a member's current state, from one agent's point of view.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Explanation {
-    /// The agent that explains.
+    /// The name of the agent.
     pub agent: String,
-    /// Its health score now; 0 is healthy.
+    /// The agent's current health score. 0 is healthy.
     pub health: u32,
-    /// When it explains.
+    /// The time of the explanation.
     pub now_ns: i64,
     /// The member's name.
     pub name: String,
-    /// Its address, `ip:port`.
+    /// The member's address, as `ip:port`.
     pub addr: String,
-    /// The address that the agent sends to, `ip:port`; empty from an agent that does not report it.
+    /// The address that the agent uses to reach the member, as `ip:port`. Empty if the agent does not report it.
     pub reached_at: String,
-    /// The network over which it is reached, if both are on one; else empty.
+    /// The shared network over which the agent reaches the member, or empty if there is none.
     pub network: String,
-    /// Its status in Serf's view: `alive`, `leaving`, `left`, `failed`.
+    /// The member's Serf status: `alive`, `leaving`, `left` or `failed`.
     pub status: String,
-    /// Its state in the failure detector: `alive`, `suspect`, `dead`, `left`, `forgotten`.
+    /// The member's state in the failure detector: `alive`, `suspect`, `dead`, `left` or `forgotten`.
     pub state: String,
-    /// Since when.
+    /// When the member entered that state.
     pub since_ns: i64,
-    /// Its incarnation.
+    /// The member's incarnation.
     pub incarnation: u32,
     /// When a suspect will be declared dead.
     pub verdict_ns: Option<i64>,
-    /// Its last answer to a probe of this agent.
+    /// The member's last response to a probe from this agent.
     pub answered: Option<Answered>,
-    /// The last changes, the oldest first.
+    /// The most recent state changes, oldest first.
     pub evidence: Vec<EvidenceRecord>,
-    /// Advice, in sentences.
+    /// Advice for the operator, as full sentences.
     pub advice: Vec<String>,
 }
 
-/// A member's last answer to a probe.
+/// A member's last response to a probe.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Answered {
-    /// When.
+    /// When the response arrived.
     pub at_ns: i64,
-    /// The round trip, if it was a direct one.
+    /// The round-trip time, if the probe was direct.
     pub rtt_ns: Option<i64>,
     /// `direct`, `relayed`, `tcp` or `tcp-only`.
     pub way: String,
 }
 
-/// One change in a member's life. Text fields that do not apply are empty.
+/// One change of a member's state. String fields that do not apply are empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EvidenceRecord {
-    /// When.
+    /// When the change happened.
     pub at_ns: i64,
-    /// Its state in the failure detector afterwards.
+    /// The member's resulting state in the failure detector.
     pub state: String,
-    /// The incarnation it was about.
+    /// The incarnation that the change applied to.
     pub incarnation: u32,
-    /// The agent's own health score then.
+    /// The agent's own health score at the time.
     pub health: u32,
     /// The kind of the cause, one of a fixed set: `announced`, `refuted`, `probe-failed`, `accused`,
     /// `suspicion-expired`, ...
     pub kind: String,
-    /// The same in a sentence.
+    /// A sentence that describes the cause.
     pub text: String,
     /// The accusers.
     pub by: Vec<String>,
-    /// How the news came: `packet`, `push-pull`, `local`.
+    /// How the update arrived: `packet`, `push-pull` or `local`.
     pub path: String,
-    /// From which address.
+    /// The address that the update came from.
     pub from: String,
-    /// The last round trip measured until then.
+    /// The last round-trip time measured before the change.
     pub rtt_ns: Option<i64>,
-    /// For `suspicion-expired`: how long the member was given.
+    /// For `suspicion-expired`: the suspicion timeout.
     pub timeout_ns: Option<i64>,
-    /// For `probe-failed`: the members that were asked to probe as well.
+    /// For `probe-failed`: the relays used for indirect probes.
     pub relays: Vec<String>,
-    /// The relays that have sent a nack.
+    /// The relays that sent a nack.
     pub nacked: Vec<String>,
     /// The result of a ping over TCP: `refused`, `no-answer`, `not-tried`.
     pub tcp: String,

@@ -1,7 +1,7 @@
 //! Reading and writing the values in bodies.
 //!
-//! An agent refuses text that is not UTF-8, since no name or tag of Thane's can have it. A client replaces invalid
-//! bytes, because another agent may have such names, and the rest of its answer is still useful.
+//! An agent rejects strings that are not UTF-8, because no Thane name or tag can contain them. A client replaces
+//! invalid bytes, because a Serf agent may have such names and the rest of its response is still useful.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use crate::DecodeError;
 use crate::msgpack::{Reader, Writer};
 use crate::serf::check_count;
 
-/// Most entries of a list or map that are read: an entry may take a byte on the wire and a hundred in memory.
+/// Maximum number of entries in a list or map. An entry may take one byte on the wire but a hundred in memory.
 pub const LIST_ENTRIES_MAX: usize = 1 << 17;
 
-/// Text of another agent, repaired.
+/// Reads a string from an agent, replacing invalid UTF-8.
 pub(super) fn lossy(reader: &mut Reader<'_>, field: &'static str) -> Result<String, DecodeError> {
     Ok(String::from_utf8_lossy(reader.text(field)?).into_owned())
 }
 
-/// Text of a client.
+/// Reads a string from a client, rejecting invalid UTF-8.
 pub(super) fn strict(reader: &mut Reader<'_>, field: &'static str) -> Result<String, DecodeError> {
     reader.str(field).map(str::to_owned)
 }
@@ -34,7 +34,7 @@ pub(super) fn strict_list(
     crate::serf::list(reader, field, LIST_ENTRIES_MAX, |r| strict(r, field))
 }
 
-/// A map with text as keys.
+/// Reads a map with string keys.
 pub(super) fn map<'a, T>(
     reader: &mut Reader<'a>,
     field: &'static str,

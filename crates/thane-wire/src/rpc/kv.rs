@@ -1,4 +1,4 @@
-//! The store of keys and values in the agent's RPC. Only Thane's agent knows it.
+//! Thane-only RPC commands for the key-value store.
 
 use std::collections::BTreeMap;
 
@@ -6,27 +6,27 @@ use crate::DecodeError;
 use crate::msgpack::{Reader, Writer};
 use crate::wire::{Wire, wire, write_only};
 
-/// A request to the store.
+/// Reads keys from the store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReadKeys {
-    /// Keys that begin so.
+    /// The key prefix.
     pub prefix: String,
-    /// Only this key, and no longer ones.
+    /// Whether to match only this exact key.
     pub is_whole: bool,
-    /// Only keys behind this one. Empty: from the first one on.
+    /// Start after this key. Empty starts at the first key.
     pub after: String,
-    /// At most so many; 0 leaves it to the agent.
+    /// Maximum number of keys to return. 0 lets the agent decide.
     pub count: u64,
 }
 
-/// Asks how the store is: numbers by name.
+/// Requests the store's statistics, by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeysStatus;
 
-/// Changes to keys: the agent makes all of them, or none.
+/// Changes keys atomically on the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WriteKeys {
-    /// In their order.
+    /// The edits, in order.
     pub edits: Vec<KeyEdit>,
 }
 
@@ -41,11 +41,11 @@ pub struct KeyEdit {
     pub name: String,
     /// The value of `put` and `put-field`.
     pub value: Vec<u8>,
-    /// The summand of `count`.
+    /// The amount that `count` adds.
     pub by: i64,
-    /// Only if the key has this version; 0: only if there is none.
+    /// If set, the key must have this version. 0 means that the key must not exist.
     pub expects: Option<u64>,
-    /// The duration of the lease in milliseconds; 0: without an end.
+    /// The duration of the lease in milliseconds. 0 means no expiry.
     pub lasts_ms: u64,
 }
 
@@ -61,7 +61,7 @@ impl KeyEdit {
     }
 }
 
-/// What a [`KeyEdit`] does.
+/// The operation of a [`KeyEdit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EditAction {
     /// Sets the value.
@@ -101,11 +101,11 @@ impl EditAction {
 /// The value of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyValue {
-    /// Any bytes.
+    /// Arbitrary bytes.
     Value(Vec<u8>),
     /// The sum of what members have added.
     Counter(i64),
-    /// Texts.
+    /// A set of strings.
     Set(Vec<String>),
     /// Fields with their values.
     Map(BTreeMap<String, Vec<u8>>),
@@ -117,7 +117,7 @@ impl Default for KeyValue {
     }
 }
 
-/// A key with what is under it.
+/// A key with its value and metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyEntry {
     /// The key.
@@ -126,27 +126,27 @@ pub struct KeyEntry {
     pub value: KeyValue,
     /// Concurrent values.
     pub others: Vec<KeyValue>,
-    /// A number for exactly this state.
+    /// A version number that identifies this exact state.
     pub version: u64,
     /// When it was written, in milliseconds since 1970.
     pub time: u64,
-    /// When it ends; 0: never.
+    /// When the key expires, or 0 for never.
     pub ends: u64,
 }
 
 /// The result of a write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Written {
-    /// The sums of the counters that were added to.
+    /// The new totals of the edited counters.
     pub sums: Vec<i64>,
 }
 
 /// The parameters of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WatchKeys {
-    /// Keys that begin so.
+    /// The key prefix.
     pub prefix: String,
-    /// The number that the first answer had; 0 begins a watch. It ends with the connection.
+    /// The watch number from the first response, or 0 to start a watch. A watch ends with its connection.
     pub watch: u64,
     /// How long to wait for an update if there is none, in nanoseconds.
     pub wait_ns: u64,
@@ -155,22 +155,22 @@ pub struct WatchKeys {
 /// An update from a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyUpdate {
-    /// A key is like this now.
+    /// The current state of a key.
     Is(KeyEntry),
     /// The key was deleted.
     Gone(String),
-    /// All present keys have been sent.
+    /// All current keys have been sent.
     Complete,
-    /// Too much has changed: all that is there follows once more.
+    /// Too many changes were missed, so all current keys will be sent again.
     Again,
 }
 
-/// The answer to a watch.
+/// The response to a watch request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyUpdates {
     /// The number of the watch.
     pub watch: u64,
-    /// In their order.
+    /// The updates, in order.
     pub updates: Vec<KeyUpdate>,
 }
 

@@ -1,44 +1,44 @@
-//! Keys of members in the agent's RPC: who wrote a message to a topic. Only Thane's agent knows them.
+//! Thane-only RPC commands for members' signing keys, which prove who published a topic message.
 
 use crate::wire::wire;
 
-/// Asks for the keys that members sign messages with.
+/// Lists the keys with which members sign messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberKeys;
 
-/// Has the agent trust a key of a member. The answer has the member's keys, as it has for the next two.
+/// Makes the agent trust a member's key. The response lists that member's keys, as it does for the next two commands.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TrustMemberKey {
-    /// Its name.
+    /// The member's name.
     pub member: String,
-    /// The key in base64; empty: the newest one.
+    /// The key in base64, or empty for the newest key.
     pub key: String,
 }
 
-/// Has the agent trust a key of a member no longer.
+/// Makes the agent stop trusting a member's key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DistrustMemberKey {
-    /// Its name.
+    /// The member's name.
     pub member: String,
     /// The key in base64.
     pub key: String,
 }
 
-/// Gives the agent's own member a new key.
+/// Generates a new signing key for the agent's own member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RenewMemberKey;
 
-/// A key that a member has.
+/// A member's signing key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberKey {
-    /// Whose.
+    /// The member that owns the key.
     pub member: String,
     /// The public key in base64.
     pub key: String,
-    /// The time of its creation, in milliseconds since 1970; 0 if unknown.
+    /// When the key was created, in milliseconds since 1970, or 0 if unknown.
     pub made: u64,
-    /// `trusted`: the agent accepts messages that are signed with it. `doubted`: it does not, until an operator
-    /// confirms the key. `distrusted`: an operator has rejected it.
+    /// `trusted` if the agent accepts messages signed with the key, `doubted` if it drops them until an operator
+    /// confirms the key, or `distrusted` if an operator has rejected it.
     pub trust: String,
 }
 

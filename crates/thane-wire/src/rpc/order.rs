@@ -1,15 +1,15 @@
-//! The authority in the agent's RPC. Only Thane's agent knows it.
+//! Thane-only RPC commands for the authority.
 
 use crate::wire::wire;
 
-/// Asks who gives messages one order.
+/// Requests the status of the voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OrderStatus;
 
-/// Changes who gives messages one order.
+/// Changes the voters or their leader.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ChangeOrder {
-    /// `add`, `remove`, or `lead`: that one is to lead.
+    /// `add`, `remove`, or `lead` to make the member the leader.
     pub change: String,
     /// The member.
     pub member: String,
@@ -22,19 +22,19 @@ pub struct OrderVoter {
     pub group: u64,
     /// The member.
     pub member: String,
-    /// `leads`, `follows`, `learns` (it has no vote yet), `rests` (its disk has failed) or `unreachable`.
+    /// `leads`, `follows`, `learns` (has no vote yet), `rests` (its disk has failed) or `unreachable`.
     pub state: String,
-    /// Entries that have been decided, as it knows.
+    /// The number of entries that the voter knows to be committed.
     pub decided: u64,
-    /// The number of log entries that it lacks; -1 if unknown.
+    /// The number of log entries that the voter is behind by, or -1 if unknown.
     pub behind: i64,
-    /// The duration of one write to its disk, in microseconds: the median and the maximum of the last minute.
+    /// The median duration of a disk write in the last minute, in microseconds.
     pub sync: u64,
-    /// The slowest.
+    /// The maximum duration of a disk write in the last minute, in microseconds.
     pub slowest: u64,
-    /// The size of its file, in bytes.
+    /// The size of the voter's file, in bytes.
     pub used: u64,
-    /// The free space beside it, in bytes.
+    /// The free space on the voter's disk, in bytes.
     pub free: u64,
     /// The problem, if there is one.
     pub problem: String,

@@ -1,5 +1,5 @@
-//! The live page in the agent's RPC. Only Thane's agent knows it.
+//! The Thane-only RPC command for the web UI.
 
-/// Asks where the agent serves HTTP, and with it the page.
+/// Requests the address at which the agent serves HTTP, including the web UI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PageAddress;

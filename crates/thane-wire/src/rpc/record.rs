@@ -1,4 +1,4 @@
-//! Records: what an agent sends unasked after `stream`, `monitor` and `query`.
+//! Records, which an agent pushes to a client after `stream`, `monitor` and `query`.
 
 use std::fmt;
 
@@ -7,23 +7,23 @@ use super::response::{Member, ResponseHeader, read_members, write_members};
 use crate::DecodeError;
 use crate::msgpack::{Kind, Reader, Writer};
 
-/// A record. Which kind it is shows in its keys.
+/// A record. Its keys determine its kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Record {
-    /// Members joined, left, failed...
+    /// A membership event, such as a join, leave or failure.
     Members(MemberEvent),
     /// A user event arrived.
     User(UserEvent),
-    /// A query arrived that can be answered with `respond`.
+    /// A query arrived. The client can reply with `respond`.
     Query(QueryEvent),
     /// A log line, without its newline.
     Log(String),
-    /// A reply to a query of this connection.
+    /// A reply to a query that this connection started.
     Result(QueryRecord),
 }
 
-/// A membership event.
+/// The name of a membership event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EventName {
@@ -35,9 +35,9 @@ pub enum EventName {
     MemberFailed,
     /// `member-update`: tags or address changed.
     MemberUpdate,
-    /// `member-reap`: forgotten.
+    /// `member-reap`: removed from the member list.
     MemberReap,
-    /// `member-suspect`: suspected to have failed. Thane's own, sent only to streams that ask for it by name.
+    /// `member-suspect`: suspected of having failed. Thane-only, and sent only to streams that request it by name.
     MemberSuspect,
     /// A name that this version does not know.
     Other(String),
@@ -53,7 +53,7 @@ impl EventName {
         ("member-suspect", Self::MemberSuspect),
     ];
 
-    /// The event of this name.
+    /// Looks up an event by name.
     pub fn from_name(name: &str) -> Self {
         let known = Self::NAMES.into_iter().find(|(known, _)| *known == name);
         known.map_or_else(|| Self::Other(name.to_owned()), |(_, event)| event)
@@ -79,14 +79,14 @@ impl fmt::Display for EventName {
     }
 }
 
-/// Something happened to members.
+/// A membership event, with the affected members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberEvent {
     /// The kind of event.
     pub event: EventName,
-    /// One or more members in their present state.
+    /// One or more members, in their current state.
     pub members: Vec<Member>,
-    /// The accuser, where the event has one. Thane's own key `By`, left out when `None`.
+    /// The accuser, if the event has one. Encoded as the Thane-only key `By`, which is omitted for `None`.
     pub by: Option<String>,
 }
 
@@ -99,14 +99,14 @@ pub struct UserEvent {
     pub name: String,
     /// Its payload.
     pub payload: Option<Vec<u8>>,
-    /// Whether receivers may keep only the newest of this name.
+    /// Whether receivers may keep only the newest event with this name.
     pub coalesce: bool,
 }
 
-/// A query to answer.
+/// An incoming query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryEvent {
-    /// Its number on this connection, to respond with.
+    /// The query's ID on this connection, for use with `respond`.
     pub id: u64,
     /// Its time on the query clock.
     pub ltime: u64,
@@ -116,25 +116,25 @@ pub struct QueryEvent {
     pub payload: Option<Vec<u8>>,
 }
 
-/// News of a query that this connection started.
+/// An update on a query that this connection started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryRecord {
     /// The kind of reply.
     pub kind: QueryRecordKind,
-    /// The sender; empty in the last one. Go agents sometimes send records with an empty name before it, which are to
-    /// be ignored.
+    /// The sender, or empty in the final record. Go agents sometimes send earlier records with an empty name, which
+    /// should be ignored.
     pub from: String,
-    /// The answer.
+    /// The response payload.
     pub payload: Option<Vec<u8>>,
 }
 
-/// The content of a reply to a query.
+/// The kind of a query record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QueryRecordKind {
-    /// `ack`: a member got the query.
+    /// `ack`: a member received the query.
     Ack,
-    /// `response`: a member answered.
+    /// `response`: a member responded.
     Response,
     /// `done`: the deadline has passed, and nothing more follows.
     Done,
@@ -143,7 +143,7 @@ pub enum QueryRecordKind {
 }
 
 impl QueryRecordKind {
-    /// The kind of this name.
+    /// Looks up a kind by name.
     pub fn from_name(name: &str) -> Self {
         match name {
             "ack" => Self::Ack,
@@ -165,7 +165,7 @@ impl QueryRecordKind {
 }
 
 impl Record {
-    /// Appends the header and the record. `seq` is that of the request that asked for it.
+    /// Appends the header and the record. `seq` is the sequence number of the originating request.
     pub fn encode(&self, seq: u64, out: &mut Vec<u8>) {
         ResponseHeader { seq, error: String::new() }.encode(out);
         let mut w = Writer::rpc(out);
@@ -196,10 +196,10 @@ impl Record {
         }
     }
 
-    /// Reads a record, which follows its header: one msgpack value. Unknown keys are skipped.
+    /// Decodes the record that follows a header, which is one msgpack value. Unknown keys are skipped.
     ///
     /// # Errors
-    /// When it is malformed, or no record.
+    /// If the bytes are malformed or are not a record.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let kind = reader.kind()?;

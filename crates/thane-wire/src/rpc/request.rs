@@ -15,7 +15,8 @@ use crate::msgpack::{Reader, Writer};
 pub struct RequestHeader {
     /// The command.
     pub command: Command,
-    /// Chosen by the client and returned with everything that answers the request. Any value, and it may repeat.
+    /// Chosen by the client, and echoed in every response and record for the request. It can be any value, and may
+    /// repeat.
     pub seq: u64,
 }
 
@@ -27,12 +28,12 @@ impl Default for RequestHeader {
 }
 
 impl RequestHeader {
-    /// Reads the next header of a connection over the previous one: a field that is missing keeps its value, and a
-    /// header of nil resets both. No client means to do that, but one that sends a body where none belongs is answered
-    /// by Serf in this way. (Serf: `ipc.go`, handleClient.)
+    /// Decodes the next header over the previous one: a missing field keeps its value, and a nil header resets both
+    /// fields. No client relies on this deliberately, but it is how Serf treats a client that sends an unexpected body.
+    /// (Serf: `ipc.go`, handleClient.)
     ///
     /// # Errors
-    /// When the bytes are no header; an agent then closes the connection without an answer.
+    /// If the bytes are not a header. An agent then closes the connection without responding.
     pub fn read_over(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(bytes);
         if reader.nil()? {
@@ -63,7 +64,7 @@ pub enum Request {
         /// See [`super::VERSION`].
         version: i32,
     },
-    /// Prove that the client may ask.
+    /// Authenticate the client.
     Auth {
         /// The agent's `rpc_auth`.
         key: String,
@@ -74,59 +75,60 @@ pub enum Request {
         name: String,
         /// Its payload; nil and empty mean the same.
         payload: Option<Vec<u8>>,
-        /// Whether receivers may keep only the newest of this name.
+        /// Whether receivers may keep only the newest event with this name.
         coalesce: bool,
     },
     /// Make a failed member leave.
     ForceLeave {
-        /// Its name.
+        /// The member's name.
         node: String,
-        /// Whether to forget it at once.
+        /// Whether to remove it from the member list immediately.
         prune: bool,
     },
     /// Join a cluster.
     Join {
-        /// Addresses of members; see the agent for their form.
+        /// The addresses of existing members, in any form that the agent accepts.
         existing: Option<Vec<String>>,
-        /// Whether to take user events from before the join.
+        /// Whether to replay user events from before the join.
         replay: bool,
     },
-    /// All members.
+    /// List all members.
     Members,
-    /// Members that match expressions.
+    /// List the members that match regular expressions.
     MembersFiltered {
-        /// Expression by tag.
+        /// An expression for each tag.
         tags: Option<BTreeMap<String, String>>,
         /// Expression for the status; empty matches all.
         status: String,
         /// Expression for the name; empty matches all.
         name: String,
     },
-    /// Events from now on.
+    /// Stream future events.
     Stream {
-        /// Event filters with commas between them; empty is `*`.
+        /// Comma-separated event filters. Empty means `*`.
         filter: String,
-        /// Send each event at once, without coalescing. Only Thane knows this key; Serf's agent skips it.
+        /// Whether to send each event immediately, without coalescing. This key is Thane-only, and Serf agents ignore
+        /// it.
         immediate: bool,
     },
-    /// The last log lines, and new ones from now on.
+    /// Stream the recent log lines, followed by new ones.
     Monitor {
-        /// Least level, in any case.
+        /// The minimum log level, case-insensitive.
         log_level: String,
     },
     /// End a stream or monitor.
     Stop {
-        /// Sequence number of the request that began it.
+        /// The sequence number of the request that started it.
         stop: u64,
     },
-    /// Leave the cluster and end the agent.
+    /// Leave the cluster and stop the agent.
     Leave,
     /// Install a key on all members.
     InstallKey {
         /// The key, in base64.
         key: String,
     },
-    /// Make an installed key the primary one of all members.
+    /// Make an installed key the primary key on all members.
     UseKey {
         /// The key, in base64.
         key: String,
@@ -136,7 +138,7 @@ pub enum Request {
         /// The key, in base64.
         key: String,
     },
-    /// The keys of all members.
+    /// List the keys of all members.
     ListKeys,
     /// Change the agent's tags.
     Tags {
@@ -147,81 +149,81 @@ pub enum Request {
     },
     /// Start a query.
     Query(Query),
-    /// Answer a query.
+    /// Respond to a query.
     Respond {
-        /// Its number, from the record that delivered it.
+        /// The query's ID, from the record that delivered it.
         id: u64,
-        /// The answer.
+        /// The response payload.
         payload: Option<Vec<u8>>,
     },
-    /// Counters.
+    /// Get the agent's statistics.
     Stats,
-    /// A member's network coordinate.
+    /// Get a member's network coordinate.
     GetCoordinate {
-        /// Its name.
+        /// The member's name.
         node: String,
     },
-    /// Why a member is in the state it is in.
+    /// Explain a member's current state.
     Explain {
-        /// Its name.
+        /// The member's name.
         node: String,
     },
-    /// The agent's counters and settings, beyond [`Request::Stats`].
+    /// Get the agent's counters and settings, beyond [`Request::Stats`].
     Diagnose,
     /// Define a topic on all members.
     CreateTopic {
-        /// Its name.
+        /// The topic's name.
         name: String,
-        /// Its settings; the others have their defaults.
+        /// The topic's settings. Omitted settings have their defaults.
         settings: BTreeMap<String, String>,
     },
     /// Delete a topic on all members.
     DeleteTopic {
-        /// Its name.
+        /// The topic's name.
         name: String,
     },
-    /// All topics.
+    /// List all topics.
     ListTopics,
     /// Send messages to a topic.
     Publish(Publish),
-    /// Messages of a topic.
+    /// Read messages from a topic.
     ReadTopic(ReadTopic),
-    /// The keys that members sign messages with.
+    /// List the keys with which members sign messages.
     MemberKeys,
-    /// Trust a key of a member.
+    /// Trust a member's key.
     TrustMemberKey {
-        /// Its name.
+        /// The member's name.
         member: String,
-        /// The key in base64; empty: the newest one.
+        /// The key in base64, or empty for the newest key.
         key: String,
     },
-    /// Trust a key of a member no longer.
+    /// Stop trusting a member's key.
     DistrustMemberKey {
-        /// Its name.
+        /// The member's name.
         member: String,
         /// The key in base64.
         key: String,
     },
-    /// Give the agent's own member a new key.
+    /// Generate a new signing key for the agent's own member.
     RenewMemberKey,
-    /// The voters, with their state.
+    /// List the voters with their state.
     OrderStatus,
-    /// Change who does.
+    /// Change the voters or their leader.
     ChangeOrder {
-        /// `add`, `remove`, or `lead`: that one is to lead.
+        /// `add`, `remove`, or `lead` to make the member the leader.
         change: String,
         /// The member.
         member: String,
     },
-    /// Keys of the store.
+    /// Read keys from the store.
     ReadKeys(ReadKeys),
-    /// Change keys: all, or none.
+    /// Change keys atomically.
     WriteKeys(Vec<KeyEdit>),
-    /// Keys, and then each change to them.
+    /// Watch keys: get their current state, and then each change.
     WatchKeys(WatchKeys),
-    /// How the store is.
+    /// Get the store's statistics.
     KeysStatus,
-    /// Any other command that only Thane's agent knows.
+    /// Any other Thane-only command.
     Thane(ThaneRequest),
     /// A command that this version does not know. Whether it has a body is unknown too.
     Unknown {
@@ -233,22 +235,22 @@ pub enum Request {
 /// A query to start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Query {
-    /// Names of the members that it is for; none means all.
+    /// The names of the target members. If there are none, all members are targeted.
     pub filter_nodes: Option<Vec<String>>,
-    /// Expression by tag that members must match somewhere in the tag's value.
+    /// An expression for each tag. A member's tag value must contain a match.
     pub filter_tags: Option<BTreeMap<String, String>>,
-    /// Whether each member that gets the query acknowledges it.
+    /// Whether each member that receives the query acknowledges it.
     pub request_ack: bool,
-    /// Through how many other members each answer is sent as well.
+    /// The number of other members through which each response is also relayed.
     pub relay_factor: u8,
-    /// Nanoseconds until answers are late; 0 leaves it to the agent.
+    /// The timeout for responses, in nanoseconds. 0 lets the agent decide.
     pub timeout_ns: i64,
     /// Its name.
     pub name: String,
     /// Its payload.
     pub payload: Option<Vec<u8>>,
-    /// Whether it is over as soon as all members that are meant have answered, instead of at the deadline. Only Thane knows it;
-    /// Serf's agent skips the key.
+    /// Whether the query ends as soon as all targeted members have responded, instead of at the deadline. This key is
+    /// Thane-only, and Serf agents ignore it.
     pub end_when_answered: bool,
 }
 
@@ -303,7 +305,7 @@ impl Request {
                 w.map(3).str("Name").str(name).str("Status").str(status).str("Tags");
                 write_map(&mut w, tags.as_ref());
             }
-            // Serf's bytes, unless more is asked for.
+            // Match Serf's encoding unless the Thane-only option is set.
             Self::Stream { filter, immediate: false } => _ = w.map(1).str("Type").str(filter),
             Self::Stream { filter, immediate: true } => {
                 w.map(2).str("Immediate").bool(true).str("Type").str(filter);
@@ -332,14 +334,14 @@ impl Request {
         }
     }
 
-    /// Reads a request by its command and its body: one msgpack value, ignored for a command without one
-    /// ([`Command::has_body`]).
+    /// Decodes a request from its command and body. The body is one msgpack value, and is ignored for a command that
+    /// has none ([`Command::has_body`]).
     ///
-    /// Keys may come in any order, unknown ones are skipped, missing ones are zero; a body may also be nil, or an array
-    /// of its values.
+    /// Keys may appear in any order. Unknown keys are skipped, and missing keys have their zero value. A body may also
+    /// be nil, or an array of its values.
     ///
     /// # Errors
-    /// When the body is malformed; an agent then closes the connection without an answer.
+    /// If the body is malformed. An agent then closes the connection without responding.
     pub fn decode(command: &Command, body: &[u8]) -> Result<Self, DecodeError> {
         let mut r = Reader::new(body);
         let r = &mut r;
@@ -372,7 +374,7 @@ impl Request {
     }
 }
 
-/// A body with one field of text.
+/// Reads a body with a single string field.
 fn read_text(reader: &mut Reader<'_>, field: &'static str) -> Result<String, DecodeError> {
     let mut text = String::new();
     reader.fields("body", &[field], |_index, r| {
@@ -518,7 +520,7 @@ impl Query {
     }
 
     fn write(&self, w: &mut Writer<'_>) {
-        // Serf's bytes, unless more is asked for.
+        // Match Serf's encoding unless the Thane-only option is set.
         w.map(7 + usize::from(self.end_when_answered));
         if self.end_when_answered {
             w.str("EndWhenAnswered").bool(true);

@@ -30,7 +30,7 @@ impl ResponseHeader {
     /// Reads a header.
     ///
     /// # Errors
-    /// When the bytes are none.
+    /// If the bytes are not a response header.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut header = Self::default();
         Reader::new(bytes).fields("response header", &["Seq", "Error"], |index, r| {
@@ -56,7 +56,7 @@ pub struct Response {
     pub seq: u64,
     /// Why the request failed; empty for success.
     pub error: String,
-    /// Present exactly if [`Command::has_response_body`] is true.
+    /// Present if and only if [`Command::has_response_body`] is true.
     pub body: Option<ResponseBody>,
 }
 
@@ -75,58 +75,58 @@ impl Response {
     }
 }
 
-/// Counters and settings by section, all of them text.
+/// Counters and settings by section, all as strings.
 pub type Stats = BTreeMap<String, BTreeMap<String, String>>;
 
 /// The body of a response.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum ResponseBody {
-    /// To `join`.
+    /// The response to `join`.
     Join {
-        /// The number of addresses that have answered.
+        /// The number of addresses that responded.
         contacted: i32,
     },
-    /// To `members` and `members-filtered`.
+    /// The response to `members` and `members-filtered`.
     Members(Vec<Member>),
-    /// To the four key commands.
+    /// The response to the four key commands.
     Keys(KeyReply),
-    /// To `stats`.
+    /// The response to `stats`.
     Stats(Stats),
-    /// To `get-coordinate`; `None` for a member that has none.
+    /// The response to `get-coordinate`, or `None` for a member without a coordinate.
     Coordinate(Option<Coordinate>),
-    /// To `explain`.
+    /// The response to `explain`.
     Explanation(Box<Explanation>),
-    /// To `diagnose`: sections of text as in [`Self::Stats`].
+    /// The response to `diagnose`: sections of strings, as in [`Self::Stats`].
     Diagnosis(Stats),
-    /// To `list-topics`.
+    /// The response to `list-topics`.
     Topics(Vec<Topic>),
-    /// To `publish`.
+    /// The response to `publish`.
     Published(Published),
-    /// To `kv-read`.
+    /// The response to `kv-read`.
     KeyEntries(Vec<KeyEntry>),
-    /// To `kv-write`.
+    /// The response to `kv-write`.
     KeysWritten(Written),
-    /// To `kv-watch`.
+    /// The response to `kv-watch`.
     KeyUpdates(KeyUpdates),
-    /// To `kv-status`: numbers by name.
+    /// The response to `kv-status`: statistics by name.
     KeysStatus(BTreeMap<String, String>),
-    /// To `read-topic`.
+    /// The response to `read-topic`.
     TopicPart(TopicPart),
-    /// To `member-keys`: all. To the commands that change something: those of the member.
+    /// The response to `member-keys` (all keys), and to the commands that change a member's keys (that member's keys).
     MemberKeys(Vec<MemberKey>),
     /// The voters, with their state.
     OrderVoters(Vec<OrderVoter>),
-    /// To [`Command::Thane`]: what [`RpcCommand::decode_answer`] reads.
+    /// The response to a [`Command::Thane`]. Decode it with [`RpcCommand::decode_answer`].
     Thane(Vec<u8>),
 }
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Member {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its address, 4 or 16 bytes. `None` is nil on the wire.
+    /// The member's address, 4 or 16 bytes. `None` is encoded as nil.
     pub addr: Option<Vec<u8>>,
     /// Its port.
     pub port: u16,
@@ -138,18 +138,19 @@ pub struct Member {
     pub versions: [u8; 6],
 }
 
-/// The answers of the members to a key command.
+/// The members' combined responses to a key command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyReply {
-    /// The number of members with each key, by the key in base64. `None`, nil on the wire, except for `list-keys`.
+    /// The number of members that have each key, indexed by the key in base64. `None` (encoded as nil) except for
+    /// `list-keys`.
     pub keys: Option<BTreeMap<String, u64>>,
-    /// Errors and remarks of members, by their name.
+    /// Errors and other messages, by member name.
     pub messages: BTreeMap<String, String>,
     /// The number of members.
     pub nodes: u64,
-    /// The number of members that have answered.
+    /// The number of members that responded.
     pub responses: u64,
-    /// The number of members that have failed.
+    /// The number of members that reported an error.
     pub errors: u64,
 }
 
@@ -157,7 +158,7 @@ impl ResponseBody {
     /// Reads the body of a response to this command: one msgpack value.
     ///
     /// # Errors
-    /// When it is malformed, or the command has no such body.
+    /// If the body is malformed, or the command has no response body.
     pub fn decode(command: &Command, body: &[u8]) -> Result<Self, DecodeError> {
         let mut r = Reader::new(body);
         let r = &mut r;
@@ -291,7 +292,7 @@ impl Member {
                 2 => member.port = r.u16("Port")?,
                 3 => member.tags = map(r, "Tags", lossy, lossy)?.unwrap_or_default(),
                 4 => member.status = lossy(r, "Status")?,
-                // The names stand in the order of the six version bytes.
+                // The names are in the order of the six version bytes.
                 version => member.versions[version - 5] = r.u8("protocol version")?,
             }
             Ok(())

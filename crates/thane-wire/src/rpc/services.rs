@@ -1,20 +1,20 @@
-//! Services and their checks in the agent's RPC. Only Thane's agent knows them.
+//! Thane-only RPC commands for services and their health checks.
 
 use std::collections::BTreeMap;
 
 use crate::wire::wire;
 
-/// Asks for the instances of services on all members.
+/// Lists service instances across all members.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListServices {
-    /// The name of the service; empty: all of them.
+    /// The name of the service, or empty for all services.
     pub name: String,
 }
 
 /// An instance of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceEntry {
-    /// The name that clients ask for.
+    /// The service name that clients look up.
     pub name: String,
     /// Identifies the instance on its node.
     pub id: String,
@@ -22,9 +22,9 @@ pub struct ServiceEntry {
     pub node: String,
     /// Where clients reach it: an IP address or a host name.
     pub address: String,
-    /// Its port; 0: none.
+    /// The port, or 0 for none.
     pub port: i64,
-    /// `passing`, `warning` or `critical`: the worst of its checks and those of its node.
+    /// `passing`, `warning` or `critical`: the worst status among the instance's checks and its node's checks.
     pub health: String,
     /// Its tags.
     pub tags: Vec<String>,
@@ -32,78 +32,78 @@ pub struct ServiceEntry {
     pub meta: BTreeMap<String, String>,
 }
 
-/// Asks for the health checks of all members.
+/// Lists health checks across all members.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListChecks {
-    /// The name of a service; empty: all checks.
+    /// The name of a service, or empty for all checks.
     pub service: String,
-    /// The name of a node; empty: all nodes.
+    /// The name of a node, or empty for all nodes.
     pub node: String,
 }
 
 /// A health check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CheckEntry {
-    /// Identifies it on its node.
+    /// Identifies the check on its node.
     pub id: String,
-    /// Its name, for people.
+    /// A human-readable name.
     pub name: String,
-    /// Remarks, for people.
+    /// Human-readable notes.
     pub notes: String,
-    /// How it is done: `http`, `tcp`, `ttl` and so on.
+    /// The type of check: `http`, `tcp`, `ttl` and so on.
     pub kind: String,
     /// The node.
     pub node: String,
-    /// The name of its service; empty: it concerns the whole node.
+    /// The name of the check's service, or empty for a node-level check.
     pub service: String,
     /// The ID of its service.
     pub service_id: String,
     /// `passing`, `warning` or `critical`.
     pub health: String,
-    /// What it has found. Other members know it as it was when the state last changed.
+    /// The check's output. Other members see the output as of the last status change.
     pub output: String,
 }
 
-/// Waits until a service, a check or a node is another one than at a known time.
+/// Waits until a service, check or node has changed since a given time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WaitForServices {
-    /// The time of the last change that the client knows; 0: it knows nothing.
+    /// The time of the last change that the client has seen, or 0 for none.
     pub after: u64,
-    /// How long the client waits, in nanoseconds. The agent waits for a minute at most.
+    /// Maximum time to wait, in nanoseconds. The agent caps it at one minute.
     pub wait_ns: u64,
 }
 
-/// When the last change was.
+/// The time of the last change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServicesChanged {
-    /// In milliseconds since 1970. It only rises.
+    /// In milliseconds since 1970. Never decreases.
     pub changed: u64,
 }
 
-/// Registers the services and checks of a definition file with the agent. The answer has the IDs of the services.
+/// Registers the services and checks from a definition file with the agent. The response lists the service IDs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RegisterServices {
-    /// The name of the file. Its ending says how it is written.
+    /// The name of the file. Its extension determines the format.
     pub file: String,
     /// The contents of the file.
     pub text: Vec<u8>,
 }
 
-/// Removes a service of the agent with its checks.
+/// Removes one of the agent's services, along with its checks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeregisterService {
-    /// Its ID.
+    /// The service ID.
     pub id: String,
 }
 
-/// Takes a service out of all answers for healthy ones, or puts it back.
+/// Enables or disables maintenance mode, which excludes a service from results for healthy instances.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MaintainService {
-    /// Its ID; empty: all services of the agent's node.
+    /// The service ID, or empty for all services on the agent's node.
     pub id: String,
-    /// Whether maintenance begins.
+    /// Whether to enable maintenance mode.
     pub begins: bool,
-    /// Why, for people.
+    /// A human-readable reason.
     pub reason: String,
 }
 

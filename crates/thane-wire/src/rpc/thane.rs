@@ -1,4 +1,4 @@
-//! The commands that only Thane's agent knows, each in a row of one table.
+//! The table of Thane-only commands.
 
 use std::collections::BTreeMap;
 
@@ -29,26 +29,26 @@ use crate::msgpack::{Reader, Writer};
 use crate::wire::{Wire, read_only, write_only};
 use crate::{DecodeError, Error};
 
-/// How long the agent may take to answer.
+/// How long the agent may take to respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Patience {
-    /// The agent answers from what it knows.
+    /// The agent responds from its local state.
     Short,
-    /// The agent waits for others, but not for ever.
+    /// The agent waits for other members, for a bounded time.
     Long,
-    /// The agent first waits for other members; how long depends on its configuration. A client sets no deadline.
+    /// The agent waits for other members, for a time that depends on its configuration. A client sets no deadline.
     Endless,
 }
 
-/// A command that only Thane's agent knows, as the type of its request.
+/// A Thane-only command, implemented by its request type.
 pub trait RpcCommand: Wire {
     /// The command's name.
     const NAME: &'static str;
-    /// How long a client should wait for the answer.
+    /// How long a client should wait for the response.
     const PATIENCE: Patience;
-    /// The answer. If it is `()`, no body follows the header of the response.
+    /// The response type. If it is `()`, no body follows the response header.
     type Answer: Wire + Default;
-    /// The key of the answer's only field, if the answer is no map itself.
+    /// The key of the response's only field, if the response type is not itself a map.
     const ANSWER_KEY: Option<&'static str>;
 
     /// Appends the header and the body of the request.
@@ -57,7 +57,7 @@ pub trait RpcCommand: Wire {
         self.write(&mut Writer::rpc(out));
     }
 
-    /// Appends the body of the answer.
+    /// Appends the response body.
     fn encode_answer(answer: &Self::Answer, out: &mut Vec<u8>) {
         let mut w = Writer::rpc(out);
         match Self::ANSWER_KEY {
@@ -66,10 +66,10 @@ pub trait RpcCommand: Wire {
         }
     }
 
-    /// Reads the body of the answer, which is empty for `()`.
+    /// Decodes the response body, which is empty for `()`.
     ///
     /// # Errors
-    /// When it is malformed.
+    /// If the body is malformed.
     fn decode_answer(body: &[u8]) -> Result<Self::Answer, DecodeError> {
         let mut r = Reader::new(body);
         match Self::ANSWER_KEY {
@@ -79,9 +79,9 @@ pub trait RpcCommand: Wire {
     }
 }
 
-/// Answers a command, on the agent's side.
+/// Handles a command, on the agent's side.
 pub trait Handler<C: RpcCommand> {
-    /// The answer, or an error as a sentence.
+    /// Executes the command, and returns its response or an error message.
     fn answer(&mut self, request: C) -> impl Future<Output = Result<C::Answer, String>> + Send;
 }
 
@@ -91,7 +91,7 @@ pub trait Service<C: RpcCommand> {
     fn call(&mut self, request: C) -> impl Future<Output = Result<C::Answer, Error>> + Send;
 }
 
-/// A row of the table, to be found by its name. Types without a size have no body.
+/// A row of the command table. Zero-sized types have no body.
 pub(super) struct Row {
     pub(super) name: &'static str,
     pub(super) has_body: bool,
@@ -103,13 +103,14 @@ pub(super) struct Row {
 /// ```text
 /// commands! {
 ///     "create-topic" CreateTopic -> ();
-///     "list-topics"  ListTopics  -> Vec<Topic> as "Topics";    // the answer is a map with this one field
+///     "list-topics"  ListTopics  -> Vec<Topic> as "Topics";    // the response is a map with this one field
 ///     "publish"      Publish     -> Published, Long;           // a `Patience` other than `Short`
 /// }
 /// ```
 ///
-/// A row has the command's name, the type of its request, and that of its answer. Both types are messages of [`wire!`](crate::wire::wire),
-/// or have no bytes. An agent has to implement [`Service`] or [`Handler`] for each request, or it does not compile.
+/// A row has the command's name, request type and response type. Each type is either a [`wire!`](crate::wire::wire)
+/// message or has an empty encoding. An agent must implement [`Service`] or [`Handler`] for every request, or it will
+/// not compile.
 macro_rules! commands {
     ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $patience:ident)?;)+) => {
         pub(super) const ROWS: &[Row] = &[$(Row {
@@ -125,7 +126,7 @@ macro_rules! commands {
             const ANSWER_KEY: Option<&'static str> = [$(Some($key),)? None][0];
         })+
 
-        /// The request of a command that only Thane's agent knows.
+        /// The request of a Thane-only command.
         #[derive(Debug, Clone, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum ThaneRequest {
@@ -142,7 +143,7 @@ macro_rules! commands {
                 match self { $(Self::$command(request) => request.write(w)),+ }
             }
 
-            /// Reads the body of a command; `None` if no command has this name.
+            /// Decodes the body of a command. Returns `None` if no command has this name.
             pub(super) fn decode(name: &str, body: &[u8]) -> Result<Option<Self>, DecodeError> {
                 Ok(Some(match name {
                     $($name => Self::$command(Wire::read(&mut Reader::new(body), $name)?),)+
@@ -150,12 +151,12 @@ macro_rules! commands {
                 }))
             }
 
-            /// Has `handler` answer, and gives the whole response.
+            /// Executes the command with `handler`, and returns the encoded response.
             pub async fn answer_by<H: $(Handler<$command> +)+ Send>(self, seq: u64, handler: &mut H) -> Vec<u8> {
                 match self { $(Self::$command(request) => response::<$command>(seq, handler.answer(request).await)),+ }
             }
 
-            /// Has `service` execute the command, and returns the whole response.
+            /// Executes the command with `service`, and returns the encoded response.
             ///
             /// # Errors
             /// The service's error. Its encoding depends on the client's handshake, so it is left to the caller.
@@ -222,7 +223,7 @@ fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u
     out
 }
 
-/// Messages without bytes.
+/// Implements `Wire` for types with an empty encoding.
 macro_rules! nothing {
     ($($value:tt),+) => { $(
         impl Wire for $value {
@@ -237,7 +238,8 @@ macro_rules! nothing {
 
 nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress }
 
-/// The variants of [`Request`] that are older than the table, each with the request that it stands for. Other programs build and match them.
+/// Maps the [`Request`] variants that predate the table to their request types. External code constructs and matches
+/// these variants.
 macro_rules! variants {
     ($($command:ident $variant:tt = $request:tt;)+) => {
         impl From<ThaneRequest> for Request {
@@ -261,7 +263,7 @@ macro_rules! variants {
             }
         }
 
-        /// Gives Serf's requests back.
+        /// Fails with the original request if it is one of Serf's.
         impl TryFrom<Request> for ThaneRequest {
             type Error = Request;
 

@@ -1,4 +1,4 @@
-//! Topics in the agent's RPC. Only Thane's agent knows them.
+//! Thane-only RPC commands for topics.
 
 use std::collections::BTreeMap;
 
@@ -7,67 +7,68 @@ use crate::wire::wire;
 /// Defines a topic on all members.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CreateTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
-    /// Its settings; the others have their defaults.
+    /// The topic's settings. Omitted settings have their defaults.
     pub settings: BTreeMap<String, String>,
 }
 
 /// Deletes a topic on all members.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeleteTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
 }
 
-/// Asks for all topics.
+/// Lists all topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ListTopics;
 
-/// Messages to publish, in this order.
+/// Publishes messages, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Publish {
-    /// To which topic.
+    /// The name of the topic.
     pub topic: String,
     /// The messages.
     pub messages: Vec<Vec<u8>>,
-    /// In a topic with `shard=key`, messages of one key have one order. It may be empty.
+    /// The shard key, which may be empty. In a topic with `shard=key`, messages with the same key are totally ordered.
     pub key: Vec<u8>,
 }
 
-/// A request for a part of a topic's history.
+/// Reads part of a topic's history.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReadTopic {
-    /// Which topic.
+    /// The name of the topic.
     pub topic: String,
-    /// `now`, `oldest`, or a cursor that an earlier answer had.
+    /// `now`, `oldest`, or a cursor from an earlier response.
     pub from: String,
-    /// At most so many messages; 0 leaves it to the agent.
+    /// Maximum number of messages to return. 0 lets the agent decide.
     pub count: u64,
     /// How long to wait for the first message if there is none, in nanoseconds.
     pub wait_ns: u64,
-    /// Whether the agent first gets all that was published before, in a topic with one order for everybody.
+    /// For a totally ordered topic, whether the agent first catches up with everything published before the request.
     pub catches_up: bool,
-    /// Whether cursors come with a version vector, so that another agent goes on exactly there. They are longer, and earlier versions do not read them.
+    /// Whether cursors include a version vector, so that another agent can resume at exactly the same position. Such
+    /// cursors are longer, and earlier versions cannot read them.
     pub portable: bool,
 }
 
 /// A topic.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Topic {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
     /// The member that defined it.
     pub by: String,
     /// Its settings by name.
     pub settings: BTreeMap<String, String>,
-    /// Messages that the agent keeps.
+    /// The number of messages that the agent retains.
     pub messages: u64,
-    /// Their bytes in memory.
+    /// Their size in memory, in bytes.
     pub bytes: u64,
-    /// Messages that have arrived, and wait for earlier ones.
+    /// The number of messages that have arrived but are waiting for earlier ones.
     pub waiting: u64,
-    /// For how many seconds other members have had something else, although nothing new came.
+    /// How long other members' copies have differed from this one even though no new messages arrived, in seconds.
     pub differs: u64,
 }
 
@@ -76,57 +77,57 @@ pub struct Topic {
 pub struct Published {
     /// The publisher.
     pub member: String,
-    /// In which of its lives.
+    /// Identifies the publisher's run.
     pub life: u64,
-    /// The number of the first message. The others follow.
+    /// The sequence number of the first message. The rest are numbered consecutively.
     pub first: u64,
-    /// The authority that has assigned these numbers. Empty if the publisher has.
+    /// The authority that assigned these numbers, or empty if the publisher did.
     pub ordered_by: String,
-    /// Members that drop the messages, since they do not trust the key of this one.
+    /// The members that drop the messages because they do not trust the publisher's key.
     pub doubted_by: Vec<String>,
-    /// Whether these are all others.
+    /// Whether that list includes every other member.
     pub is_doubted_by_all: bool,
 }
 
-/// A message of a topic, or a gap in its place.
+/// A topic message, or a gap in its place.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Message {
-    /// The publisher. Empty for a gap in messages of several members.
+    /// The publisher. Empty for a gap that spans several publishers.
     pub member: String,
-    /// In which of its lives.
+    /// Identifies the publisher's run.
     pub life: u64,
-    /// Its sequence number in this life of the publisher.
+    /// The sequence number within this run of the publisher.
     pub number: u64,
     /// When it was written, in milliseconds since 1970.
     pub time: u64,
-    /// The message; `None` is a gap.
+    /// The payload, or `None` for a gap.
     pub payload: Option<Vec<u8>>,
-    /// The number of missing messages; 0 for a message.
+    /// The number of missing messages in a gap, or 0 for a message.
     pub missing: u64,
-    /// The reason for a gap: `trimmed` or `lost`. `unordered` for a message without a place in its topic's total
+    /// The reason for a gap: `trimmed` or `lost`. `unordered` marks a message that has no position in its topic's total
     /// order.
     pub why: String,
-    /// The authority that has assigned the numbers. Empty if the publisher has.
+    /// The authority that assigned the numbers, or empty if the publisher did.
     pub ordered_by: String,
-    /// Where to read on behind it.
+    /// The cursor from which to resume after this message.
     pub cursor: String,
 }
 
 /// A part of a topic's history.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TopicPart {
-    /// In the topic's order.
+    /// The messages, in the topic's order.
     pub messages: Vec<Message>,
-    /// Where to read on.
+    /// The cursor from which to resume.
     pub cursor: String,
-    /// A remark for the reader, in a sentence; mostly empty.
+    /// A note for the user. Usually empty.
     pub note: String,
 }
 
 wire! {
     map CreateTopic { name: "Name", settings: "Settings" }
     map DeleteTopic { name: "Name" }
-    // An agent of an earlier version has no use for a key.
+    // Agents on earlier versions do not use the key.
     map Publish { key: "Key" if set, messages: "Messages", topic: "Topic" }
     map ReadTopic {
         catches_up: "CatchUp" if set, count: "Count", from: "From", portable: "Portable" if set, topic: "Topic", wait_ns: "Wait",

@@ -1,6 +1,6 @@
 //! Error kinds in the RPC.
 //!
-//! A client opts in by adding `"TypedErrors": true` to its handshake, which Serf's agent ignores. The header of each
+//! A client opts in by adding `"TypedErrors": true` to its handshake, which Serf agents ignore. The header of each
 //! failed response then has the field `ErrorKind`, and `ErrorCode` if there is a code. Other clients get Serf's header.
 
 use super::{Command, RequestHeader, VERSION};
@@ -48,7 +48,7 @@ pub(super) struct Class {
 }
 
 impl Class {
-    /// Reads it. Names that only a later release knows count as absent.
+    /// Reads the classification from a header. Names that this release does not know are treated as absent.
     pub(super) fn of(header: &[u8]) -> Self {
         let mut class = Self::default();
         let read =
@@ -63,7 +63,7 @@ impl Class {
         if read.is_ok() { class } else { Self::default() }
     }
 
-    /// The error with this message. Without a kind, the message decides.
+    /// Builds the error for this message. If there is no kind, classifies it by its message.
     pub(super) fn error(self, message: &str) -> Error {
         match (self.kind, self.code) {
             (Some(kind), Some(code)) => Error::coded(code, message).with_kind(kind),

@@ -58,7 +58,7 @@ impl<'a> PushPullState<'a> {
     }
 }
 
-/// A name that is not UTF-8 costs its own entry, not the whole exchange.
+/// A name that is not UTF-8 drops only its own entry, not the whole exchange.
 fn read_status_ltimes<'a>(reader: &mut Reader<'a>) -> Result<Vec<(&'a str, u64)>, DecodeError> {
     let count = reader.map("StatusLTimes")?.unwrap_or(0);
     check_count("StatusLTimes", count, LIST_ENTRIES_MAX)?;
@@ -79,7 +79,7 @@ fn read_left_members<'a>(reader: &mut Reader<'a>) -> Result<Option<Vec<&'a str>>
 }
 
 fn read_event_slots<'a>(reader: &mut Reader<'a>) -> Result<Option<Vec<Option<UserEvents<'a>>>>, DecodeError> {
-    // Slots and events are bounded in total: each takes a byte on the wire, but some 40 here.
+    // Limit the total number of slots and events: each takes one byte on the wire, but about 40 in memory.
     let mut events_left = EVENTS_MAX;
     list(reader, "Events", EVENTS_MAX, |r| {
         if r.nil()? {
@@ -191,7 +191,8 @@ fn read_filter<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], DecodeError> {
     Ok(reader.bytes("Filters")?.unwrap_or_default())
 }
 
-/// Go takes an unsigned number over 2^63 for a duration and lets it wrap: a negative timeout, long over.
+/// Go accepts an unsigned number over 2^63 as a duration and lets it wrap, which yields a negative, already expired
+/// timeout.
 fn read_duration_ns(reader: &mut Reader<'_>) -> Result<i64, DecodeError> {
     let unread = *reader;
     match reader.i64("Timeout") {
@@ -243,7 +244,7 @@ impl<'a> MemberRecord<'a> {
                 2 => member.port = r.u16("Port")?,
                 3 => member.tags = read_tags(r)?,
                 4 => member.status = r.i64("Status")?,
-                // The names stand in the order of the six version bytes.
+                // The names are in the order of the six version bytes.
                 version => member.versions[version - 5] = r.u8("protocol version")?,
             }
             Ok(())
@@ -287,7 +288,7 @@ impl<'a> KeyResponse<'a> {
 }
 
 impl<'a> Relay<'a> {
-    /// Reads the header; everything behind it is the inner message.
+    /// Reads the header. Everything after it is the inner message.
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let (mut dest, mut dest_name) = (None, "");
         reader.fields("relay header", &["DestAddr", "DestName"], |index, r| {
@@ -301,7 +302,7 @@ impl<'a> Relay<'a> {
     }
 }
 
-/// An address that cannot be sent to is no error: the message is well-formed, and the receiver decides.
+/// An unusable address is not an error: the message is well-formed, so the receiver decides what to do.
 fn read_dest(reader: &mut Reader<'_>) -> Result<Option<SocketAddr>, DecodeError> {
     let (mut ip, mut port) = (None, 0);
     reader.fields("DestAddr", &["IP", "Port", "Zone"], |index, r| {
@@ -316,7 +317,7 @@ fn read_dest(reader: &mut Reader<'_>) -> Result<Option<SocketAddr>, DecodeError>
     let ip = if let Ok(v4) = <[u8; 4]>::try_from(&*ip) {
         IpAddr::from(v4)
     } else if let Ok(v6) = <[u8; 16]>::try_from(&*ip) {
-        // Go keeps IPv4 addresses in either length; only one of them can be sent to from an IPv4 socket.
+        // Go stores IPv4 addresses in either length, but an IPv4 socket can send only to the 4-byte form.
         IpAddr::from(v6).to_canonical()
     } else {
         return Ok(None);

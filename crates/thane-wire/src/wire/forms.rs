@@ -1,5 +1,5 @@
-//! Forms: the encoding of a field if its type does not determine it, or if a list has a limit. Below them are the
-//! standard types that need no form.
+//! Forms, which select a field's encoding if its type does not determine it or a list needs a limit. Also implements
+//! `Wire` for standard types that need no form.
 
 use std::marker::PhantomData;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use super::{Reader, Wire, Writer};
 use crate::DecodeError;
 use crate::serf::check_count;
 
-/// A way to write values of type `T`. The functions are those of [`Wire`].
+/// An encoding for values of type `T`. The functions mirror [`Wire`].
 #[allow(missing_docs, clippy::missing_errors_doc, reason = "the same as in `Wire`")]
 pub trait Form<T> {
     fn values(_value: &T) -> usize {
@@ -23,7 +23,7 @@ pub trait Form<T> {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError>;
 }
 
-/// The form that the type has by itself.
+/// The type's default encoding.
 #[derive(Debug)]
 pub struct Plain;
 
@@ -41,7 +41,7 @@ impl<T: Wire> Form<T> for Plain {
     }
 }
 
-/// A number of up to 8 bits. It has no form of its own, since lists of them are bytes.
+/// An 8-bit number. `u8` has no default encoding, because lists of it are encoded as bytes.
 #[derive(Debug)]
 pub struct Byte;
 
@@ -59,7 +59,7 @@ impl Form<u8> for Byte {
 #[derive(Debug)]
 pub struct Most<const MAX: usize, F = Plain>(PhantomData<F>);
 
-/// A list that only the size of the message bounds.
+/// A list that is limited only by the size of the message.
 pub type Unbounded<F = Plain> = Most<{ usize::MAX }, F>;
 
 impl<T, F: Form<T>, const MAX: usize> Form<Vec<T>> for Most<MAX, F> {
@@ -73,12 +73,12 @@ impl<T, F: Form<T>, const MAX: usize> Form<Vec<T>> for Most<MAX, F> {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Vec<T>, DecodeError> {
         let count = r.array(field)?.unwrap_or_default();
         check_count(field, count, MAX)?;
-        // Memory grows with the elements that are there, and not with the announced number.
+        // Memory use grows with the elements actually present, not with the declared count.
         (0..count).map(|_| F::read(r, field)).collect()
     }
 }
 
-/// A list whose head counts the `N` values of each element, so that versions without this field can pass over it.
+/// A list whose header counts all `N` values of each element, so that versions without this field can skip it.
 #[derive(Debug)]
 pub struct Flat<const N: usize>;
 
@@ -96,7 +96,7 @@ impl<T: Wire, const N: usize> Form<Vec<T>> for Flat<N> {
     }
 }
 
-/// An array of its own around `N` values.
+/// `N` values wrapped in an array.
 #[derive(Debug)]
 pub struct Nested<const N: usize>;
 
@@ -135,7 +135,8 @@ impl<T, F: Form<T>> Form<Option<T>> for Maybe<F> {
     }
 }
 
-/// The last field of a message or a part: left out if it has its default, as in earlier versions.
+/// The last field of a message or part. It is omitted if it has its default value, which matches the encoding of
+/// earlier versions.
 #[derive(Debug)]
 pub struct Last<F = Plain>(PhantomData<F>);
 
@@ -175,7 +176,7 @@ impl Wire for Arc<str> {
     }
 }
 
-/// Bytes of which there must be `N`.
+/// Exactly `N` bytes.
 impl<const N: usize> Wire for [u8; N] {
     fn write(&self, w: &mut Writer<'_>) {
         w.bytes(self);
@@ -189,7 +190,7 @@ impl<const N: usize> Wire for [u8; N] {
     }
 }
 
-/// `N` numbers, one after the other.
+/// `N` consecutive numbers.
 impl<const N: usize> Wire for [u64; N] {
     fn values(&self) -> usize {
         N
@@ -235,7 +236,7 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
     }
 }
 
-/// Its start and its end.
+/// The start, followed by the end.
 impl Wire for Range<u64> {
     fn values(&self) -> usize {
         2

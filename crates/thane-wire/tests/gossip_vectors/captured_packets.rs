@@ -1,4 +1,4 @@
-//! Packets that memberlist's library and Serf's agents sent.
+//! Packets captured from the memberlist library and from Serf agents.
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -54,7 +54,7 @@ fn sealing_gives_the_same_packet() {
         let checksum = if row["checksum"] == true { Checksum::Add } else { Checksum::Omit };
         let sealed = codec(&row).seal_packet(&messages, checksum, nonce(&row));
         if row["compressed"] == true {
-            // Compressors may differ; what they say may not.
+            // The compressed bytes may differ, but the messages must not.
             let id = &row["id"];
             let opened =
                 codec(&row).open_packet(sealed.into()).unwrap_or_else(|error| panic!("{id}: {error}"));

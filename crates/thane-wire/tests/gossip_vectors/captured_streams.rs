@@ -10,7 +10,7 @@ fn rows() -> Vec<Value> {
     load(include_str!("../vectors/gossip/streams.json"))
 }
 
-/// Who wrote the stream.
+/// The role of the side that wrote the stream.
 fn writer(row: &Value) -> Role {
     match row["by"].as_str() {
         Some("dialer") => Role::Dialer,
@@ -26,7 +26,7 @@ fn reader(row: &Value) -> Role {
     }
 }
 
-/// Decodes the stream from pieces of this length; nothing may come before the last piece.
+/// Decodes the stream in pieces of this length. No message may be returned before the last piece.
 fn decode(row: &Value, bytes: &[u8], piece: usize) -> StreamMessage {
     let (id, codec) = (&row["id"], codec(row));
     let mut decoder = StreamDecoder::new(reader(row));
@@ -64,7 +64,7 @@ fn each_decodes_to_the_recorded_fields() {
                 assert_eq!(header, recorded["header"], "{id}");
                 let nodes = nodes(&exchange);
                 assert_eq!(nodes.len(), exchange.header.nodes, "{id}");
-                // Of many records only the first ones were written down.
+                // For long lists, only the first records were captured.
                 for (node, recorded) in nodes.iter().zip(recorded["nodes"].as_array().unwrap()) {
                     assert_eq!(describe_node(node), *recorded, "{id}");
                 }

@@ -1,9 +1,9 @@
-//! Crafted bytes and the verdict that each must get.
+//! Crafted inputs, each with its expected verdict.
 //!
-//! The verdicts of packets: `accept` (every message decodes), `partial` (some do, some parts are dropped), `nothing` (no
-//! message and no fault), `drop`, `any` (only survive). Of streams: `accept`, `close` (a fault without a reply), `reply`
-//! (a fault that the peer is told of), `wait` (not all there). `member` decodes like `accept`; what happens then is
-//! for the membership layer to decide, and its tests have the same cases.
+//! Packet verdicts: `accept` (every message decodes), `partial` (some decode, and some parts are dropped), `nothing`
+//! (no message and no error), `drop`, `any` (must not crash). Stream verdicts: `accept`, `close` (an error without a
+//! reply), `reply` (an error that is reported to the peer), `wait` (incomplete). `member` decodes like `accept`; the
+//! membership layer decides what happens next, and its tests have the same cases.
 
 use serde_json::Value;
 use thane_wire::gossip::{Message, Ping};

@@ -1,4 +1,4 @@
-//! Recorded bytes: what memberlist and Serf agents wrote, and crafted ones with the verdict that they must get.
+//! Test vectors: bytes captured from memberlist and Serf agents, and crafted inputs with their expected verdicts.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
@@ -29,7 +29,7 @@ fn to_hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The settings of the node that wrote the bytes, or that is to read them.
+/// A codec with the settings of the node that wrote the bytes or should read them.
 fn codec(row: &Value) -> Codec {
     let config = &row["config"];
     let known =
@@ -51,12 +51,12 @@ fn codec(row: &Value) -> Codec {
     .unwrap()
 }
 
-/// The nonce of the recorded envelope, or any.
+/// The nonce of the recorded envelope, or an arbitrary one.
 fn nonce(row: &Value) -> [u8; 12] {
     row["envelope"]["nonce"].as_str().map_or([0; 12], |nonce| hex(nonce).try_into().unwrap())
 }
 
-/// Bytes as the recordings show them.
+/// Formats bytes as the recordings do.
 fn shown(bytes: Option<&[u8]>) -> Value {
     bytes.map_or(Value::Null, |bytes| json!({"hex": to_hex(bytes)}))
 }
@@ -64,7 +64,7 @@ fn shown(bytes: Option<&[u8]>) -> Value {
 /// A decoded message in the shape of the recordings.
 fn describe(message: &Message<'_>) -> Value {
     let filled = |fields: Value| -> Value {
-        // The fields of a ping's source are left out when they are empty.
+        // A ping's source fields are omitted when empty.
         let Value::Object(mut fields) = fields else { panic!("not an object") };
         fields.retain(|name, value| {
             let empty = *value == json!("") || *value == json!(0) || *value == json!({"hex": ""});
