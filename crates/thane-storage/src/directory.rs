@@ -18,25 +18,24 @@ pub(crate) enum Which {
 #[derive(Debug)]
 pub(crate) struct Opened {
     pub(crate) file: Box<dyn StorageBackend>,
-    /// Distinguishes it from a file that replaces it later.
+    /// Distinguishes the file from a later replacement.
     pub(crate) id: FileId,
-    /// It is on a read-only file system.
+    /// Whether the file is on a read-only file system.
     pub(crate) is_read_only: bool,
 }
 
 /// The device and the inode.
 pub(crate) type FileId = (u64, u64);
 
-/// The directory of a database. Tests have a simulated one.
+/// The directory of a database. Tests use a simulated directory.
 pub(crate) trait Directory: fmt::Debug + Send + Sync {
     /// Identifies the directory within this process.
     fn key(&self) -> PathBuf;
 
-    /// Opens or creates a file, and drops its pages from the page cache, so that reads show what the disk
-    /// has.
+    /// Opens or creates a file, and drops it from the page cache, so that reads show what is on disk.
     fn open(&self, which: Which) -> io::Result<Opened>;
 
-    /// Creates an empty file that is to replace this one.
+    /// Creates an empty file that will replace this one.
     fn create_beside(&self, which: Which) -> io::Result<Opened>;
 
     /// Renames the new file over the old one, and syncs the directory.
@@ -48,14 +47,14 @@ pub(crate) trait Directory: fmt::Debug + Send + Sync {
     /// Syncs the directory, so that new files survive a crash.
     fn sync_names(&self) -> io::Result<()>;
 
-    /// The file that has this name now.
+    /// The ID of the file that currently has this name.
     fn id(&self, which: Which) -> Option<FileId>;
 
     /// Free space, in bytes.
     fn free(&self) -> u64;
 }
 
-/// A directory of the file system.
+/// A directory in the real file system.
 #[derive(Debug)]
 pub(crate) struct Folder {
     database: PathBuf,
@@ -63,7 +62,7 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    /// `database` is the path of the database. The journal is beside it.
+    /// `database` is the path of the database. The journal is stored next to it.
     pub(crate) fn of(database: &Path) -> Self {
         // Follow symbolic links, so that a new file does not replace the link.
         let database = fs::canonicalize(database).unwrap_or_else(|_new| {
@@ -191,8 +190,7 @@ fn take_after(file: &File, old: &fs::Metadata) -> io::Result<()> {
 
     let new = file.metadata()?;
     if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
-        // Only root may change the owner. Only then does it matter, since the node may run as another user
-        // the next time.
+        // Only root may change the owner, but only root needs to: the node may run as a different user next time.
         _ = fchown(file, Some(old.uid()), Some(old.gid()));
     }
     file.set_permissions(old.permissions())
@@ -205,14 +203,14 @@ fn take_after(_file: &File, _old: &fs::Metadata) -> io::Result<()> {
 
 /// Drops the file from the page cache.
 ///
-/// After a failed fsync the page cache may hold data that the disk lacks, and mark it as clean. An earlier
-/// process may have left such pages. Whatever is built on them is lost at the next restart of the machine.
+/// After a failed fsync, the page cache may hold data that is not on disk but is marked clean. An earlier process may
+/// have left such pages. Anything built on them would be lost at the next reboot.
 fn forget_pages(file: &File) {
     // Write back dirty pages first. If that fails they are lost, as after a power loss.
     _ = file.sync_data();
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     {
-        // Fails on file systems in memory, which have nothing to drop.
+        // This fails on in-memory file systems, which have nothing to drop.
         _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
     }
 }

@@ -1,9 +1,9 @@
 //! Files that survive a failed fsync.
 //!
-//! After a failed fsync the kernel may mark dirty pages as clean: readers still see them, but neither another
-//! fsync nor another write of the same data is sure to bring them to the disk. So a file here keeps in memory
-//! what was written since its last successful fsync. After a failed one it is not written any more. Its
-//! complete contents go to a new file, which replaces it.
+//! After a failed fsync, the kernel may mark dirty pages as clean. Readers still see them, but neither another fsync
+//! nor rewriting the same data is guaranteed to persist them. These files therefore keep everything written since the
+//! last successful fsync in memory. After a failed fsync, a file is never written again: its complete contents are
+//! copied to a new file, which replaces it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -17,7 +17,7 @@ use crate::directory::{Directory, FileId, Opened, Which};
 
 /// The granularity of the blocks that are kept in memory.
 const BLOCK: usize = 4096;
-/// Bytes that are copied at a time.
+/// The number of bytes copied at a time.
 const COPY_BYTES: usize = 1 << 20;
 /// Free space that a copy must leave.
 const SPARE: u64 = 16 << 20;
@@ -31,7 +31,7 @@ pub(crate) struct DurableFile {
     memory: Arc<Mutex<Memory>>,
 }
 
-/// An open file with its locks. They are held while anybody uses it, so that no other process opens the file
+/// An open file with its locks. The locks are held for as long as the file is in use, so that no other process opens it
 /// before it is replaced.
 #[derive(Debug)]
 struct Open {
@@ -52,9 +52,9 @@ impl Drop for Open {
 struct Memory {
     /// Blocks that were written since the last successful fsync, by their index.
     blocks: BTreeMap<u64, Box<[u8]>>,
-    /// An fsync has failed.
+    /// Whether an fsync has failed.
     has_lost: bool,
-    /// The file is frozen: writes stay in memory, and it has this length.
+    /// Set if the file is frozen, so that writes stay in memory.
     detached: Option<Detached>,
     /// The last replacement of this file, if its name may not be durable yet.
     heir: Option<Arc<Open>>,
@@ -103,7 +103,7 @@ impl Memory {
         }
     }
 
-    /// Drops the blocks behind the end of the file.
+    /// Drops the blocks past the end of the file.
     fn cut(&mut self, length: u64) {
         self.blocks.split_off(&length.div_ceil(BLOCK as u64));
         let rest = (length % BLOCK as u64) as usize;
@@ -120,7 +120,7 @@ impl DurableFile {
         Self { open: Open::new(opened), memory: Arc::default() }
     }
 
-    /// A frozen copy of the present file. Later writes stay in memory.
+    /// Returns a frozen copy of the file. Later writes to it stay in memory.
     pub(crate) fn detached(&self) -> io::Result<Self> {
         let length = self.len().map_err(io_error)?;
         let mut memory = lock(&self.memory).clone();
@@ -128,16 +128,17 @@ impl DurableFile {
         Ok(Self { open: Arc::clone(&self.open), memory: Arc::new(Mutex::new(memory)) })
     }
 
-    /// Whether the name still belongs to this file.
+    /// Whether the name still refers to this file.
     fn is_at(&self, directory: &dyn Directory, which: Which) -> bool {
         let heir = lock(&self.memory).heir.as_ref().map(|it| it.id);
         directory.id(which).is_some_and(|id| id == self.open.id || Some(id) == heir)
     }
 
-    /// Whether the disk may lack some data.
+    /// Whether some data may not be on disk.
     fn is_unsure(&self) -> bool {
         let memory = lock(&self.memory);
-        // A write may have found no space. If all others are synced, the file is as after a crash.
+        // A write may have failed for lack of space. If all other writes are synced, the file is in the same state as
+        // after a crash.
         let is_settled = !memory.has_lost && memory.blocks.is_empty();
         drop(memory);
         !is_settled && self.sync_data().is_err()
@@ -151,8 +152,7 @@ impl DurableFile {
         Ok(())
     }
 
-    /// Replaces the file by a new one with its contents. Until that has succeeded, the old file stays
-    /// unchanged.
+    /// Replaces the file with a new copy of its contents. The old file stays unchanged until that has succeeded.
     fn renewed(&self, directory: &dyn Directory, which: Which) -> io::Result<Self> {
         let length = self.len().map_err(io_error)?;
         let needed = length + SPARE;
@@ -164,7 +164,7 @@ impl DurableFile {
         }
         let new = Self::new(directory.create_beside(which)?);
         let copied = self.copy_to(&new, length).and_then(|()| {
-            // Whoever opens the name from now on must find it in use.
+            // Keep the new file open and locked, so that any process that opens this name finds it in use.
             lock(&self.memory).heir = Some(Arc::clone(&new.open));
             directory.replace(which)
         });
@@ -256,14 +256,14 @@ impl StorageBackend for DurableFile {
         self.writable()?.write(offset, data)
     }
 
-    /// The locks are held by this process already.
+    /// Does nothing, so that this process keeps the locks.
     fn close(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
         let mut locks = lock(&self.open.locks);
-        // Read-only files cannot be locked, and nobody else can write them.
+        // Read-only files cannot be locked, but no other process can write to them either.
         if locks.contains(&(start, end)) || self.open.is_read_only {
             return Ok(true);
         }
@@ -289,7 +289,7 @@ impl DurableFile {
         Ok(&*self.open.file)
     }
 
-    /// The present contents of a block.
+    /// Reads the current contents, including unsynced blocks.
     fn read_with(&self, memory: &Memory, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if let Some(Detached { length, counts }) = memory.detached {
             if offset + out.len() as u64 > length {
@@ -305,7 +305,7 @@ impl DurableFile {
         Ok(())
     }
 
-    /// Writes a part of a block.
+    /// Returns a copy of a block with `part` written into it.
     fn patched(
         &self,
         memory: &Memory,
@@ -326,25 +326,25 @@ impl DurableFile {
     }
 }
 
-/// The files of a database. If they are dropped while the disk may lack some data, this process keeps them in
-/// memory, and the next open continues with them.
+/// The files of a database. If they are dropped while some data may not be on disk, this process keeps them in memory,
+/// and the next open reuses them.
 #[derive(Debug)]
 pub(crate) struct Files {
     directory: Arc<dyn Directory>,
-    /// The database is new.
+    /// Whether the database was just created.
     pub(crate) are_new: bool,
     pub(crate) database: DurableFile,
     pub(crate) journal: DurableFile,
 }
 
-/// Closed files of which the disk may lack some data.
+/// Closed files whose data may not all be on disk.
 static LEFT: Mutex<BTreeMap<PathBuf, [DurableFile; 2]>> = Mutex::new(BTreeMap::new());
 
 impl Files {
     /// Opens or creates both files.
     pub(crate) fn open(directory: Arc<dyn Directory>) -> io::Result<Self> {
         let left = lock(&LEFT).remove(&directory.key());
-        // The files may have been replaced from outside.
+        // Another process may have replaced the files.
         if let Some([database, journal]) = left
             && database.is_at(&*directory, Which::Database)
             && journal.is_at(&*directory, Which::Journal)
@@ -369,7 +369,7 @@ impl Files {
         self.directory.sync_names()
     }
 
-    /// Removes unfinished replacements of an earlier process. Requires the locks.
+    /// Removes unfinished replacements left by an earlier process. The caller must hold the locks.
     pub(crate) fn clean(&self) {
         self.directory.remove_beside(Which::Database);
         self.directory.remove_beside(Which::Journal);
@@ -405,7 +405,7 @@ mod tests {
         files.database.sync_data().unwrap();
         files.database.write(4090, &[2; 20]).unwrap();
         lock(&files.database.memory).has_lost = true;
-        // The system may give back what was there before.
+        // Simulate the system returning the old contents.
         files.database.open.file.write(4090, &[1; 20]).unwrap();
         let old = directory.id(Which::Database);
         drop(files);

@@ -1,10 +1,10 @@
 //! A database behind a write-ahead log (journal), so that a commit costs one short fsync.
 //!
-//! The database alone syncs several pages for each commit. So changes are appended to a preallocated journal
-//! instead. The journal has two halves: when one is full, a checkpoint applies it to the database in the
-//! background, while the other half takes new records.
+//! On its own, the database syncs several pages for each commit, so changes are appended to a preallocated journal
+//! instead. The journal has two halves: when one is full, a checkpoint applies it to the database in the background,
+//! while the other half receives new records.
 //!
-//! After a crash, and at each start, the records that the database lacks are replayed.
+//! At every start, including after a crash, the records that are missing from the database are replayed.
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,36 +24,37 @@ use thiserror::Error;
 use crate::directory::Folder;
 use crate::durable_file::{DurableFile, Files, io_error};
 
-/// The first bytes of the journal.
+/// The magic bytes at the start of the journal.
 const MARK: [u8; 8] = *b"thanejnl";
 const VERSION: u32 = 1;
-/// Records are aligned to blocks, so that appending one never rewrites another one that is durable. The first
-/// block is the header.
+/// Records are aligned to blocks, so that appending a record never rewrites a durable one. The first block is the
+/// header.
 const BLOCK: usize = 4096;
-/// The header of a record: the journal's id, the record's number, its length, its checksum, and a checksum of
-/// the header.
+/// The size of a record header: the journal's ID, the record's number, length and checksum, and a checksum of the
+/// header.
 const HEAD: usize = 28;
 
 /// The table in which the database tracks its journal.
 const JOURNAL: TableDefinition<'_, &str, u64> = TableDefinition::new("journal");
-/// The id that the journal's header has too.
+/// The key of the journal's ID, which is also in the journal's header.
 const ID: &str = "id";
-/// The last record that a checkpoint has applied.
+/// The key of the last record that a checkpoint has applied.
 const LAST: &str = "last";
 
-/// Bytes that a checkpoint applies in one transaction. Larger ones would delay others that use the disk.
+/// Approximate maximum number of bytes that a checkpoint applies in one transaction. Larger transactions would delay
+/// other users of the disk.
 const CHECKPOINT_BYTES: usize = 256 << 10;
 /// The pause after each transaction, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 3;
-/// Bytes of a new journal that are written between two fsyncs.
+/// Maximum number of bytes written between two fsyncs while preallocating a journal.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
-/// A database whose creation was interrupted is not larger.
+/// Maximum size of a database whose creation was interrupted.
 const UNFINISHED_MAX: u64 = 64 << 20;
 
 /// Applies records to the database, in order.
 pub type Checkpoint = Arc<dyn Fn(&WriteTransaction, &[&[u8]]) -> Result<(), redb::Error> + Send + Sync>;
 
-/// The old name.
+/// The former name of `Checkpoint`.
 #[deprecated(note = "renamed to Checkpoint")]
 pub type TakeOver = Checkpoint;
 
@@ -61,16 +62,16 @@ pub type TakeOver = Checkpoint;
 ///
 /// # When the disk fails
 ///
-/// After an error all calls fail. Drop the journal then, and [open](Journal::open) it again in the same
-/// process, as often as it takes. Data that a failed fsync may have lost is still in this process's memory.
-/// Opening writes it to new files, which replace the old ones, and then the database has everything that was
-/// committed. As long as there is no room for that, opening fails, and the old files stay unchanged.
+/// After an error, all calls fail. Drop the journal and [open](Journal::open) it again in the same process, retrying as
+/// often as necessary. Any data that a failed fsync may have lost is still in this process's memory. Opening writes it
+/// to new files that replace the old ones, after which the database has everything that was committed. While there is
+/// not enough space for that, opening fails and leaves the old files unchanged.
 ///
-/// The change whose commit failed may be there afterwards, or not. Callers that hold their state in memory,
-/// as a Raft voter holds its log, commit it again.
+/// The change whose commit failed may or may not be present afterward. Callers that keep their state in memory, as a
+/// Raft voter does with its log, commit it again.
 ///
-/// If the process ends first, the disk still has everything that was committed. The page cache may differ,
-/// and is dropped when the files are opened.
+/// If the process exits first, the disk still has everything that was committed. The page cache may differ, so it is
+/// dropped when the files are opened.
 #[derive(Debug)]
 pub struct Journal {
     shared: Arc<Shared>,
@@ -83,23 +84,23 @@ pub struct Journal {
     checkpointing: Option<JoinHandle<Result<(), redb::Error>>>,
     /// Whether commits wait for checkpoints.
     pub(crate) waits: bool,
-    /// The disk accepts no writes. The journal is kept as it is, and commits fail with this error.
+    /// Set if the disk accepts no writes. The journal is left unchanged, and commits fail with this error.
     read_only: Option<io::Error>,
-    /// A commit or a checkpoint has failed, so no half may be overwritten.
+    /// Whether a commit or checkpoint has failed, in which case neither half may be overwritten.
     has_failed: bool,
     /// Dropped last, since the database writes when it is closed.
     _files: Files,
 }
 
-/// What the thread of a checkpoint needs.
+/// The state shared with the checkpoint thread.
 struct Shared {
     database: Database,
     file: DurableFile,
     checkpoint: Checkpoint,
     id: u64,
-    /// Bytes of a half.
+    /// The size of each half, in bytes.
     size: usize,
-    /// A commit waits for the checkpoint: skip the pauses.
+    /// Set while a commit is waiting for the checkpoint, which then skips its pauses.
     is_urgent: AtomicBool,
 }
 
@@ -116,7 +117,7 @@ pub enum JournalError {
     /// Another process has locked it.
     #[error("it is in use by another process")]
     InUse,
-    /// The operating system refuses access.
+    /// An operating system error.
     #[error(transparent)]
     Io(#[from] io::Error),
     /// It is damaged, or was not written by Thane.
@@ -153,7 +154,7 @@ fn failed(error: BackendError) -> redb::Error {
     redb::Error::Io(io_error(error))
 }
 
-/// A copy of an error, for another caller.
+/// Clones an I/O error for another caller.
 fn again(error: &io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(code) => io::Error::from_raw_os_error(code),
@@ -161,7 +162,7 @@ fn again(error: &io::Error) -> io::Error {
     }
 }
 
-/// Catches panics of the database, which does not check all of its pages.
+/// Catches panics in the database, which does not validate all of its pages.
 pub(crate) fn contain<R, E: From<redb::Error>>(work: impl FnOnce() -> Result<R, E>) -> Result<R, E> {
     let corrupted = |_panic| Err(redb::Error::Corrupted("its pages contradict each other".to_owned()).into());
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(corrupted)
@@ -208,14 +209,14 @@ impl Shared {
 }
 
 impl Journal {
-    /// Opens the database at this path, or creates it. The journal is beside it, with the extension
-    /// `journal`, and each of its halves has `half` bytes. Only the owner can read both. The database caches
+    /// Opens or creates the database at this path. The journal is stored next to it with the extension `journal`, and
+    /// each of its halves has `half` bytes. Both files are readable only by their owner. The database caches up to
     /// `cache` bytes.
     ///
-    /// If the disk accepts no writes, everything can be read, and commits fail.
+    /// If the disk accepts no writes, reads still work but commits fail.
     ///
     /// # Errors
-    /// When one of the files cannot be used. They stay unchanged then.
+    /// If either file cannot be used. Both are then left unchanged.
     pub fn open(
         path: &Path,
         cache: usize,
@@ -225,7 +226,7 @@ impl Journal {
         Self::with(Files::open(Arc::new(Folder::of(path)))?, cache, half, checkpoint)
     }
 
-    /// As [`Journal::open`], in any directory.
+    /// Like [`Journal::open`], but works with any directory implementation.
     pub(crate) fn with(
         files: Files,
         cache: usize,
@@ -251,7 +252,7 @@ impl Journal {
             opened = open();
         }
         let (shared, last, read_only) = match opened {
-            // Read-only: the journal is replayed in memory.
+            // The disk accepts no writes, so replay the journal in memory.
             Err(JournalError::Io(error)) if !is_empty => {
                 let in_memory = files.database.detached().and_then(|it| Ok((it, files.journal.detached()?)));
                 let read = in_memory
@@ -280,7 +281,7 @@ impl Journal {
         })
     }
 
-    /// The id that the journal shares with its database, unless it is not durable yet.
+    /// The ID that the journal shares with its database, or `None` if it is not durable yet.
     pub(crate) fn id(&self) -> Option<u64> {
         self.read_only.is_none().then_some(self.shared.id)
     }
@@ -288,7 +289,7 @@ impl Journal {
     /// Makes a record durable. `write` appends it to the buffer.
     ///
     /// # Errors
-    /// When the disk fails. All later calls fail too: open the journal again.
+    /// If the disk fails. All later calls then fail too, so reopen the journal.
     pub fn commit(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), redb::Error> {
         if let Some(error) = &self.read_only {
             return Err(redb::Error::Io(again(error)));
@@ -368,10 +369,10 @@ impl Journal {
         Ok(())
     }
 
-    /// The database with everything that was committed.
+    /// Returns the database, with all committed records applied.
     ///
     /// # Errors
-    /// As [`Journal::commit`].
+    /// See [`Journal::commit`].
     pub fn database(&mut self) -> Result<&Database, redb::Error> {
         self.unless_failed(Self::checkpoint)?;
         Ok(&self.shared.database)
@@ -381,12 +382,12 @@ impl Journal {
 impl Drop for Journal {
     /// Waits until no thread uses the files.
     fn drop(&mut self) {
-        // Records without a checkpoint stay in the journal.
+        // Records that were not checkpointed stay in the journal.
         _ = self.wait();
     }
 }
 
-/// The journal's id, and the last record that the database has.
+/// Reads the journal's ID and the last applied record from the database.
 fn known(database: &Database) -> Result<Option<(u64, u64)>, redb::Error> {
     let transaction = database.begin_read()?;
     let table = match transaction.open_table(JOURNAL) {
@@ -398,8 +399,8 @@ fn known(database: &Database) -> Result<Option<(u64, u64)>, redb::Error> {
     Ok(number(ID)?.zip(number(LAST)?))
 }
 
-/// Whether the creation of the database was interrupted by a power loss or a full disk. Then everything but
-/// its first page is empty, and it has no journal.
+/// Whether a power loss or a full disk interrupted the creation of the database. In that case, everything except its
+/// first page is empty, and it has no journal.
 fn is_unfinished(files: &Files) -> Result<bool, JournalError> {
     let length = files.database.len().map_err(failed)?;
     if length > UNFINISHED_MAX || files.journal.len().map_err(failed)? > 0 {
@@ -413,7 +414,7 @@ fn is_unfinished(files: &Files) -> Result<bool, JournalError> {
 }
 
 impl Shared {
-    /// Opens a database and replays its journal. Returns the number of the last record, too.
+    /// Opens a database and replays its journal. Also returns the number of the last record.
     fn start(
         database: DurableFile,
         file: DurableFile,
@@ -433,7 +434,7 @@ impl Shared {
             shared.id = id;
             last = shared.checkpoint_all(taken)?;
         } else if !is_new && shared.has_records()? {
-            // A damaged database may fall back to its first, empty state.
+            // A damaged database may fall back to its initial, empty state.
             return Err(JournalError::Damaged(
                 "it knows nothing of its journal, which has records".to_owned(),
             ));
@@ -443,7 +444,7 @@ impl Shared {
         Ok((shared, last))
     }
 
-    /// Whether the journal has any record with its id.
+    /// Whether the journal contains any record with its own ID.
     fn has_records(&self) -> Result<bool, redb::Error> {
         let length = self.file.len().map_err(failed)? as usize;
         let mut content = vec![0; length];
@@ -482,7 +483,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Replays the records behind `last`. Returns the number of the last one.
+    /// Replays the records after `last`. Returns the number of the last record.
     fn checkpoint_all(&mut self, last: u64) -> Result<u64, JournalError> {
         let damaged = |problem: &str| Err(JournalError::Damaged(problem.to_owned()));
         let length = self.file.len().map_err(failed)?;
@@ -511,7 +512,7 @@ impl Shared {
     }
 }
 
-/// The records of both halves behind this one.
+/// The records in both halves that come after `last`.
 fn new_records(halves: &[u8], id: u64, last: u64) -> Result<Vec<&[u8]>, JournalError> {
     let (first, second) = halves.split_at(halves.len() / 2);
     let mut found = [records(first, id).0, records(second, id).0].concat();
@@ -522,7 +523,7 @@ fn new_records(halves: &[u8], id: u64, last: u64) -> Result<Vec<&[u8]>, JournalE
             "it is older than its journal; put both back from one day".to_owned(),
         ));
     }
-    // After a power loss the last record may be incomplete. No record follows it.
+    // After a power loss, the last record may be incomplete, but no record can follow it.
     let next = last + found.len() as u64 + 1;
     let is_later = |block: &[u8]| Head::read(block, id).is_some_and(|head| head.number > next);
     if halves.chunks(BLOCK).any(is_later) || found.last().is_some_and(|(number, _)| *number >= next) {
@@ -531,7 +532,7 @@ fn new_records(halves: &[u8], id: u64, last: u64) -> Result<Vec<&[u8]>, JournalE
     Ok(found.into_iter().map(|(_, record)| record).collect())
 }
 
-/// The valid records from the start of a half, and where they end. Older or incomplete ones may follow.
+/// The valid records at the start of a half, and the offset at which they end. Older or incomplete records may follow.
 fn records(half: &[u8], id: u64) -> (Vec<(u64, &[u8])>, usize) {
     let (mut at, mut records) = (0, Vec::new());
     while let Some(head) = half.get(at..).and_then(|rest: &[u8]| Head::read(rest, id))
@@ -678,7 +679,7 @@ mod tests {
                 journal
             };
             let mut journal = open();
-            // Some records fill a half, some are larger.
+            // Some records fill a half, and some are larger.
             let sizes: Vec<usize> = (0..60).map(|row: usize| row * 7919 % (2 * HALF)).collect();
             let mut expected = Vec::new();
             for (row, bytes) in (0..).zip(sizes) {

@@ -1,6 +1,6 @@
-//! Durable storage for a node: its topics with their messages, its key-value store, and its key.
+//! Durable storage for a node: its topics and their messages, its key-value store, and its signing key.
 //!
-//! A crate of its own, so that programs which only embed membership do not build a database.
+//! This is a separate crate, so that applications that only embed membership do not have to build a database.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -46,39 +46,39 @@ use crate::durable_file::Files;
 use crate::journal::{Checkpoint, Journal, JournalError, contain};
 
 const FILE: &str = "thane.redb";
-/// The page cache of the database. The node itself holds all rows in memory.
+/// The size of the database's page cache. The node itself holds all rows in memory.
 const CACHE_BYTES: usize = 4 << 20;
-/// The size of each half of the write-ahead log. In tests, some ten changes fill it.
+/// The size of each half of the write-ahead log. In tests, about ten changes fill it.
 const JOURNAL_BYTES: usize = if cfg!(test) { 40 << 10 } else { 2 << 20 };
 
-/// The data folder of one node. It is locked while the node runs.
+/// The data directory of one node. It is locked while the node runs.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     directory: Arc<dyn Directory>,
-    /// Closed after an error, and opened again for the next write.
+    /// Closed after an error, and reopened for the next write.
     database: Option<Journal>,
-    /// The id of the journal, once it is durable.
+    /// The ID of the journal, once it is durable.
     id: Option<u64>,
 }
 
-/// Why a data folder cannot be used.
+/// Why a data directory cannot be used.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The operating system refuses access, perhaps only for now. The data is not damaged.
+    /// An operating system error, which may be temporary. The data is not damaged.
     #[error("the data folder {} cannot be used: {error}; it must be there, have room, and let this user write to it", .path.display())]
     Folder {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// The error of the system.
+        /// The operating system error.
         #[source]
         error: io::Error,
     },
-    /// Another node has locked the folder.
+    /// Another node has locked the directory.
     #[error("the data folder {} is in use by another member; give each a folder of its own", .path.display())]
     InUse {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
     /// The file is damaged, or was not written by Thane.
@@ -86,16 +86,16 @@ pub enum OpenError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the damage.
         problem: String,
     },
 }
 
 impl DataDir {
-    /// Opens a data folder, or creates it. It holds the member's private key, so only its owner can read it.
+    /// Opens or creates a data directory. It holds the member's private key, so only its owner can read it.
     ///
     /// # Errors
-    /// When it cannot be used; the error says what to do.
+    /// If the directory cannot be used. The error explains how to fix it.
     pub fn open(folder: impl AsRef<Path>) -> Result<Self, OpenError> {
         let folder = folder.as_ref();
         let path = folder.join(FILE);
@@ -119,13 +119,12 @@ impl DataDir {
 
     fn open_journal(&mut self) -> Result<Journal, OpenError> {
         let mut journal = open_database(&self.directory).map_err(|error| self.refused(error))?;
-        // Without a thread for checkpoints, a test's seed always gives the same result.
+        // Run checkpoints synchronously in tests, so that a seed always gives the same result.
         journal.waits = cfg!(test);
         if let Some(id) = journal.id()
             && *self.id.get_or_insert(id) != id
         {
-            // The node writes only changes. With other files, older rows would be missing after its next
-            // start.
+            // The node writes only changes, so with different files, older rows would be missing after its next start.
             let problem = "other files have taken the place of those that this member had; start it again";
             return Err(self.refused(JournalError::Io(io::Error::other(problem))));
         }
@@ -141,7 +140,7 @@ impl DataDir {
         }
     }
 
-    /// Rows from this key on, up to about `bytes` bytes.
+    /// Reads up to about `bytes` bytes of rows, starting at the key `from`.
     fn read(journal: &mut Journal, layer: u8, from: &[u8], bytes: usize) -> Result<Vec<Row>, redb::Error> {
         let transaction = journal.database()?.begin_read()?;
         let table = match transaction.open_table(TableDefinition::<&[u8], &[u8]>::new(&table_name(layer))) {
@@ -169,7 +168,7 @@ fn open_database(directory: &Arc<dyn Directory>) -> Result<Journal, JournalError
     Journal::with(Files::open(Arc::clone(directory))?, CACHE_BYTES, JOURNAL_BYTES, &checkpoint)
 }
 
-/// The format of changes in the write-ahead log.
+/// Encodes changes for the write-ahead log.
 fn write_changes(w: &mut Writer<'_>, changes: &[Changes]) {
     w.array(changes.len());
     for Changes { layer, changes, .. } in changes {

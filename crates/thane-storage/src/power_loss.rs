@@ -37,7 +37,7 @@ struct Content {
 }
 
 impl Content {
-    /// Writes sectors back. The others keep their old contents.
+    /// Writes the selected sectors to disk. The rest keep their old contents.
     fn bring(&mut self, is_brought: impl FnMut(&usize) -> bool) {
         self.synced.resize(self.now.len(), 0);
         for start in self.written.iter().copied().filter(is_brought).map(|sector| sector * SECTOR) {
@@ -88,10 +88,10 @@ struct Contents {
     files: Vec<Content>,
     names: Names,
     synced_names: Names,
-    /// Writes until the power fails.
+    /// The number of writes until the power fails.
     left: usize,
     is_full: bool,
-    /// The number of fsyncs that fail.
+    /// The probability that an fsync fails.
     failing: f64,
     rng: SimRng,
 }
@@ -277,7 +277,7 @@ impl StorageBackend for File {
     }
 }
 
-/// The expected rows after so many writes: each writes its number to a few keys, and removes older ones.
+/// The changes of the write with this number: it stores its number under a few keys, and removes older keys.
 fn change(number: u64) -> Changes {
     let key = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
     let value = vec![number as u8; 10 + (number as usize * 37) % 3000].into();
@@ -302,7 +302,7 @@ fn rows_after(number: u64) -> Vec<Row> {
     rows.into_iter().collect()
 }
 
-/// The last write that is there. Writes are atomic.
+/// Returns the number of the last write that is present, and checks that writes were atomic.
 fn newest(storage: &mut DataDir, seed: u64) -> u64 {
     let found = storage.rows(LAYER).unwrap();
     let newest = found.first().map(|(_, value)| u64::from_be_bytes(value[..].try_into().unwrap()));
@@ -310,7 +310,7 @@ fn newest(storage: &mut DataDir, seed: u64) -> u64 {
     newest.unwrap_or_default()
 }
 
-/// Every acknowledged write is there. One more may be.
+/// Checks that every acknowledged write is present. One more may be present too.
 fn check(storage: &mut DataDir, last: u64, seed: u64) -> u64 {
     let newest = newest(storage, seed);
     assert!((last..=last + 1).contains(&newest), "seed {seed}: {newest} of {last}");
@@ -350,7 +350,7 @@ fn what_was_answered_for_outlives_failed_syncs_full_disks_restarts_and_losses_of
         let mut storage = Some(disk.open());
         let mut last = 0;
         for _phase in 0..12 {
-            // The disk works, fails at times, or always.
+            // The disk works, fails intermittently, or always fails.
             let failing = [0.0, 0.0, 0.05, 0.5, 1.0][rng.between(0, 4)];
             let is_full = rng.chance(0.2);
             (disk.contents().failing, disk.contents().is_full) = (failing, is_full);
@@ -369,7 +369,7 @@ fn what_was_answered_for_outlives_failed_syncs_full_disks_restarts_and_losses_of
                 }
             }
             match rng.between(0, 5) {
-                // The process and the machine go on.
+                // The process and the machine keep running.
                 0 | 1 => {}
                 2 => {
                     storage = None;
@@ -426,7 +426,7 @@ fn damage(file: &mut Content, rng: &mut SimRng) {
     file.synced.clone_from(&file.now);
 }
 
-/// Records that damage at the end of the journal may hide. Each takes at least a block.
+/// Maximum number of records that damage at the end of the journal can hide. Each takes at least a block.
 const LOST_MAX: u64 = 9;
 
 #[test]

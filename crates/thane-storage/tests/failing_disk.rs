@@ -1,4 +1,4 @@
-//! A node whose disk accepts no writes keeps running, and reports it at once.
+//! A node whose disk accepts no writes keeps running, and reports the failure immediately.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 

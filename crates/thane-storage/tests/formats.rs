@@ -1,4 +1,4 @@
-//! Data folders of earlier versions can be opened.
+//! Data directories from earlier versions can be opened.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
@@ -13,26 +13,27 @@ use thane::storage::{Change, Changes, Storage as _};
 use thane::topics::{Cursor, Delivery, MemberKey, Messages, PublicKey, StartAt};
 use thane_storage::DataDir;
 
-/// Written by `thane agent -node=first -data-dir=...` when it first could. A topic was created with `-order=causal -token=ed25519
-/// -keep-age=876000h`, another one was deleted, and "v1", "v2" and "v3" were published.
+/// Written by the first version that supported `thane agent -node=first -data-dir=...`. One topic was created with
+/// `-order=causal -token=ed25519 -keep-age=876000h`, another was deleted, and "v1", "v2" and "v3" were published.
 const FIRST: &[u8] = include_bytes!("data/first-version.redb");
-/// The place behind "v1".
+/// The cursor after "v1".
 const PLACE: &str = "v1.905644751.2.1797997668822";
 const KEY: PublicKey = [
     62, 122, 201, 17, 166, 187, 4, 34, 203, 101, 136, 9, 46, 46, 142, 137, 149, 89, 16, 159, 62, 1, 2, 227,
     121, 148, 240, 103, 184, 236, 250, 132,
 ];
 
-/// Written by `thane agent -data-dir=...` when it first had a store. `thane kv` wrote what the test expects, and `config/old`, which it deleted.
+/// Written by `thane agent -data-dir=...` in the first version with a store. `thane kv` wrote the expected keys, and
+/// also wrote and deleted `config/old`.
 const FIRST_STORE: &[u8] = include_bytes!("data/first-store.redb");
 
-/// Left behind by `thane agent -data-dir=...` when it first had a journal and was killed: the database, and what the journal's file begins with. The rest
-/// of that has zeros. `thane kv` and `thane publish` wrote what the test expects.
+/// Left by a killed `thane agent -data-dir=...` in the first version with a journal: the database, and the start of the
+/// journal file, whose remainder is zeros. `thane kv` and `thane publish` wrote the expected data.
 const FIRST_JOURNAL: [&[u8]; 2] =
     [include_bytes!("data/first-journal.redb"), include_bytes!("data/first-journal.journal")];
 const JOURNAL_BYTES: usize = 4096 + (4 << 20);
 
-/// The same of `thane agent -cell=eu -fleet=prod` when it first had cells, with one shared key.
+/// The same files from `thane agent -cell=eu -fleet=prod` in the first version with cells, with one shared key.
 const FIRST_CELLS: [&[u8]; 2] =
     [include_bytes!("data/first-cells.redb"), include_bytes!("data/first-cells.journal")];
 
@@ -65,7 +66,7 @@ const FIRST_SERVICES: &[(&[u8], &[u8])] = &[
     ),
 ];
 
-/// The text of the next message, and the number of its sender's life.
+/// The text of the next message, and the number that identifies its sender's run.
 async fn next(messages: &mut Messages) -> (String, u32) {
     match messages.next().await.unwrap() {
         Delivery::Message { sender, payload, .. } => {
@@ -142,7 +143,7 @@ async fn the_first_store_opens_with_all_that_is_in_it() {
     fs::remove_dir_all(&folder).unwrap();
 }
 
-/// The services that the first rows of services have.
+/// The services stored in `FIRST_SERVICES`.
 fn first_services() -> Vec<Write> {
     let check = Check {
         id: "service:web-1".to_owned(),
@@ -226,7 +227,7 @@ async fn a_damaged_message_is_left_out_and_hinders_nothing() {
         for text in expected {
             assert_eq!(next(&mut messages).await.0, *text);
         }
-        // Another message is now where the second one was.
+        // A different message is now at the second message's position.
         let place = messages.cursor().await.unwrap();
         assert_ne!(place.log, PLACE.parse::<Cursor>().unwrap().log);
         node.shutdown().await;
