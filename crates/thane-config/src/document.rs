@@ -1,4 +1,4 @@
-//! Documents that people write, as trees of values with their positions: JSON, TOML and HCL.
+//! Parses JSON, TOML and HCL documents into trees of values with source positions.
 //!
 //! ```
 //! use thane_config::document::{self, Format, Value};
@@ -23,24 +23,24 @@ use thiserror::Error;
 pub use self::tree::{Entry, Tree, Value, position};
 pub use crate::suggest::nearest;
 
-/// Deepest nesting. Nothing that is read has more than eight levels.
+/// Maximum nesting depth. No supported document needs more than eight levels.
 const DEPTH_MAX: usize = 32;
 
-/// How a document is written.
+/// The syntax of a document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     /// JSON.
     Json,
     /// TOML 1.0.
     Toml,
-    /// HCL 1, or JSON in a file for it.
+    /// HCL 1. An HCL file may also contain JSON.
     Hcl,
 }
 
 impl Format {
-    /// The format that a file's name says, in small letters or capitals.
+    /// Determines the format from a file's extension, ignoring case.
     pub fn of(file: &Path) -> Option<Self> {
-        // Not `Path::extension`, for which a file `.json` has none.
+        // `Path::extension` would return `None` for a file named `.json`.
         let name = file.file_name()?.as_encoded_bytes();
         let has_ending = |ending: &str| {
             name.len()
@@ -52,15 +52,15 @@ impl Format {
     }
 }
 
-/// Why a text is no document of its format.
+/// A syntax error in a document.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{message}")]
 pub struct SyntaxError {
-    /// The error; for JSON in Go's words.
+    /// The error message. For JSON, it matches Go's.
     pub message: String,
-    /// What to do about it, if that is known.
+    /// How to fix the error, if known.
     pub remedy: Option<&'static str>,
-    /// The byte at which it is; `None`: the whole text is concerned.
+    /// The byte offset of the error, or `None` if it applies to the whole document.
     pub at: Option<usize>,
 }
 
@@ -69,7 +69,7 @@ impl SyntaxError {
         Self { message: message.into(), remedy: None, at: Some(at) }
     }
 
-    /// The error with its place in a file of this name, and the line if it has no secret.
+    /// Formats the error with its position in the file named `shown`. Quotes the line unless it may contain a secret.
     pub fn in_file(&self, shown: &str, text: &str) -> String {
         let remedy = self.remedy.map(|remedy| format!(": {remedy}")).unwrap_or_default();
         match self.at {
@@ -84,21 +84,21 @@ impl SyntaxError {
     }
 }
 
-/// Reads a whole document.
+/// Parses a document.
 ///
 /// # Errors
-/// The first error.
+/// Returns the first syntax error.
 pub fn parse(text: &str, format: Format) -> Result<Tree, SyntaxError> {
     match format {
         Format::Json => json_document(text),
         Format::Toml => toml::document(text),
-        // As HCL's own library tells them apart.
+        // HCL's own library distinguishes the two in the same way.
         Format::Hcl if text.trim_start().starts_with('{') => json_document(text),
         Format::Hcl => hcl::document(text),
     }
 }
 
-/// Differs from Serf, which reads the first value and passes over what follows, an `encrypt_key` perhaps.
+/// Differs from Serf, which parses the first value and ignores the rest, even if that includes an `encrypt_key`.
 fn json_document(text: &str) -> Result<Tree, SyntaxError> {
     let whole = |message: &str| SyntaxError { message: message.to_owned(), remedy: None, at: None };
     json::only_value(text.as_bytes()).map_err(|fault| match fault {
@@ -112,7 +112,7 @@ fn json_document(text: &str) -> Result<Tree, SyntaxError> {
     })
 }
 
-/// `FILE:LINE:COLUMN`, which editors jump to.
+/// Formats a position as `FILE:LINE:COLUMN`, which editors can jump to.
 pub fn place(shown: &str, text: &str, at: usize) -> String {
     let (line, column) = position(text.as_bytes(), at);
     format!("{shown}:{line}:{column}")

@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-/// Why a text is no duration.
+/// Why a string is not a valid duration.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum DurationError {
-    /// It has no number, or one that is too large.
+    /// The number is missing or too large.
     #[error("this is no duration")]
     Invalid,
-    /// A number without its unit.
+    /// A number has no unit.
     #[error("the unit is missing")]
     NoUnit,
-    /// A unit that does not exist.
+    /// The unit is unknown.
     #[error("there is no unit {0:?}")]
     UnknownUnit(String),
 }
 
-/// Reads a duration that is not negative.
+/// Parses a nonnegative duration.
 ///
 /// ```
 /// use std::time::Duration;
@@ -29,17 +29,17 @@ pub enum DurationError {
 /// ```
 ///
 /// # Errors
-/// If it is none, or negative.
+/// If the string is not a valid duration, or is negative.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let nanos = nanoseconds(text)?;
     u64::try_from(nanos).map(Duration::from_nanos).map_err(|_negative| DurationError::Invalid)
 }
 
-/// Reads an optional sign, then decimal numbers each followed by `ns`, `us` (also `µs`), `ms`, `s`, `m` or `h`. A plain `0` needs no
-/// unit.
+/// Parses an optional sign, followed by decimal numbers that each have a unit: `ns`, `us` (or `µs`), `ms`, `s`, `m` or
+/// `h`. A plain `0` needs no unit.
 ///
 /// # Errors
-/// If it is something else, or more than 292 years.
+/// If the string is not a valid duration, or exceeds 292 years.
 pub fn nanoseconds(text: &str) -> Result<i64, DurationError> {
     let (is_negative, rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -143,7 +143,7 @@ struct Number {
 }
 
 impl Number {
-    /// Reads a number off the front of `text`; `None` if there is no digit, or the whole part is too large.
+    /// Parses a number at the start of `text`. Returns `None` if there are no digits, or the integer part is too large.
     fn read(text: &str) -> Option<(Self, &str)> {
         let digits_end = |text: &str| text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (whole_digits, mut rest) = text.split_at(digits_end(text));

@@ -1,4 +1,4 @@
-//! Documents in a folder, and their contents.
+//! Lists and reads the documents in a directory.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 
 use super::Format;
 
-/// Largest file. Those of people have a few kilobytes.
+/// Maximum size of a file. Typical files are a few kilobytes.
 pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Most files in a folder.
+/// Maximum number of documents in a directory.
 const FILES_MAX: usize = 1024;
 
-/// The documents of a folder, hidden ones as well, in the order of the bytes of their names.
+/// Lists the documents in a directory, including hidden ones, sorted bytewise by name.
 ///
 /// # Errors
-/// If it cannot be listed, or has too many.
+/// If the directory cannot be listed, or has too many documents.
 pub fn documents(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -31,8 +31,9 @@ pub fn documents(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Whether a file of a folder is meant to be read, by its name. What Emacs (`.#NAME`) and macOS (`._NAME`) leave beside a file ends
-/// as that does, and is none; copies of other editors and of package managers end in another way (`~`, `.swp`, `.bak`, `.dpkg-old`).
+/// Whether a file should be read, judging by its name. The auxiliary files of Emacs (`.#NAME`) and macOS (`._NAME`)
+/// keep the original's extension, so they are excluded explicitly. Backups from other editors and package managers have
+/// different suffixes (`~`, `.swp`, `.bak`, `.dpkg-old`).
 fn is_document(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().as_encoded_bytes();
     let is_leftover = name.starts_with(b".#") || name.starts_with(b"._");
@@ -42,10 +43,10 @@ fn is_document(file: &Path) -> bool {
 /// Reads a file of at most this many bytes.
 ///
 /// # Errors
-/// If it cannot be read, or is larger.
+/// If the file cannot be read or is too large.
 pub fn contents(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    // One byte more shows that a file is too large.
+    // Read one extra byte to detect an oversized file.
     File::open(path)?.take(bytes_max + 1).read_to_end(&mut text)?;
     if text.len() as u64 > bytes_max {
         return Err(io::Error::other(format!("the file has more than {bytes_max} bytes")));

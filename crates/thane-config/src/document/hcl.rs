@@ -1,15 +1,15 @@
-//! HCL 1, in which people write definitions for Consul and Nomad: entries, blocks, lists, comments.
+//! A parser for HCL 1, the syntax of Consul and Nomad definitions: entries, blocks, lists and comments.
 //!
-//! A block is an entry whose value is a map, and may come several times. Each label of a block is a map of its own, as in HCL's
-//! library.
+//! A block is an entry whose value is a map, and may be repeated. As in HCL's library, each label of a block adds a
+//! nested map.
 
 use super::tree::{Entry, Tree, Value};
 use super::{DEPTH_MAX, SyntaxError};
 
-/// Reads a whole file.
+/// Parses a document.
 ///
 /// # Errors
-/// The first error.
+/// Returns the first syntax error.
 pub(super) fn document(text: &str) -> Result<Tree, SyntaxError> {
     let mut reader = Reader { text, at: 0 };
     Ok(Tree { at: 0, value: Value::Map(reader.entries(None, 0)?) })
@@ -35,7 +35,7 @@ impl<'a> Reader<'a> {
         Some(next)
     }
 
-    /// Takes what fits.
+    /// Consumes characters while they match.
     fn take_while(&mut self, fits: impl Fn(char) -> bool) -> &'a str {
         let rest = self.rest();
         let taken = &rest[..rest.find(|c| !fits(c)).unwrap_or(rest.len())];
@@ -43,13 +43,13 @@ impl<'a> Reader<'a> {
         taken
     }
 
-    /// The next character that is neither white space nor in a comment. It is not taken.
+    /// Skips whitespace and comments, and peeks at the next character.
     fn next_visible(&mut self) -> Result<Option<char>, SyntaxError> {
         loop {
             self.take_while(|c| matches!(c, ' ' | '\t' | '\r' | '\n'));
             let rest = self.rest();
             if rest.starts_with('#') || rest.starts_with("//") {
-                // Some files have only carriage returns, and would be one long comment.
+                // Some files end lines with only a carriage return, and would otherwise be one long comment.
                 self.take_while(|c| !matches!(c, '\r' | '\n'));
             } else if let Some(comment) = rest.strip_prefix("/*") {
                 let end =
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         SyntaxError::new(message, self.at)
     }
 
-    /// The complaint about the next character, where something else belongs.
+    /// The error for an unexpected next character.
     fn unexpected(&self, wanted: &str) -> SyntaxError {
         match self.peek() {
             None => self.error(format!("the file ends where {wanted} belongs")),
@@ -77,7 +77,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The entries of the file, or of a map that was opened at this byte.
+    /// Parses the entries of the file, or of the map that starts at the offset `opened`.
     fn entries(&mut self, opened: Option<usize>, depth: usize) -> Result<Vec<Entry>, SyntaxError> {
         let mut entries = Vec::new();
         loop {
@@ -119,7 +119,7 @@ impl<'a> Reader<'a> {
                 _ => return Err(self.unexpected("= or {")),
             }
         };
-        // Each label holds a map with what follows it.
+        // Each label wraps what follows it in a map.
         let mut names = names.into_iter().rev();
         let (at, name) = names.next().unwrap_or_default();
         let innermost = Entry { at, name, tree };
@@ -146,7 +146,7 @@ impl<'a> Reader<'a> {
         self.error(format!("more than {DEPTH_MAX} levels of nesting"))
     }
 
-    /// The value that begins with the next character.
+    /// Parses the value that starts at the next character.
     fn value(&mut self, depth: usize) -> Result<Tree, SyntaxError> {
         let at = self.at;
         if depth > DEPTH_MAX {
@@ -195,7 +195,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A number as Go reads it, with `0x` for hexadecimal and `0` for octal ones.
+    /// Parses a number as Go does, with the prefix `0x` for hexadecimal and `0` for octal.
     fn number(&mut self) -> Result<Value, SyntaxError> {
         let at = self.at;
         let mut before = ' ';
@@ -226,7 +226,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A text in quotes. In `${ }`, which other programs replace, quotes and backslashes mean nothing.
+    /// Parses a quoted string. Inside `${ }`, which other tools interpolate, quotes and backslashes have no special
+    /// meaning.
     fn quoted(&mut self) -> Result<String, SyntaxError> {
         let opened = self.at;
         self.at += 1;
@@ -252,7 +253,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The part of an escape behind the backslash.
+    /// Parses an escape sequence after its backslash.
     fn escape(&mut self) -> Result<char, SyntaxError> {
         let at = self.at - 1;
         let digits = match self.take() {
@@ -276,7 +277,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Lines up to one that has only the marker. Behind `<<-` the marker's indentation is taken off all lines that have it.
+    /// Parses a heredoc, up to the line that has only the marker. With `<<-`, the marker's indentation is stripped if
+    /// all lines have it.
     fn heredoc(&mut self) -> Result<String, SyntaxError> {
         let opened = self.at;
         let rest = self.rest();
@@ -308,7 +310,7 @@ fn is_letter(c: char) -> bool {
     c.is_alphabetic() || c == '_'
 }
 
-/// The beginning of a word, for messages.
+/// Truncates a word for use in messages.
 fn shortened(word: &str) -> &str {
     const CHARS_MAX: usize = 40;
     word.char_indices().nth(CHARS_MAX).map_or(word, |(end, _)| &word[..end])

@@ -1,17 +1,17 @@
-//! Remedies for invalid JSON, and the line with the error.
+//! Hints for fixing invalid JSON, and excerpts that show the offending line.
 
 use super::tree::position;
 
-/// Longest line that is shown, in characters.
+/// Maximum length of a line that is shown, in characters.
 const LINE_CHARS_MAX: usize = 120;
 
-/// So many letters and digits in a row may be a key.
+/// A run of at least this many letters and digits may be a key.
 const SECRET_CHARS_MIN: usize = 20;
 
-/// Words that occur beside secrets.
+/// Words that tend to appear near secrets.
 const SECRET_WORDS: [&str; 6] = ["key", "encrypt", "auth", "token", "secret", "passw"];
 
-/// The remedy for the error at this byte, if it is a common one. `message` is Go's error.
+/// Suggests a fix for the error at this byte offset, if it is a common mistake. `message` is Go's error message.
 pub fn remedy(text: &str, at: usize, message: &str) -> Option<&'static str> {
     let (before, rest) = text.split_at_checked(at)?;
     let before = before.trim_end();
@@ -54,7 +54,7 @@ pub fn remedy(text: &str, at: usize, message: &str) -> Option<&'static str> {
     Some(remedy)
 }
 
-/// Whether the first line with contents looks like TOML.
+/// Whether the first line that is not blank or a comment looks like TOML.
 fn looks_like_toml(text: &str) -> bool {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.next().is_some_and(|line| {
@@ -68,8 +68,8 @@ fn looks_like_toml(text: &str) -> bool {
     })
 }
 
-/// The line of this byte, with a mark below the position, for an error message. `None` if it may have a key or a
-/// token.
+/// Formats the line that contains this byte offset, with a caret below the position. Returns `None` if the line may
+/// contain a key or token.
 pub fn shown_line(text: &str, at: usize) -> Option<String> {
     let (number, column) = position(text.as_bytes(), at);
     let mut lines = text.lines().skip(number.saturating_sub(2));
@@ -81,7 +81,7 @@ pub fn shown_line(text: &str, at: usize) -> Option<String> {
     {
         return None;
     }
-    // Tabs stay, so that the mark is where the place is.
+    // Keep tabs, so that the caret lines up.
     let indent: String = line.chars().take(column - 1).map(|c| if c == '\t' { c } else { ' ' }).collect();
     let shown: String =
         line.chars().map(|c| if c.is_control() && c != '\t' { '\u{fffd}' } else { c }).collect();

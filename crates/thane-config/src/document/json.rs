@@ -1,31 +1,31 @@
-//! JSON as Go's `encoding/json` reads it, with its error messages, which Serf passes on to the operator.
+//! A JSON parser that matches Go's `encoding/json`, including the error messages that Serf shows to operators.
 //!
-//! `serde_json` has other messages, and does not keep positions, which an error about a wrong type needs.
+//! `serde_json` has different messages, and does not keep the positions that type errors need.
 
 use super::DEPTH_MAX;
 use super::tree::{Entry, Tree, Value};
 
-/// Why a text is no JSON.
+/// Why the input is not valid JSON.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// The text ends too early. Go's message for this depends on the caller.
+    /// The input ends too early. Go's message for this depends on the caller.
     End {
-        /// Whether there was anything but white space.
+        /// Whether the input was empty or only whitespace.
         is_blank: bool,
     },
-    /// In Go's words, and at which byte.
+    /// A syntax error.
     Syntax {
-        /// The error.
+        /// The error message, as Go words it.
         message: String,
-        /// Byte at which it is wrong.
+        /// The byte offset of the error.
         at: usize,
     },
 }
 
-/// Reads a text that is one value.
+/// Parses input that consists of exactly one value.
 ///
 /// # Errors
-/// The first fault, or something after the value.
+/// Returns the first syntax error. Anything after the value is an error.
 pub fn only_value(text: &[u8]) -> Result<Tree, Fault> {
     let mut reader = Reader { text, at: 0 };
     let value = reader.value(0).map_err(|fault| match fault {
@@ -52,7 +52,7 @@ impl Reader<'_> {
         self.text.get(self.at).copied()
     }
 
-    /// The next byte that is no white space, which is not taken.
+    /// Skips whitespace and peeks at the next byte.
     fn next_visible(&mut self) -> Option<u8> {
         while self.peek().is_some_and(is_space) {
             self.at += 1;
@@ -60,13 +60,13 @@ impl Reader<'_> {
         self.peek()
     }
 
-    /// The complaint about the next byte.
+    /// The error for an unexpected next byte.
     fn invalid(&self, context: &str) -> Fault {
         let Some(byte) = self.peek() else { return Fault::End { is_blank: false } };
         let shown = match byte {
             b'\'' => r"'\''".to_owned(),
             b'"' => "'\"'".to_owned(),
-            // Go takes the byte for a character of Latin 1.
+            // Go interprets the byte as a Latin 1 character.
             other => format!("'{}'", char::from(other).escape_debug()),
         };
         Fault::Syntax { message: format!("invalid character {shown} {context}"), at: self.at }
@@ -184,7 +184,7 @@ impl Reader<'_> {
         }
     }
 
-    /// At least one digit.
+    /// Consumes one or more digits.
     fn digits(&mut self, context: &str) -> Result<(), Fault> {
         if !self.peek().is_some_and(|byte| byte.is_ascii_digit()) {
             return Err(self.invalid(context));
@@ -195,7 +195,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// A text in quotes; bytes that are no UTF-8 become U+FFFD.
+    /// Parses a quoted string. Invalid UTF-8 becomes U+FFFD.
     fn text(&mut self) -> Result<String, Fault> {
         self.at += 1;
         let mut bytes = Vec::new();
@@ -220,7 +220,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The part of an escape behind the backslash.
+    /// Parses an escape sequence after its backslash.
     fn escape(&mut self) -> Result<char, Fault> {
         let character = match self.peek() {
             Some(byte @ (b'"' | b'\\' | b'/')) => char::from(byte),
@@ -239,7 +239,7 @@ impl Reader<'_> {
         Ok(character)
     }
 
-    /// Four digits, or twice four for what UTF-16 writes as a pair. Half a pair becomes U+FFFD.
+    /// Parses four hex digits, or two such escapes for a surrogate pair. An unpaired surrogate becomes U+FFFD.
     fn code_point(&mut self) -> Result<char, Fault> {
         let unit = self.hex_digits()?;
         if (0xd800..0xdc00).contains(&unit) && self.text[self.at..].starts_with(br"\u") {

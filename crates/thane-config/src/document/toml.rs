@@ -6,13 +6,13 @@ use toml::de::{DeTable, DeValue};
 use super::SyntaxError;
 use super::tree::{Entry, Tree, Value};
 
-/// Reads a whole file.
+/// Parses a document.
 ///
 /// # Errors
-/// The first mistake.
+/// Returns the first syntax error.
 pub(super) fn document(text: &str) -> Result<Tree, SyntaxError> {
     let document = DeTable::parse(text).map_err(|error| {
-        // More than one line would tear the message apart.
+        // Keep the message on one line, because it is embedded in a longer one.
         SyntaxError::new(error.message().replace('\n', ", "), error.span().map_or(0, |span| span.start))
     })?;
     Ok(Tree { at: 0, value: map(document.into_inner())? })

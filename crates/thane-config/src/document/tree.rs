@@ -2,40 +2,40 @@
 
 use std::fmt;
 
-/// A value and its place.
+/// A value and its position.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Tree {
-    /// Byte in the file at which it begins.
+    /// The byte offset at which the value starts.
     pub at: usize,
     /// The value.
     pub value: Value,
 }
 
-/// A value as JSON, TOML and HCL have it.
+/// A JSON, TOML or HCL value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
-    /// Nothing, as only JSON can say it.
+    /// Null, which only JSON has.
     Null,
     /// True or false.
     Bool(bool),
-    /// Every number of JSON, and those of the others that are not whole.
+    /// Any JSON number, or a non-integer number in TOML or HCL.
     Float(f64),
-    /// Whole numbers of TOML and HCL.
+    /// An integer in TOML or HCL.
     Integer(i64),
-    /// A text.
+    /// A string.
     Text(String),
-    /// A date or time of TOML, which no key takes.
+    /// A TOML date or time. No setting accepts one.
     Date(String),
     /// A list.
     List(Vec<Tree>),
-    /// In the order of the file; a name may come twice.
+    /// A map, with its entries in file order. Names may be repeated.
     Map(Vec<Entry>),
 }
 
 /// An entry of a map.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
-    /// Byte in the file at which the name begins.
+    /// The byte offset at which the name starts.
     pub at: usize,
     /// The name.
     pub name: String,
@@ -44,7 +44,7 @@ pub struct Entry {
 }
 
 impl Value {
-    /// The type's name in messages about wrong types, which is Go's.
+    /// The name of the corresponding Go type, for type errors.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "nil",
@@ -58,7 +58,7 @@ impl Value {
         }
     }
 
-    /// The kind of the type, which some of the messages have in its place.
+    /// The name of the Go kind, which some messages use instead of the type.
     pub fn kind_name(&self) -> &'static str {
         match self {
             Self::List(_) => "slice",
@@ -68,7 +68,7 @@ impl Value {
     }
 }
 
-/// As Go prints it: without quotes, maps sorted by name.
+/// Formats the value as Go does: without quotes, and with maps sorted by name.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -92,7 +92,7 @@ impl fmt::Display for Value {
     }
 }
 
-/// The line and column of a byte, each from 1, as editors count them.
+/// The line and column of a byte offset, starting at 1 as in editors.
 pub fn position(text: &[u8], at: usize) -> (usize, usize) {
     let before = &text[..at.min(text.len())];
     let line_start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
