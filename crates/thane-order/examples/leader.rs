@@ -1,4 +1,5 @@
-//! Leader election for an application: one member leads, all know who that is, and another one follows when it resigns or fails.
+//! Leader election for an application: one member leads, all members know which one, and another takes over when it
+//! resigns or fails.
 //!
 //! ```sh
 //! cargo run -p thane-order --example leader
@@ -34,7 +35,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("ben sends his requests to {:?}", first.value);
     assert_eq!(first.fence, leadership.fence());
 
-    // Ben campaigns, and leads once ada has resigned.
+    // Ben campaigns, and becomes the leader once Ada has resigned.
     let (leadership_of_ben, resigned) = tokio::join!(at_ben.campaign("10.0.0.2:8080"), leadership.release());
     resigned?;
     let second = leadership_of_ben?.fence();

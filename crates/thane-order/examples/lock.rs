@@ -1,4 +1,5 @@
-//! A lock for the whole cluster, whose fencing number protects a storage even from a holder that has slept through the end of its lease.
+//! A cluster-wide lock whose fencing token protects a resource even from a holder that was paused past the end of its
+//! lease.
 //!
 //! ```sh
 //! cargo run -p thane-order --example lock
@@ -13,7 +14,7 @@ use thane::Node;
 use thane::consistent::Lock;
 use thane_order::Order;
 
-/// The resource that the lock protects. It remembers the highest fencing number, and refuses lower ones.
+/// The resource that the lock protects. It remembers the highest fencing token, and rejects lower ones.
 #[derive(Debug, Default)]
 struct Account {
     fence: u64,
@@ -60,7 +61,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     order.stop().await;
     let mut account = account.lock().map_err(|error| error.to_string())?;
     assert_eq!(account.balance, 20);
-    // A holder that has slept through the end of its lease is refused.
+    // A holder that was paused past the end of its lease is rejected.
     assert!(!account.write(1, 0));
     std::fs::remove_dir_all(folder)?;
     Ok(())

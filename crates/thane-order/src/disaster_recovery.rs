@@ -1,5 +1,5 @@
-//! Disaster recovery when all voters have lost their disks: one of them starts a new log, with numbers above all that other members remember. So fencing
-//! tokens never fall.
+//! Disaster recovery after all voters have lost their disks. One voter starts a new log with numbers above any that
+//! other members remember, so that fencing tokens never decrease.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,13 +19,15 @@ use crate::types::{SnapshotMeta, StoredMembership};
 /// The first term of the new log. The last one of the lost log is unknown, but lower.
 const TERM: u64 = RECOVERED_TERM_MIN;
 
-/// Starts a new log with the voter of this folder as the only one, after all voters have lost their disks. Its member must not run.
+/// Starts a new log after all voters have lost their disks, with this directory's voter as the only voter. Its member
+/// must not be running.
 ///
-/// The numbers continue above `reserved`. It has to be higher than any number that a member knows, since the last messages may have reached nobody. The voter
-/// has a new signing key, so the other members accept its messages only after an operator has trusted it.
+/// Numbering continues above `reserved`. It must be higher than any number that a member knows, because the last
+/// messages may not have reached any member. The voter gets a new signing key, so other members accept its messages
+/// only after an operator has trusted that key.
 ///
 /// # Errors
-/// When the voter still has a log, or the folder cannot be changed.
+/// If the voter still has a log, or the directory cannot be modified.
 pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String> {
     if !folder.join(crate::disk::FILE).exists() {
         return Err(format!("{} has no data of a voter; start its agent once", folder.display()));
@@ -44,7 +46,8 @@ pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String
     let members = StoredMembership::new(Some(log_id), Membership::new(vec![[own].into()], nodes));
     let meta =
         SnapshotMeta { last_log_id: Some(log_id), last_membership: members, snapshot_id: log_id.to_string() };
-    // It looks like a compacted log, so new voters get the snapshot with the reserved numbers, and not only the entries.
+    // Make it look like a compacted log, so that new voters receive the snapshot with the reserved numbers rather than
+    // just the entries.
     let snapshot = StoredSnapshot { meta, state: Sequencer::above(reserved).encode() };
     let rows = [
         (SNAPSHOT, wire::encode(&snapshot).into()),

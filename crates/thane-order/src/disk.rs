@@ -15,23 +15,23 @@ use thane_wire::msgpack::{Reader, Writer};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// The database in the data folder.
+/// The name of the database file in the data directory.
 pub(crate) const FILE: &str = "order.redb";
-/// The cache of the database. It can be small, since voters keep their log in memory.
+/// The size of the database's cache. It can be small, because voters keep their log in memory.
 const CACHE_BYTES: usize = 8 << 20;
-/// The size of each half of the journal: enough for the messages of some seconds.
+/// The size of each half of the journal, which is enough for a few seconds of messages.
 const JOURNAL_BYTES: usize = if cfg!(test) { 32 << 10 } else { 16 << 20 };
-/// Writes that share one flush.
+/// Maximum number of writes that share one flush.
 const BATCH_MAX: usize = 1024;
-/// The window of the statistics of write times.
+/// The window for write latency statistics.
 const MINUTE: Duration = Duration::from_secs(60);
-/// Write times that are remembered.
+/// Maximum number of write latencies retained.
 const TIMES_MAX: usize = 1024;
 
 const LOG: TableDefinition<'_, (u32, u64), &[u8]> = TableDefinition::new("log");
 const STATE: TableDefinition<'_, (u32, &str), &[u8]> = TableDefinition::new("state");
 
-/// A change on the disk.
+/// A change to the stored data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Write {
     /// Appends an entry to a group's log.
@@ -42,7 +42,7 @@ pub(crate) enum Write {
     Set { group: u32, name: &'static str, value: Bytes },
 }
 
-/// All that is on the disk.
+/// The full contents of the disk.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Content {
     pub(crate) log: BTreeMap<(u32, u64), Bytes>,
@@ -69,7 +69,7 @@ impl Content {
 
 /// The storage behind a [`Disk`].
 pub(crate) trait Store: Send + 'static {
-    /// Writes all of these durably, or none.
+    /// Commits these writes atomically and durably.
     fn commit(&mut self, writes: &[Write]) -> Result<(), String>;
 }
 
@@ -160,7 +160,7 @@ mod kind {
     pub(super) const SET: u8 = 2;
 }
 
-/// Moves records of the journal to the database, except for entries that were purged meanwhile. Those are most of them.
+/// Moves journal records to the database. Skips entries that have since been purged, which is most of them.
 fn merge_journal(
     transaction: &WriteTransaction,
     records: &[&[u8]],
@@ -183,7 +183,7 @@ fn merge_journal(
     Ok(())
 }
 
-/// The net effect of some records.
+/// The net effect of a sequence of records.
 #[derive(Debug, Default)]
 struct NetChanges<'a> {
     /// Entries to remove from the database, by group.
@@ -233,7 +233,7 @@ impl Store for File {
         for write in writes {
             if let Write::Remove { group, from: 0, until } = write {
                 let mut gone = self.gone.lock().unwrap_or_else(PoisonError::into_inner);
-                // Without an end it is a truncation, after which these indexes are used again.
+                // An open-ended removal is a truncation, after which these indexes are reused.
                 if *until < u64::MAX {
                     gone.insert(*group, *until)
                 } else {
@@ -246,19 +246,19 @@ impl Store for File {
 }
 
 type Done = oneshot::Sender<Result<(), String>>;
-/// Clones of this show that the file is still open: the receiver waits until all are dropped.
+/// A token that is held while the file is open. The receiver waits until all clones are dropped.
 pub(crate) type OpenToken = std::sync::mpsc::Sender<()>;
 
 /// A handle to the writer thread.
 #[derive(Debug, Clone)]
 pub(crate) struct Disk {
-    /// Unbounded, since each group waits for its writes, and so has only a few at one time.
+    /// Unbounded, because each group waits for its writes and so has only a few in flight.
     writes: mpsc::UnboundedSender<(Vec<Write>, Done)>,
     times: Arc<Mutex<WriteTimes>>,
     folder: Option<Arc<Path>>,
 }
 
-/// How long writes take.
+/// Recent write latencies.
 #[derive(Debug, Default)]
 struct WriteTimes {
     /// When the current write began.
@@ -267,7 +267,7 @@ struct WriteTimes {
 }
 
 impl Disk {
-    /// Spawns the writer thread. It ends with the last handle: it closes the file, and drops `open`.
+    /// Spawns the writer thread. When the last handle is dropped, the thread closes the file and drops `open`.
     pub(crate) fn start(mut store: impl Store, folder: &Path, open: OpenToken) -> std::io::Result<Self> {
         let (writes, mut waiting) = mpsc::unbounded_channel::<(Vec<Write>, Done)>();
         let disk = Self { writes, times: Arc::default(), folder: Some(folder.into()) };
@@ -283,7 +283,7 @@ impl Disk {
         Ok(disk)
     }
 
-    /// Writes in a task instead, after a delay in virtual time.
+    /// Uses a task instead of a thread, and delays each write in virtual time.
     #[cfg(test)]
     pub(crate) fn simulate(
         mut store: impl Store,
@@ -306,7 +306,7 @@ impl Disk {
     /// Queues writes. The receiver gets the result when they are durable.
     pub(crate) fn write(&self, writes: Vec<Write>) -> oneshot::Receiver<Result<(), String>> {
         let (done, answer) = oneshot::channel();
-        // If the writer has ended, the receiver sees a closed channel.
+        // If the writer has exited, the receiver sees a closed channel.
         _ = self.writes.send((writes, done));
         answer
     }
@@ -315,7 +315,7 @@ impl Disk {
         self.write(writes).await.unwrap_or_else(|_ended| Err("the disk's writer has ended".to_owned()))
     }
 
-    /// How long the current write has taken; zero: there is none.
+    /// How long the current write has been running, or zero if there is none.
     pub(crate) fn busy_for(&self) -> Duration {
         lock(&self.times).since.map(|since| since.elapsed()).unwrap_or_default()
     }
@@ -329,7 +329,7 @@ impl Disk {
         (used, free)
     }
 
-    /// The median and the slowest write of the last minute.
+    /// The median and maximum write latency in the last minute.
     pub(crate) fn times(&self) -> (Duration, Duration) {
         let mut times: Vec<Duration> = {
             let times = lock(&self.times);
@@ -368,7 +368,7 @@ mod tests {
 
     use super::*;
 
-    /// With all that Raft does to a log: append, truncate and purge.
+    /// Covers everything that Raft does to a log: append, truncate and purge.
     #[test]
     fn any_life_of_a_log_is_there_after_a_restart() {
         let folder = std::env::temp_dir().join(format!("thane-order-life-{}", std::process::id()));

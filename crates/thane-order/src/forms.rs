@@ -1,4 +1,4 @@
-//! The encoding of openraft's types, in `MessagePack`. It is the same on the wire and on the disk.
+//! The `MessagePack` encoding of openraft's types, which is the same on the wire and on disk.
 //!
 //! Neither these types nor the trait [`Wire`] belong to this crate, so they share one [form](Form).
 
@@ -15,7 +15,7 @@ use thane_wire::wire::{Form, Maybe, Plain, Reader, UNKNOWN, Unbounded, Wire as _
 
 use crate::types::{DiskId, Entry, LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// Encodes a value of openraft for the disk.
+/// Encodes an openraft value for storage.
 pub(crate) fn encode<T>(value: &T) -> Bytes
 where
     RaftForm: Form<T>,
@@ -25,7 +25,7 @@ where
     out.into()
 }
 
-/// Decodes a value of openraft from the disk.
+/// Decodes a stored openraft value.
 pub(crate) fn decode<T>(row: &Bytes) -> Result<T, DecodeError>
 where
     RaftForm: Form<T>,
@@ -33,11 +33,12 @@ where
     RaftForm::read(&mut Reader::of(row), "row")
 }
 
-/// The form of openraft's types. Nothing counts their values, since messages between voters are not [parts](thane_wire::wire::write_part).
+/// The form of openraft's types. Their value counts are unused, because messages between voters are not
+/// [parts](thane_wire::wire::write_part).
 #[derive(Debug)]
 pub(crate) struct RaftForm;
 
-/// Defines the form of structs: their fields, one after the other, in the order of the list.
+/// Defines the form of structs, which is their fields in the listed order.
 macro_rules! structs {
     ($($name:ident $(<$of:ty>)? { $($field:ident: $form:ty),+ })+) => { $(
         impl Form<$name $(<$of>)?> for RaftForm {
@@ -133,7 +134,7 @@ impl Form<StoredMembership> for RaftForm {
     }
 }
 
-/// The kinds of entries that are not a [`LogCommand`], which has the next ones.
+/// The kinds of entries other than [`LogCommand`], whose numbers follow these.
 mod kind {
     pub(super) const BLANK: u8 = 0;
     pub(super) const MEMBERS: u8 = 1;
@@ -201,7 +202,8 @@ impl Form<AppendEntriesResponse<DiskId>> for RaftForm {
     }
 }
 
-/// A publisher whose name is not checked: a voter must be able to read what an earlier version has put into the log.
+/// The form of a publisher whose name is not validated, because a voter must be able to read whatever an earlier
+/// version logged.
 #[derive(Debug)]
 pub(crate) struct Unchecked;
 

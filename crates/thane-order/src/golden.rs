@@ -1,4 +1,5 @@
-//! The bytes of messages between voters, and of rows on their disks, by hashes of many drawn ones. Voters of other versions read both.
+//! Pins the encoding of voter messages and stored rows with hashes of many random values. Voters on other versions read
+//! both.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -20,10 +21,10 @@ use crate::types::{
     VoterResponse,
 };
 
-/// So many values of each type are written.
+/// The number of values generated for each type.
 const VALUES: u64 = 2_000;
 
-/// Small numbers take fewer bytes, and are the common ones.
+/// Favors small numbers, which take fewer bytes and are the most common.
 fn number(rng: &mut SimRng) -> u64 {
     rng.u64() >> rng.below(64)
 }
@@ -65,7 +66,7 @@ fn proposal(rng: &mut SimRng) -> Proposal {
         ahead: number(rng),
         payloads: [vec![payload(rng)], list(rng, payload)].concat(),
     };
-    // Earlier versions did not check the names, and their logs must be read.
+    // Earlier versions did not validate names, and their logs must remain readable.
     let sender = Sender { member: text(rng).into(), life: number(rng) as u32 };
     Proposal { sender, number: number(rng), is_again: rng.chance(0.5), items: list(rng, item) }
 }
@@ -135,7 +136,7 @@ fn response(rng: &mut SimRng) -> VoterResponse {
     }
 }
 
-/// What is left of a state after some entries.
+/// The state after applying some random entries.
 fn sequencer(rng: &mut SimRng) -> Sequencer {
     let mut sequencer = Sequencer::above(if rng.chance(0.5) { 0 } else { number(rng) >> 30 });
     for entry in 0..rng.below(5) as u64 {
@@ -144,7 +145,7 @@ fn sequencer(rng: &mut SimRng) -> Sequencer {
     sequencer
 }
 
-/// The hash (FNV-1a) of the bytes of many values. Each must be read as it was written.
+/// Hashes the encodings of many values with FNV-1a, and checks that each value survives a round trip.
 fn hash_of<T: Debug>(
     draw: impl Fn(&mut SimRng) -> T,
     write: impl Fn(&T) -> Bytes,

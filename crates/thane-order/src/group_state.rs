@@ -1,4 +1,4 @@
-//! All that the voters of a group replicate: the order of messages, and the consistent keys.
+//! The state that a group's voters replicate: the message order and the consistent keys.
 
 use bytes::Bytes;
 use thane::consistent::{ConsistentStore, SnapshotError};
@@ -10,9 +10,10 @@ use crate::restore::Upload;
 use crate::sequencer::Sequencer;
 use crate::types::LogCommand;
 
-/// The version of the encoding with consistent keys. Without them, it is that of the [`Sequencer`], which earlier voters can read.
+/// The encoding version with consistent keys. Without keys, the state uses the [`Sequencer`]'s encoding, which earlier
+/// voters can read.
 const VERSION_WITH_KEYS: u8 = 3;
-/// The version while a backup is being uploaded.
+/// The encoding version used while a backup is being uploaded.
 const VERSION_WITH_UPLOAD: u8 = 4;
 
 /// The state of a group at one log entry.
@@ -23,7 +24,7 @@ pub(crate) struct GroupState {
     pub(crate) upload: Upload,
 }
 
-/// Takes the commands for the consistent keys out of the messages of an entry. They are for the voters alone.
+/// Extracts the commands for the consistent keys from an entry's messages. Only voters process them.
 pub(crate) fn take_commands(batches: &mut Vec<Batch>) -> Vec<Decided> {
     let Some(at) = batches.iter().position(|it| it.topic == KEYS_TOPIC) else { return Vec::new() };
     let Batch { first, time, payloads, .. } = batches.remove(at);

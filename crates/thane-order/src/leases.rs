@@ -1,6 +1,7 @@
-//! The leader's timers for sessions, lock delays and members that are gone.
+//! The leader's timers for sessions, lock delays and absent members.
 //!
-//! No clock of a machine counts, and no time of an earlier leader. So a lease may last longer after an election, but never ends early.
+//! They use neither wall clocks nor times measured by an earlier leader. A lease may therefore last longer after an
+//! election, but never expires early.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,18 +12,20 @@ use tokio::time::Instant;
 
 use crate::member::Absence;
 
-/// If nobody has looked for so long, this process stood still. Renewals may wait in its sockets, so all leases begin anew.
+/// A gap this long between checks means that this process stalled. Renewals may be waiting in its sockets, so all
+/// leases restart.
 const STOOD_STILL: Duration = Duration::from_secs(1);
-/// How long a failed member keeps its sessions. Gossip declares a failure within a second or two, and an agent restart or a live migration takes longer.
+/// How long a failed member keeps its sessions. Gossip declares a failure within a second or two, but an agent restart
+/// or a live migration takes longer.
 const FAILED_GRACE: Duration = Duration::from_secs(8);
 /// How long an unknown member keeps its sessions. After a restart of the voters, live members need time to find them again.
 const UNKNOWN_GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// The last renewal of each session, and when it was seen.
+    /// The last renewal of each session, and when this leader first saw it.
     sessions: BTreeMap<SessionId, (u64, Instant)>,
-    /// The beginning of each lock delay, and when it was seen.
+    /// The start of each lock delay, and when this leader first saw it.
     delays: BTreeMap<Arc<str>, (u64, Instant)>,
     /// When each member with a session was first seen to be absent.
     absent: BTreeMap<String, Instant>,
@@ -30,7 +33,7 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// The commands that end what is over. It has to be called several times a second.
+    /// Returns the commands that end expired sessions and lock delays. Must be called several times per second.
     pub(crate) fn due(&mut self, store: &ConsistentStore, now: Instant) -> Vec<Command> {
         if self.looked.replace(now).is_some_and(|before| now - before > STOOD_STILL) {
             (self.sessions, self.delays, self.absent) = Default::default();
@@ -58,7 +61,7 @@ impl Leases {
         due
     }
 
-    /// Takes the members that are absent now, and returns those that have been absent for long enough to lose their sessions.
+    /// Given the currently absent members, returns those that have been absent long enough to lose their sessions.
     pub(crate) fn gone(&mut self, absent: BTreeMap<String, Absence>, now: Instant) -> BTreeSet<String> {
         self.absent.retain(|member, _| absent.contains_key(member));
         let is_gone = |(member, absence): &(String, Absence)| {
@@ -94,7 +97,7 @@ mod tests {
         store
     }
 
-    /// Looks often until `until`, and returns what was due, and when.
+    /// Polls frequently for the duration `lasts`, and returns the first commands that were due and when.
     fn look(
         leases: &mut Leases,
         store: &ConsistentStore,
@@ -152,7 +155,7 @@ mod tests {
         let (id, begun) = (SessionId::from_bytes([1; 16]), Instant::now());
         let (store, mut leases) = (store(id), Leases::default());
         assert_eq!(look(&mut leases, &store, begun, LEASE), None);
-        // The holder has tried to renew it meanwhile.
+        // The holder may have tried to renew the lease in the meantime.
         assert_eq!(leases.due(&store, begun + 3 * LEASE), []);
         assert!(look(&mut leases, &store, begun + 3 * LEASE, 2 * LEASE).unwrap().0 > LEASE);
     }

@@ -1,7 +1,9 @@
-//! Total order broadcast by Raft: some members of a cluster, the voters, give the messages of topics with `order=total` one order for everybody.
+//! Total order broadcast with Raft. A subset of the cluster's members, the voters, sequences the messages of topics
+//! with `order=total`, so that every member sees the same order.
 //!
-//! This is state machine replication with [`openraft`]. One member can be the voter, or three or five. The cluster publishes as long as a quorum of them is
-//! reachable, and no acknowledged message is lost with the others. Message numbers are the same everywhere, so they serve as fencing tokens.
+//! This is state machine replication with [`openraft`], typically with one, three or five voters. The cluster can
+//! publish as long as a quorum of them is reachable, and losing a minority loses no acknowledged message. Message
+//! numbers are the same on every member, so they can serve as fencing tokens.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -25,18 +27,18 @@
 //! # }
 //! ```
 //!
-//! # The parts
+//! # Modules
 //!
-//! | part | what it does |
+//! | Module | Purpose |
 //! | --- | --- |
 //! | `sequencer` | the replicated state machine: numbers messages, and detects retries |
-//! | `group_state`, `leases` | consistent keys, which are replicated beside it, and the end of their sessions |
+//! | `group_state`, `leases` | the consistent keys, which are replicated alongside it, and session expiry |
 //! | `state_machine`, `log`, `disk` | Raft's storage: snapshots, the log, and one writer for all groups |
 //! | `network`, `member` | Raft's requests, as calls between members |
 //! | `raft_group` | one group: elections with pre-vote, proposals, membership changes, log compaction |
 //! | `types`, `forms` | messages between voters, and their encoding |
 //! | `service` | the lifecycle of a voter: bootstrap, and restarts when the disk fails |
-//! | `recovery`, `disaster_recovery` | after the loss of a quorum, or of all disks |
+//! | `recovery`, `disaster_recovery` | recovery from the loss of a quorum, or of all disks |
 
 mod disaster_recovery;
 mod disk;
@@ -74,7 +76,8 @@ pub use self::recovery::{Recovered, recover};
 use self::service::OpenDisk;
 use self::types::{Setup, VoterRequest, VoterResponse};
 
-/// Decodes any bytes as all that voters send each other, for fuzzing. What can be decoded must survive a round trip.
+/// Decodes arbitrary bytes as each type that voters exchange, for fuzzing. Anything that decodes must survive a round
+/// trip.
 #[doc(hidden)]
 pub fn try_bytes(bytes: &Bytes) {
     if let Ok((to, request)) = VoterRequest::decode(bytes) {
@@ -89,50 +92,51 @@ pub fn try_bytes(bytes: &Bytes) {
     }
 }
 
-/// The configuration of a member's part in the total order.
+/// The configuration of a member's role in the total order.
 #[derive(Debug, Clone)]
 pub struct Settings {
     setup: Setup,
     folder: Option<PathBuf>,
 }
 
-/// Why [`Settings::start`] has failed.
+/// Why [`Settings::start`] failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// Voters need stable storage.
+    /// The member is a voter but has no data directory.
     #[error("{name} is one of the voters, but has no folder for its data; set data_dir")]
     NoFolder {
-        /// The member.
+        /// The member's name.
         name: String,
     },
     /// The settings contradict each other, or exceed a limit.
     #[error("{0}")]
     Setup(String),
-    /// The folder cannot be used.
+    /// The data directory cannot be used.
     #[error("{0}")]
     Disk(String),
 }
 
 impl Settings {
-    /// The number of Raft groups, over which topics are spread. The default is 1. It is fixed once the voters have started.
+    /// Sets the number of Raft groups over which topics are spread. The default is 1. It cannot be changed once the
+    /// voters have started.
     #[must_use]
     pub fn groups(mut self, groups: u32) -> Self {
         self.setup.groups = groups;
         self
     }
 
-    /// The data folder of a voter, which must exist. Members that have one can become voters later.
+    /// Sets the voter's data directory, which must exist. Any member that has one can become a voter later.
     #[must_use]
     pub fn folder(mut self, folder: impl Into<PathBuf>) -> Self {
         self.folder = Some(folder.into());
         self
     }
 
-    /// Validates the settings for a member of this name.
+    /// Validates the settings for the member with this name.
     ///
     /// # Errors
-    /// When they are invalid.
+    /// If the settings are invalid.
     pub fn check(&self, name: &str) -> Result<(), StartError> {
         let Setup { voters, groups } = &self.setup;
         if let Some((twice, _)) = voters.iter().zip(voters.iter().skip(1)).find(|(a, b)| a == b) {
@@ -154,14 +158,14 @@ impl Settings {
         Ok(())
     }
 
-    /// Starts the voter of this node, on a thread of its own.
+    /// Starts this node's voter on a dedicated thread.
     ///
     /// # Errors
-    /// When the settings or the folder are wrong.
+    /// If the settings are invalid or the directory cannot be used.
     pub fn start(self, node: &Node) -> Result<Order, StartError> {
         self.check(node.name())?;
         let Self { setup, folder } = self;
-        // A member without a folder can only publish, which `thane` does by itself.
+        // A member without a data directory can only publish, which the `thane` crate handles.
         let Some(folder) = folder else { return Ok(Order { stop: None, stopped: None }) };
         let is_voter = setup.voters.iter().any(|it| it == node.name());
         let (token, all_closed) = std::sync::mpsc::channel();
@@ -204,7 +208,7 @@ async fn work(
     }
 }
 
-/// A running voter, or a member that can become one. It stops when this is dropped.
+/// A running voter, or a member that can become one. Dropping it stops the voter.
 #[derive(Debug)]
 pub struct Order {
     stop: Option<oneshot::Sender<()>>,
@@ -212,7 +216,8 @@ pub struct Order {
 }
 
 impl Order {
-    /// The names of the first voters, the same on all members. With none, this member can still become a voter.
+    /// Creates settings with the names of the initial voters, which must be the same on all members. If the list is
+    /// empty, this member can still become a voter later.
     pub fn voters<Name: Into<String>>(names: impl IntoIterator<Item = Name>) -> Settings {
         let mut voters: Vec<String> = names.into_iter().map(Into::into).collect();
         voters.sort_unstable();
@@ -228,12 +233,12 @@ impl Order {
     }
 }
 
-/// Compiles and runs the program of the manual.
+/// Compiles and runs the example in the manual's page on total order.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/how-to/total-order.md")]
 struct Manual;
 
-/// Compiles and runs the example of the page about locks.
+/// Compiles and runs the example in the manual's page on locks.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/how-to/locks.md")]
 struct Locks;

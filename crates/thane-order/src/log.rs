@@ -1,4 +1,4 @@
-//! The Raft log of one group: on the disk, with a copy in memory. Snapshots keep it short.
+//! The Raft log of one group, stored on disk with a copy in memory. Snapshots keep it short.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -20,9 +20,9 @@ use crate::disk::{Content, Disk, Write};
 use crate::forms::{decode, encode};
 use crate::types::{DiskId, Entry, LogCommand, LogId, TypeConfig};
 
-/// Bytes of entries in one request to a follower. A single entry may have more.
+/// Maximum total size of the entries in one request to a follower. A single entry may exceed it.
 const REQUEST_BYTES: usize = 512 << 10;
-/// How long purging waits until the snapshot is on the disk.
+/// Maximum time that a purge waits for the snapshot to reach the disk.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) const VOTE: &str = "vote";
@@ -34,7 +34,7 @@ pub(crate) struct Log {
     group: u32,
     disk: Disk,
     cached: Arc<Mutex<CachedLog>>,
-    /// The last entry that the snapshot on the disk includes. Later ones must not be purged.
+    /// The last entry covered by the snapshot on disk. Later entries must not be purged.
     saved: watch::Sender<Result<Option<LogId>, String>>,
 }
 
@@ -101,7 +101,7 @@ impl Log {
         cached.entries.last_key_value().map(|(_, entry)| entry.log_id).or(cached.purged)
     }
 
-    /// Where the longest end of the log begins that has no more than this number of entries and bytes.
+    /// The first index of the longest suffix of the log that fits within this many entries and bytes.
     pub(crate) fn first_to_keep(&self, entries: usize, bytes: usize) -> u64 {
         let cached = self.cached();
         let mut room = bytes;
@@ -113,7 +113,7 @@ impl Log {
         last.last().or(cached.entries.last_key_value()).map_or(0, |(index, _)| *index)
     }
 
-    /// The number of entries, and their bytes.
+    /// The number of entries, and their total size in bytes.
     pub(crate) fn size(&self) -> (usize, usize) {
         let cached = self.cached();
         (cached.entries.len(), cached.bytes)
@@ -128,7 +128,7 @@ impl Log {
         self.cached().entries.values().map(version).max().unwrap_or_default()
     }
 
-    /// Reports that the snapshot up to this entry is on the disk, or that the disk has failed.
+    /// Reports that the snapshot up to this entry is on disk, or that the disk has failed.
     pub(crate) fn saved(&self, last: Result<Option<LogId>, String>) {
         _ = self.saved.send_replace(last);
     }
@@ -197,7 +197,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         Ok(self.cached().vote)
     }
 
-    /// Without a flush of its own: it is written with the next entries, and a leader repeats it anyway.
+    /// Does not flush: the value is written with the next entries, and a leader resends it anyway.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError<DiskId>> {
         self.cached().committed = committed;
         Ok(())
@@ -245,7 +245,8 @@ impl RaftLogStorage<TypeConfig> for Log {
         self.disk.write_and_wait(vec![removed]).await.map_err(write_failed)
     }
 
-    /// Waits for the snapshot first, which openraft does not. If a crash left neither the entries nor the snapshot, the voter could not start again.
+    /// Waits for the snapshot first, which openraft does not do. If a crash left neither the entries nor the snapshot,
+    /// the voter could not restart.
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError<DiskId>> {
         let mut saved = self.saved.subscribe();
         let is_known = |it: &Result<Option<LogId>, String>| {

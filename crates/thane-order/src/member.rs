@@ -1,4 +1,4 @@
-//! The interface between a voter and the member that it runs on. The simulation has an implementation of its own.
+//! The interface between a voter and the member that it runs on. The simulation has its own implementation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -11,17 +11,17 @@ use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus};
 use thane::{CommandError, Node};
 use tokio::sync::mpsc;
 
-/// A call that waits for an answer.
+/// An incoming call that is waiting for a response.
 pub(crate) struct IncomingCall {
-    /// The caller. Its signature was checked, unless its version cannot sign.
+    /// The caller. Its signature has been verified, unless its version cannot sign.
     pub(crate) by: String,
     pub(crate) body: Bytes,
     pub(crate) answer: Box<dyn FnOnce(Bytes) + Send>,
 }
 
-/// Calls in the queue of one service.
+/// Maximum number of calls queued for one service.
 const QUEUE_MAX: usize = 64;
-/// Larger requests have a connection of their own, so that heartbeats do not wait behind them.
+/// Requests larger than this use a separate connection, so that heartbeats do not queue behind them.
 const LONG_BYTES: usize = 64 << 10;
 
 pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
@@ -39,7 +39,7 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Registers a service, and returns its calls.
     fn serve(&self, service: u8) -> mpsc::Receiver<IncomingCall>;
 
-    /// Sends a request to this member's topics. `Err(None)`: the member has stopped.
+    /// Sends a request to this member's topics layer. Returns `Err(None)` if the member has stopped.
     fn tell_topics(&self, request: Request) -> impl Future<Output = Result<Reply, Option<String>>> + Send;
 
     /// The Unix time in milliseconds.
@@ -51,7 +51,7 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Returns the given members that are not alive, each with the reason.
     fn lost(&self, members: BTreeSet<String>) -> impl Future<Output = BTreeMap<String, Absence>> + Send;
 
-    /// Refuses all proposals with this reason, until an operator has decided what to do. `None` ends that.
+    /// Rejects all proposals with this reason, until an operator intervenes. Pass `None` to resume.
     fn suspend_publishing(&self, why: Option<String>);
 
     /// Whether other members remember a log from before this group's current one.
@@ -59,7 +59,7 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
         std::future::ready(Lineage::First)
     }
 
-    /// Accepts the messages that the earlier log has signed, as all other members do.
+    /// Trusts the messages signed by the earlier log's key, as all other members do.
     fn trust_predecessor(&self, _group: u32) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
@@ -75,42 +75,43 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
 pub(crate) enum Absence {
     Left,
     Failed,
-    /// It is not in the member list. It vanished while this voter was down, or has not rejoined yet.
+    /// The member is not in the member list. It vanished while this voter was down, or has not rejoined yet.
     Unknown,
 }
 
 /// The relation of a group's log to what the cluster remembers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lineage {
-    /// No member that has called this one remembers another log.
+    /// No member that has called this voter remembers a different log.
     First,
     /// A comparison with a member is still in progress.
     Unknown,
     HasPredecessor,
 }
 
-/// Fail points: bugs that simulations plant, to prove that they would find them.
+/// Bugs that simulations plant to prove that they would detect them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PlantedBug {
-    /// Voters accept requests of any member.
+    /// Voters accept requests from any member.
     AnswersAnyone,
     /// A write has no time limit.
     WaitsForever,
     /// A new leader does not complete joint consensus.
     LeavesChangesHalfDone,
-    /// A voter that was removed votes only for candidates that know of it.
+    /// A voter that was removed votes only for candidates that know of its removal.
     KeepsItsVote,
-    /// Each retry of openraft sends the entries again.
+    /// Every openraft retry resends the entries.
     SendsCopies,
-    /// A voter that has led answers linearizable reads without asking the others.
+    /// A former leader serves linearizable reads without contacting the other voters.
     ReadsWithoutQuorum,
-    /// The leader ends sessions by the clock, and not by the time since their renewal.
+    /// The leader expires sessions by the wall clock instead of the time since their renewal.
     EndsSessionsByClock,
-    /// Revisions do not rise above the leader's clock after a backup.
+    /// Revisions do not jump above the leader's clock after a backup is restored.
     FencesFall,
 }
 
-/// The answer to a member if the voter need not be asked: the caller uses another name, or proposals are suspended.
+/// Rejects a member's request before it reaches the voter, if the caller uses another member's name or proposals are
+/// suspended.
 fn refusal(held: Option<String>, by: &str, question: &Bytes) -> Option<Answer> {
     if Question::author(question).is_some_and(|author| author != by) {
         return Some(Answer::Refused(format!("{by} cannot publish in the name of another member")));

@@ -18,15 +18,15 @@ use tokio::time::Instant;
 use crate::member::{Member, PlantedBug};
 use crate::types::{DiskId, LogId, SnapshotMeta, TypeConfig, VoterRequest, VoterResponse};
 
-/// The call service of the first group's voters. The next numbers belong to the other groups.
+/// The call service number of the first group's voters. The other groups are numbered consecutively.
 const SERVICE: u8 = 16;
-/// For sending and installing a snapshot.
+/// The timeout for sending and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of a snapshot in one call.
+/// Maximum number of snapshot bytes in one call.
 pub(crate) const PART_BYTES: usize = 512 << 10;
-/// The slowest connection that voters work with, in bytes per second. Timeouts grow with the size of a request accordingly.
+/// Minimum bandwidth that voters tolerate, in bytes per second. Timeouts grow with the size of a request accordingly.
 const BANDWIDTH_MIN: usize = 64 << 10;
-/// Exponential back-off for an unreachable voter: the first pause, and the longest.
+/// The initial and maximum exponential backoff for an unreachable voter.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 
 /// The call service of a group's voters.
@@ -34,7 +34,7 @@ pub(crate) const fn service(group: u32) -> u8 {
     SERVICE + group as u8
 }
 
-/// When the leader last called, and when each voter last answered.
+/// When the leader last called, and when each voter last responded.
 #[derive(Debug, Default)]
 pub(crate) struct LastContact(Mutex<ContactTimes>);
 
@@ -53,7 +53,7 @@ impl LastContact {
         self.state().leader = Some(Instant::now());
     }
 
-    /// The time since the last request of a leader.
+    /// The time since the last request from a leader.
     pub(crate) fn leader_silence(&self) -> Duration {
         self.state().leader.map_or(Duration::MAX, |at| at.elapsed())
     }
@@ -84,10 +84,11 @@ pub(crate) struct VoterConnection<M> {
     sending: Option<InFlight>,
 }
 
-/// A request with entries that has no answer yet.
+/// A request with entries that has no response yet.
 ///
-/// Openraft cancels it after a heartbeat interval, and retries. A slow connection would be filled with copies, none of which is ever answered in time. So the
-/// request goes on, and the retry waits for its answer.
+/// Openraft cancels a request after one heartbeat interval and retries it. A slow connection would fill up with copies,
+/// none of which would ever complete in time. The request therefore keeps running, and the retry waits for its
+/// response.
 #[derive(Debug)]
 struct InFlight {
     vote: Vote<DiskId>,
@@ -97,7 +98,7 @@ struct InFlight {
 }
 
 impl<M: Member> VoterNetwork<M> {
-    /// Sends a request. A large one may take longer than `patience`.
+    /// Sends a request. A large request may take longer than `patience`.
     pub(crate) async fn call(
         &self,
         name: &str,
@@ -160,7 +161,8 @@ impl<M: Member> VoterConnection<M> {
         }
     }
 
-    /// Sends entries, or waits for the answer if they were sent already. Cancel-safe: the next call gets the answer.
+    /// Sends entries, or waits for the response if they were already sent. Cancel-safe: the next call receives the
+    /// response.
     async fn replicate(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,

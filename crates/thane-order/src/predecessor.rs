@@ -1,9 +1,9 @@
 //! Protection against a second log after all voters have lost their disks.
 //!
 //! Voters with empty disks start a log only if no member remembers an earlier one. But they may find each other before
-//! they find such a member, and they cannot tell that from a new cluster. So the check continues until the log is first
-//! used: a member's first request waits until its signing keys have been compared, and voters that learn of an earlier
-//! log discard the unused one. That puts them in the state in which they would have been had they known in time.
+//! they find such a member, and they cannot distinguish that from a new cluster. The check therefore continues until
+//! the log is first used: a member's first request waits until its signing keys have been compared, and voters that
+//! learn of an earlier log discard the unused one. They end up in the same state as if they had known from the start.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The reason that members are given.
+/// The reason reported to members.
 pub(crate) const SUPERSEDED: &str = "the voters have lost their disks, and other members remember the earlier log; \
     nothing is ordered until you recover them: see 'thane order status'";
 
@@ -75,7 +75,7 @@ pub(crate) async fn discard_unused_log<M: Member>(
     if !is_unused(&content) {
         return Ok(false);
     }
-    // Before the deletion, so that a crash in between repeats both.
+    // Do this before the deletion, so that a crash in between repeats both steps.
     for group in superseded {
         member.trust_predecessor(group).await;
     }

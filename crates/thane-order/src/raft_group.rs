@@ -42,31 +42,32 @@ use crate::network::{LastContact, VoterNetwork};
 use crate::state_machine::{SharedState, StateMachine};
 use crate::types::{ANY_DISK, DiskId, LOG_VERSION, Proposal, Raft, Setup, VoterRequest, VoterResponse};
 
-/// Without a heartbeat for so long, a follower campaigns.
+/// A follower campaigns after this long without a heartbeat.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(420);
-/// Without a heartbeat for so long, a follower grants a pre-vote. Less than [`ELECTION_TIMEOUT`], since the candidate may have noticed first.
+/// A follower grants a pre-vote after this long without a heartbeat. This is less than [`ELECTION_TIMEOUT`], because
+/// the candidate may have noticed first.
 const PRE_VOTE_SILENCE: Duration = ELECTION_TIMEOUT.saturating_sub(TICK.saturating_mul(2));
 /// How often each voter checks whether it has to send heartbeats, or to campaign.
 const TICK: Duration = Duration::from_millis(50);
-/// A leader whose disk takes longer for one write sends no more heartbeats, so that another voter is elected.
+/// If one disk write takes longer than this, the leader stops sending heartbeats, so that another voter is elected.
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
-/// A voter that has answered within this time counts as reachable.
+/// A voter that has responded within this time counts as reachable.
 const REACHABLE_FOR: Duration = Duration::from_millis(1200);
-/// For short requests between voters.
+/// The timeout for short requests between voters.
 const RPC_TIMEOUT: Duration = Duration::from_millis(300);
-/// For openraft's answer to a request. If the disk is not to blame, the group is restarted after that.
+/// The timeout for openraft to handle a request. When it expires, the group is restarted unless the disk is the cause.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Requests of other voters that are handled at one time.
+/// Maximum number of concurrent requests from other voters.
 const REQUESTS_MAX: usize = 256;
-/// The size of a snapshot that is accepted: more than full consistent keys take.
+/// Maximum size of an incoming snapshot. This is more than a full store of consistent keys needs.
 const STATE_BYTES_MAX: u64 = 4 * limits::BYTES_MAX as u64;
-/// Proposals in the queue. With more, members are told that the voter is busy.
+/// Maximum number of queued proposals. Beyond that, members receive a busy response.
 const PROPOSALS_MAX: usize = 1024;
 type Metrics = RaftMetrics<DiskId, BasicNode>;
-/// Sends the answer to the caller.
+/// Sends the response to the caller.
 type Respond = Box<dyn FnOnce(Bytes) + Send>;
 
-/// A Raft group, as all of its tasks share it.
+/// The state of a Raft group, shared by all its tasks.
 pub(crate) struct RaftGroup<M> {
     pub(crate) group: u32,
     setup: Setup,
@@ -78,13 +79,13 @@ pub(crate) struct RaftGroup<M> {
     shared: Arc<SharedState>,
     network: VoterNetwork<M>,
     proposals: mpsc::Sender<Proposal>,
-    /// Callers that wait until their proposal is committed, by the sender and its number.
+    /// Callers waiting for their proposal to be committed, by sender and proposal number.
     waiting_callers: Mutex<BTreeMap<(Sender, u64), Vec<Respond>>>,
-    /// A reference counter: each write that is not committed yet has a clone.
+    /// A reference count: each uncommitted write holds a clone.
     pending_writes: Arc<()>,
     /// Set during a leadership transfer: no heartbeats, no new proposals.
     transfers_leadership: AtomicBool,
-    /// Whether this member's topics are known to have the group's signing keys.
+    /// Whether this member's topics layer is known to have the group's signing keys.
     has_shared_keys: AtomicBool,
     callers: Callers,
     keys: KeysState,
@@ -93,7 +94,7 @@ pub(crate) struct RaftGroup<M> {
     admission: Admission,
     /// The state of a snapshot of which some parts have arrived, with its id.
     incoming_snapshot: Mutex<(String, BytesMut)>,
-    /// Raft allows one change of the membership at a time.
+    /// Raft allows only one membership change at a time.
     membership_lock: tokio::sync::Mutex<()>,
     /// Why the group has to be restarted.
     given_up: watch::Sender<Option<String>>,
@@ -118,7 +119,7 @@ fn config() -> Config {
 }
 
 impl<M: Member> RaftGroup<M> {
-    /// Restores the group from the disk, and spawns its tasks in `tasks`.
+    /// Restores the group from disk, and spawns its tasks in `tasks`.
     pub(crate) async fn start(
         group: u32,
         setup: Setup,
@@ -213,7 +214,7 @@ impl<M: Member> RaftGroup<M> {
         metrics.membership_config.membership().voter_ids().any(|it| it == self.own)
     }
 
-    /// The number of reachable voters, this one included, and that of all voters.
+    /// The number of reachable voters, including this one, and the total number of voters.
     fn reached(&self, metrics: &Metrics) -> (u32, u32) {
         let others = self.others(metrics);
         let reached =

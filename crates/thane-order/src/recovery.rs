@@ -19,19 +19,21 @@ use crate::types::{ANY_DISK, DiskId, Entry, SnapshotMeta};
 /// Minimum term of a recovered log. A recovery skips this many terms, to be above any that a lost voter may have started.
 pub(crate) const RECOVERED_TERM_MIN: u64 = 1 << 20;
 
-/// What a recovered voter has.
+/// The state of a recovered voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
-    /// The index of the last log entry of each group. Recover the voter with the highest ones.
+    /// The index of each group's last log entry. Recover the voter with the highest indexes.
     pub last: Vec<u64>,
 }
 
-/// Makes the voter with this data folder the only one of its groups. Its member must not run. Entries that it does not have are lost.
+/// Makes the voter in this data directory the only voter of its groups. Its member must not be running. Entries that it
+/// does not have are lost.
 ///
-/// The other voters must not return with their old data: two of them would be a quorum, and continue the old log (split brain).
+/// The other voters must not return with their old data: two of them would form a quorum and continue the old log
+/// (split brain).
 ///
 /// # Errors
-/// When the folder has no data of a voter, or the data cannot be changed.
+/// If the directory contains no voter data, or the data cannot be modified.
 pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, String> {
     if !folder.join(crate::disk::FILE).exists() {
         return Err(format!("{} has no data of a voter", folder.display()));
@@ -58,13 +60,14 @@ pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, 
     Ok(Recovered { last })
 }
 
-/// Whether entries were purged without the snapshot that replaces them. A crash of a version that did not write both in one transaction leaves that.
+/// Whether entries were purged without the snapshot that replaces them. This can happen if a version that did not write
+/// both in one transaction crashed.
 fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
     for group in 0..groups {
         let log_id = |name: &str| {
             content.state.get(&(group, name.to_owned())).map_or(Ok(None), decode::<Option<LogId<DiskId>>>)
         };
-        // A snapshot begins with the id of its last entry.
+        // A snapshot starts with the ID of its last entry.
         if log_id(PURGED)?.map(|it| it.index) > log_id(SNAPSHOT)?.map(|it| it.index) {
             return Ok(true);
         }
@@ -72,7 +75,8 @@ fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
     Ok(false)
 }
 
-/// Empties a disk that [lacks a snapshot](lacks_snapshot), and gives it a new id, so that it joins its groups again as a new node. It never bootstraps a log.
+/// Clears a disk that is [missing a snapshot](lacks_snapshot) and gives it a new ID, so that it rejoins its groups as a
+/// new node. Such a disk never bootstraps a log.
 pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>, String> {
     let Some((_, groups)) = identity(content)? else { return Ok(Vec::new()) };
     if !lacks_snapshot(content, groups)
@@ -103,7 +107,8 @@ pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>,
     Ok(writes)
 }
 
-/// The writes that make a disk the only voter of a group, and the index of its last entry. `None`: the log is empty.
+/// Returns the index of a group's last entry, and the writes that make this disk its only voter. Returns `None` if the
+/// log is empty.
 fn sole_voter(
     content: &Content,
     group: u32,
@@ -114,7 +119,7 @@ fn sole_voter(
     let purged = state(PURGED).map_or(Ok(None), decode)?;
     let last = content.log.range((group, 0)..(group + 1, 0)).next_back();
     let last = match last {
-        // An entry begins with its id.
+        // An entry starts with its ID.
         Some((_, entry)) => decode(entry)?,
         None => purged,
     };

@@ -1,7 +1,7 @@
-//! The replicated state machine: gives messages their sequence numbers and times, and detects retries.
+//! The replicated state machine, which assigns sequence numbers and timestamps to messages and detects retries.
 //!
-//! Every voter applies the same commands in the same order, so it must be deterministic: no clock, no randomness. The messages themselves are not part of its
-//! state: they go to the topics of all members.
+//! Every voter applies the same commands in the same order, so it must be deterministic and cannot use clocks or
+//! randomness. The messages themselves are not part of its state: they go to the topics on all members.
 
 use std::collections::BTreeMap;
 
@@ -15,30 +15,32 @@ use thane_wire::wire::{Form as _, Reader, Unbounded, Wire as _, Writer, wire};
 use crate::forms::Unchecked;
 use crate::types::{KeySeed, LogCommand, Proposal};
 
-/// Sessions that are remembered. With more, the least recently used one is evicted.
+/// Maximum number of sessions tracked. Beyond that, the least recently used session is evicted.
 pub(crate) const SESSIONS_MAX: usize = 2048;
-/// Topics whose next number is remembered. A cluster has at most 1,024 at one time, so most others were deleted.
+/// Maximum number of topics whose next number is tracked. A cluster has at most 1,024 topics at a time, so most of the
+/// rest have been deleted.
 pub(crate) const TOPICS_MAX: usize = 8192;
-/// A leader's clock cannot bring revisions beyond this one. Programs in JavaScript lose precision above twice as much.
+/// Maximum revision that a leader's clock can cause a jump to. JavaScript loses precision above twice this value.
 pub(crate) const REVISION_JUMP_MAX: u64 = 1 << 52;
-/// Topics that one proposal may have messages for.
+/// Maximum number of topics in one proposal.
 pub(crate) const PROPOSAL_TOPICS_MAX: usize = 8;
 
 /// The result of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Its messages have this time, and these numbers: the first one of each item.
+    /// The timestamp of the messages, and the first sequence number of each item.
     Ordered { time: u64, firsts: Vec<u64> },
-    /// It is a retry of a proposal whose result was evicted.
+    /// The proposal is a retry whose original result was evicted.
     Forgotten,
 }
 
-/// The last proposal of a sender, and its result: so a retry is not applied twice (section 6.3 of Ongaro's dissertation).
+/// A sender's last proposal and its result, which prevent a retry from being applied twice (section 6.3 of Ongaro's
+/// dissertation).
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Session {
     number: u64,
     time: u64,
-    /// The first number in each topic. The other messages to it follow.
+    /// The first sequence number in each topic. The topic's other messages are numbered consecutively.
     firsts: Vec<(u64, u64)>,
     /// The log index of its entry, for eviction.
     entry: u64,
@@ -50,24 +52,26 @@ wire! {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Sequencer {
-    /// The Unix time of the last messages in milliseconds. It never falls, whatever the leaders' clocks say.
+    /// The Unix time of the last messages, in milliseconds. It never decreases, regardless of the leaders' clocks.
     time: u64,
     /// The next number of each topic, and the log index of its last message.
     topics: BTreeMap<u64, (u64, u64)>,
     sessions: BTreeMap<Sender, Session>,
-    /// All signing keys, the current one last.
+    /// All signing keys, with the current key last.
     keys: Vec<(KeySeed, u64)>,
-    /// Numbers up to this one may have been given before a disaster, and are never given again: fencing tokens must not fall.
+    /// Numbers up to this one may have been assigned before a disaster, and are never reused, because fencing tokens
+    /// must not decrease.
     reserved: u64,
 }
 
 /// The version of the encoding.
 const VERSION: u8 = 1;
-/// The version with reserved numbers. A voter that ignored them would give them again, so earlier versions must refuse it.
+/// The encoding version with reserved numbers. A voter that ignored them would reuse them, so earlier versions must
+/// reject it.
 const VERSION_WITH_RESERVED: u8 = 2;
 
 impl Sequencer {
-    /// An empty state that gives no numbers up to this one.
+    /// Creates an empty state that assigns only numbers above `reserved`.
     pub(crate) fn above(reserved: u64) -> Self {
         Self { reserved, ..Self::default() }
     }
@@ -90,7 +94,7 @@ impl Sequencer {
         self.topics.get(&topic).map_or(self.reserved + 1, |(next, _)| *next)
     }
 
-    /// The result of a proposal, if it is the last one of its sender and was applied.
+    /// The result of a proposal, if it is its sender's latest and was already applied.
     pub(crate) fn known_outcome(&self, proposal: &Proposal) -> Option<Outcome> {
         self.sessions
             .get(&proposal.sender)
@@ -131,7 +135,7 @@ impl Sequencer {
         (outcomes, batches.into_values().collect())
     }
 
-    /// Gives the leader's own commands their revisions.
+    /// Assigns revisions to the leader's own commands.
     fn decide(&mut self, group: u32, entry: u64, own: &[Bytes], above: u64) -> Batch {
         let (next, last_entry) = self.topics.entry(KEYS_TOPIC).or_insert((1, entry));
         let first = (*next).max(above.min(REVISION_JUMP_MAX) + 1);
@@ -210,7 +214,7 @@ impl Sequencer {
             let oldest = topics.min_by_key(|(_, (_, entry))| *entry);
             let Some((oldest, next)) = oldest.map(|(topic, (next, _))| (*topic, *next)) else { return };
             self.topics.remove(&oldest);
-            // The topic may still be in use, and members drop messages with numbers that they know.
+            // The topic may still be in use, and members drop messages with numbers that they have already seen.
             self.reserved = self.reserved.max(next - 1);
         }
     }
@@ -252,7 +256,7 @@ impl Sequencer {
 }
 
 impl Session {
-    /// The result that the first attempt got.
+    /// The result of the original attempt.
     fn again(&self, proposal: &Proposal) -> Outcome {
         let mut next: BTreeMap<u64, u64> = self.firsts.iter().copied().collect();
         let mut firsts = Vec::new();
@@ -316,7 +320,7 @@ mod tests {
         assert_eq!(restored, sequencer);
         let (second, batches) = apply(&mut restored, 3, 102, vec![again]);
         assert_eq!((&second, batches.len()), (&first, 0));
-        // An earlier one is too late, and one of somebody who was forgotten could be there.
+        // A retry of an earlier proposal is too late, and a retry from an evicted sender may already have been applied.
         apply(&mut restored, 4, 103, vec![proposal("a", 2, &[(7, 1)])]);
         let late = vec![
             proposal("a", 1, &[(7, 1)]),

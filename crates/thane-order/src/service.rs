@@ -21,16 +21,16 @@ use crate::recovery::reset_incomplete_disk;
 use crate::state_machine::SNAPSHOT;
 use crate::types::{ANY_DISK, DiskId, LOG_VERSION, Setup, VoterRequest, VoterResponse};
 
-/// The version of the disk's format.
+/// The version of the on-disk format.
 const VERSION: u32 = 1;
 pub(crate) const SETUP: &str = "setup";
-/// The pause before a voter with a failed disk tries again.
+/// The delay before a voter with a failed disk retries.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How often voters look for each other before they bootstrap the groups.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const RPC_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// An open disk, and what was on it.
+/// An open disk and its contents.
 pub(crate) struct OpenDisk {
     pub(crate) disk: Disk,
     pub(crate) content: Content,
@@ -38,7 +38,7 @@ pub(crate) struct OpenDisk {
     pub(crate) setup: Setup,
 }
 
-/// Reads the id of the disk, and the number of groups.
+/// Reads the disk's ID and the number of groups.
 pub(crate) fn identity(content: &Content) -> Result<Option<(DiskId, u32)>, String> {
     let Some(bytes) = content.state.get(&(0, SETUP.to_owned())) else { return Ok(None) };
     let (version, (own, groups)): (u32, (DiskId, u32)) =
@@ -56,18 +56,18 @@ pub(crate) fn identity_row(own: DiskId, groups: u32) -> Bytes {
     wire::encode(&(VERSION, (own, groups))).into()
 }
 
-/// Whether a disk belongs to a group, or did.
+/// Whether a disk belongs to a group, or once did.
 pub(crate) fn has_members(content: &Content) -> bool {
     !content.log.is_empty() || content.state.len() > 1
 }
 
-/// Whether this group has begun on a disk.
+/// Whether this group has been initialized on a disk.
 fn has_begun(content: &Content, group: u32) -> bool {
     content.log.range((group, 0)..(group + 1, 0)).next().is_some()
         || content.state.contains_key(&(group, SNAPSHOT.to_owned()))
 }
 
-/// Gives a new disk its random id, and one that has not joined yet the number of groups.
+/// Assigns a random ID to a new disk, and stores the number of groups on a disk that has not joined yet.
 pub(crate) fn init_disk(
     content: &mut Content,
     setup: &mut Setup,
@@ -106,7 +106,7 @@ pub(crate) fn open(folder: &Path, setup: &Setup, open: &OpenToken) -> Result<Ope
     Ok(OpenDisk { disk, content, own, setup })
 }
 
-/// Runs the voter as long as the member runs.
+/// Runs the voter for as long as the member runs.
 pub(crate) async fn run<M: Member>(
     member: M,
     folder: &Path,
@@ -143,7 +143,8 @@ fn log_failure(problem: &str) {
     tracing::error!(target: "thane::order", kind = "order_voter_failed", "this voter takes no part in ordering messages: {problem}; it tries again in {RETRY_DELAY:?}");
 }
 
-/// Opens the disk. A member that is no voter waits for the invitation of one first. `None`: the member has stopped.
+/// Opens the disk. A member that is not a voter first waits for a voter's invitation. Returns `None` if the member has
+/// stopped.
 async fn wait_and_open<M: Member>(
     member: &M,
     folder: &Path,
@@ -183,7 +184,7 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
             Err(problem) => return problem,
         }
     }
-    // A voter that was killed while it began the groups has some of them.
+    // A voter that was killed while bootstrapping may have only some of the groups.
     if !(0..setup.groups).all(|group| has_begun(&content, group)) && setup.voters.contains(&member.name()) {
         tasks.spawn(bootstrap(member.clone(), own, setup, raft_groups.clone()));
     }
@@ -203,14 +204,14 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
     problem
 }
 
-/// What members remember of a total order from before the voters' disks were empty.
+/// What members remember of a total order from before the voters' disks were emptied.
 #[derive(Debug, PartialEq, Eq)]
 enum PastOrder {
-    /// There was none: this is a new cluster.
+    /// There was no earlier order, so this is a new cluster.
     Nothing,
-    /// Not all members have been asked yet.
+    /// Some members have not been queried yet.
     Unknown,
-    /// There was one, with numbers up to this one at least.
+    /// There was an earlier order, which reached at least this number.
     Order { highest: u64 },
 }
 
@@ -231,10 +232,12 @@ impl PastOrder {
     }
 }
 
-/// After a disaster at least this many numbers are skipped, since the last messages may have reached no member. The result is rounded up to a multiple.
+/// Minimum count of numbers skipped after a disaster, because the last messages may not have reached any member. The
+/// result is rounded up to a multiple of this.
 const UNHEARD_MAX: u64 = 1_000_000;
 
-/// The advice for an operator when all voters have lost their disks. Only people know whether one of the disks still exists.
+/// Advice for the operator when all voters have lost their disks. Only the operator can know whether one of the disks
+/// still exists.
 fn recovery_advice(name: &str, highest: u64) -> String {
     format!(
         "the voters have lost their disks, and with them the order that this cluster had. Nothing is ordered, so that no message and no number is lost. Start a voter with its old -data-dir if there is one. If all are lost for good, choose one voter, stop its agent, run 'thane order recover -node={name} -above={} FOLDER' for its -data-dir, and start it again",
@@ -242,7 +245,8 @@ fn recovery_advice(name: &str, highest: u64) -> String {
     )
 }
 
-/// Returns the current voters if an operator has replaced all of the configured ones. Their empty disks are no disaster then.
+/// Returns the current voters if an operator has replaced all of the configured ones. In that case, their empty disks
+/// do not indicate a disaster.
 async fn successors<M: Member>(member: &M, setup: &Setup) -> Option<String> {
     let Ok(Reply::Routes { card: Some(card), .. }) = member.tell_topics(Request::Routes(Vec::new())).await
     else {
@@ -251,12 +255,14 @@ async fn successors<M: Member>(member: &M, setup: &Setup) -> Option<String> {
     card.voters.iter().all(|voter| !setup.voters.contains(voter)).then(|| card.voters.join(","))
 }
 
-/// Bootstraps the groups that have not begun, once all configured voters are reachable and have empty disks: a part of them might start a second log beside the first one. Nor is
-/// there a new log if other members remember an order, so that the voters must have lost their disks.
+/// Bootstraps the uninitialized groups once all configured voters are reachable and have empty disks. A subset of the
+/// voters might start a second log alongside an existing one. No log is started if other members remember an earlier
+/// order, because the voters must then have lost their disks.
 async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups: Vec<Arc<RaftGroup<M>>>) {
     let hello = VoterRequest::Hello { joins: false, groups: setup.groups };
     let (mut logged, mut was_held) = (String::new(), None);
-    // One round is not enough: the order that others remember may be the one that these voters have just bootstrapped.
+    // One round is not enough, because the order that other members remember may be the one that these voters have just
+    // bootstrapped.
     let mut remembers = false;
     loop {
         let is_open = |raft_group: &&Arc<RaftGroup<M>>| {
@@ -338,7 +344,7 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
     }
 }
 
-/// Waits before the next attempt, and reports the problem in the status meanwhile.
+/// Waits before the next attempt, reporting the problem in status responses in the meantime.
 async fn explain_and_wait<M: Member>(member: &M, groups: u32, problem: &str) {
     let until = Instant::now() + RETRY_DELAY;
     let mut answering = JoinSet::new();

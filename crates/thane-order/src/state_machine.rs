@@ -1,5 +1,5 @@
-//! The state machine of a group, as openraft drives it: applies committed entries to the [`Sequencer`], passes the ordered messages to this member's topics,
-//! and keeps snapshots.
+//! A group's state machine, as driven by openraft. It applies committed entries to the [`Sequencer`], passes the
+//! ordered messages to this member's topics layer, and manages snapshots.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,9 +25,9 @@ use crate::sequencer::{Outcome, Sequencer};
 use crate::types::{DiskId, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 pub(crate) const SNAPSHOT: &str = "snapshot";
-/// Back-pressure: a pause after each batch while other members are behind.
+/// A pause after each batch, which applies backpressure while other members are behind.
 const BACK_PRESSURE: Duration = Duration::from_millis(5);
-/// The pause before a failed request to this member's topics is repeated.
+/// The delay before retrying a failed request to this member's topics layer.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// An entry, and for each of its topics the number after the last message.
@@ -41,13 +41,13 @@ pub(crate) struct SharedState {
     pub(crate) replica: Replica,
     /// The backup that is being uploaded for a restore.
     upload: Mutex<Upload>,
-    /// The last restore that was refused, and why.
+    /// The last restore that was rejected, and the reason.
     refused_restore: Mutex<Option<(u64, Why)>>,
-    /// Whether this voter leads. Only the leader gossips ordered messages.
+    /// Whether this voter is the leader. Only the leader gossips ordered messages.
     pub(crate) leads: AtomicBool,
-    /// Entries whose messages this member's topics may not have persisted yet.
+    /// Entries whose messages this member's topics layer may not have persisted yet.
     unpersisted: Mutex<VecDeque<Unpersisted>>,
-    /// The last entry whose messages are persisted, like those of all entries before it.
+    /// The last entry up to which all messages are persisted.
     last_persisted: Mutex<Option<LogId>>,
 }
 
@@ -88,7 +88,7 @@ impl SharedState {
         topics
     }
 
-    /// Takes the number up to which each topic is persisted. Returns the last entry that is no longer needed.
+    /// Given the number up to which each topic is persisted, returns the last entry that is no longer needed.
     pub(crate) fn kept(&self, kept: &BTreeMap<u64, u64>) -> Option<LogId> {
         let mut unpersisted = lock(&self.unpersisted);
         let mut last = lock(&self.last_persisted);
@@ -115,12 +115,12 @@ pub(crate) struct StateMachine<M> {
     saving: Arc<SnapshotLock>,
 }
 
-/// The last snapshot that is on the disk.
+/// The latest snapshot on disk.
 type SharedSnapshot = Arc<Mutex<Option<(SnapshotMeta, Arc<GroupState>)>>>;
-/// Serializes snapshots, so that an older one never replaces a newer one on the disk.
+/// Serializes snapshot writes, so that an older snapshot never replaces a newer one on disk.
 type SnapshotLock = tokio::sync::Mutex<()>;
 
-/// A snapshot as it is on the disk.
+/// A snapshot in its stored form.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StoredSnapshot {
     pub(crate) meta: SnapshotMeta,
@@ -133,7 +133,7 @@ wire! {
 }
 
 impl<M: Member> StateMachine<M> {
-    /// Restores the last snapshot on the disk.
+    /// Restores the latest snapshot from disk.
     pub(crate) fn open(
         group: u32,
         member: M,
@@ -164,7 +164,7 @@ impl<M: Member> StateMachine<M> {
         Ok(())
     }
 
-    /// Gives this member's topics the keys that the group signs with.
+    /// Passes the group's signing keys to this member's topics layer.
     pub(crate) async fn tell_keys(&self) {
         let keys = self.shared.sequencer().keys().to_vec();
         if !keys.is_empty() {
@@ -172,7 +172,8 @@ impl<M: Member> StateMachine<M> {
         }
     }
 
-    /// Sends a request to this member's topics, and retries until it succeeds. `None`: the member has stopped.
+    /// Sends a request to this member's topics layer, and retries until it succeeds. Returns `None` if the member has
+    /// stopped.
     async fn tell(&self, request: Request) -> Option<Reply> {
         loop {
             match self.member.tell_topics(request.clone()).await {
@@ -187,7 +188,7 @@ impl<M: Member> StateMachine<M> {
     }
 }
 
-/// Writes a snapshot to the disk, in one transaction with other changes.
+/// Writes a snapshot to disk, in the same transaction as `changes`.
 async fn save(
     (disk, log): (&Disk, &Log),
     group: u32,
@@ -257,7 +258,7 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
             let spreads = self.shared.leads.load(Ordering::Relaxed);
             let reply = self.tell(Request::Release { batches, spreads }).await;
             if reply == Some(Reply::Crowded) {
-                // Publishers have to wait too, so the others catch up.
+                // This also delays publishers, which lets the other members catch up.
                 tokio::time::sleep(BACK_PRESSURE).await;
             }
         }
@@ -288,7 +289,7 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
     ) -> Result<(), StorageError<DiskId>> {
         let saving = Arc::clone(&self.saving);
         let _one_at_a_time = saving.lock().await;
-        // One transaction: after a crash, the log and the snapshot must fit each other.
+        // Use one transaction, so that the log and the snapshot are consistent after a crash.
         let replaced = meta.last_log_id.into_iter().flat_map(|it| self.log.purge_writes(it));
         let snapshot = StoredSnapshot { meta: meta.clone(), state: *state };
         save((&self.disk, &self.log), self.group, &snapshot, replaced).await?;
@@ -306,8 +307,8 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
 
 /// Takes snapshots.
 ///
-/// A snapshot ends with the last entry whose messages this member's topics have persisted, and not with the last applied one. The entries after it are applied
-/// again after a restart, which passes their messages to the topics again.
+/// A snapshot ends at the last entry whose messages this member's topics layer has persisted, not at the last applied
+/// entry. Later entries are reapplied after a restart, which passes their messages to the topics again.
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder {
     group: u32,
@@ -338,7 +339,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                 }
             }
         }
-        // The values are in memory once if both have the same.
+        // If the snapshot's keys match the replica's, share the values' memory.
         self.shared.replica.read(|keys| {
             if keys.position() == changed.keys.position() {
                 changed.keys.clone_from(keys);

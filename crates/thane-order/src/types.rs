@@ -1,6 +1,6 @@
 //! Raft's types, and the messages between voters.
 //!
-//! Compatible changes are new fields at the end of a list, and new kinds.
+//! Appending fields to a list and adding new kinds are both compatible changes.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use thane_wire::wire::{self, Last, Unbounded, Wire as _, Writer, wire};
 use crate::forms::{RaftForm, Unchecked};
 use crate::sequencer::Outcome;
 
-/// Raft's node id. It belongs to the disk, not to the member: a voter that has lost its disk has forgotten its votes, so it must return as a new node.
+/// Raft's node ID. It identifies the disk rather than the member: a voter that has lost its disk has forgotten its
+/// votes, so it must return as a new node.
 pub(crate) type DiskId = u64;
 /// The seed of an Ed25519 key that a group signs with.
 pub(crate) type KeySeed = [u8; 32];
@@ -41,7 +42,7 @@ pub(crate) type SnapshotMeta = openraft::SnapshotMeta<DiskId, BasicNode>;
 /// A command of the replicated state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LogCommand {
-    /// Give these messages their numbers.
+    /// Assign sequence numbers to these messages.
     Order {
         /// The leader's Unix time in milliseconds.
         time: u64,
@@ -49,11 +50,12 @@ pub(crate) enum LogCommand {
     },
     /// Sign with this key from now on.
     Key { seed: KeySeed, made: u64 },
-    /// As [`LogCommand::Order`], with commands for the consistent keys. Voters of earlier versions cannot read it: they would not apply the commands.
+    /// Like [`LogCommand::Order`], but with commands for the consistent keys. Voters on earlier versions cannot read
+    /// it, which is intended because they would not apply the commands.
     Decide {
         time: u64,
         proposals: Vec<Proposal>,
-        /// Commands of the leader itself. They come first.
+        /// The leader's own commands, which are applied first.
         own: Vec<Bytes>,
         /// Revisions continue above this one.
         above: u64,
@@ -98,11 +100,12 @@ impl LogCommand {
     }
 }
 
-/// Messages that a member wants to publish. The sender and its number identify a retry, so that each proposal is applied exactly once.
+/// Messages that a member wants to publish. The sender and the number identify retries, so that each proposal is
+/// applied exactly once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Proposal {
     pub(crate) sender: Sender,
-    /// Counts the proposals of this sender.
+    /// Increases with each proposal from this sender.
     pub(crate) number: u64,
     pub(crate) is_again: bool,
     pub(crate) items: Vec<Item>,
@@ -137,13 +140,13 @@ impl Proposal {
 pub(crate) enum VoterRequest {
     AppendEntries(AppendEntriesRequest<TypeConfig>),
     Vote(VoteRequest<DiskId>),
-    /// For a follower that needs entries which are compacted.
+    /// Sent to a follower that needs entries which have been compacted.
     InstallSnapshot {
         vote: Vote<DiskId>,
         meta: SnapshotMeta,
         state: Bytes,
     },
-    /// The leader is alive, even if its disk is slow.
+    /// Shows that the leader is alive, even if its disk is slow.
     Heartbeat {
         term: u64,
     },
@@ -151,18 +154,18 @@ pub(crate) enum VoterRequest {
     PreVote {
         last: Option<LogId>,
     },
-    /// Asks for the disk's id, and may invite it to join this number of groups.
+    /// Requests the disk's ID, and optionally invites it to join this many groups.
     Hello {
         joins: bool,
         groups: u32,
     },
-    /// Leadership transfer: campaign at once. (Section 3.10.)
+    /// Leadership transfer: campaign immediately. (Section 3.10.)
     TimeoutNow,
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
         vote: Vote<DiskId>,
         meta: SnapshotMeta,
-        /// The bytes before this part.
+        /// The offset of this part.
         offset: u64,
         /// The size of the whole state.
         size: u64,
@@ -170,7 +173,7 @@ pub(crate) enum VoterRequest {
     },
 }
 
-/// The answer to a [`VoterRequest`].
+/// The response to a [`VoterRequest`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum VoterResponse {
     AppendEntries(AppendEntriesResponse<DiskId>),
@@ -178,10 +181,10 @@ pub(crate) enum VoterResponse {
     InstallSnapshot(Vote<DiskId>),
     Yes,
     No,
-    /// To [`VoterRequest::Hello`].
+    /// The response to [`VoterRequest::Hello`].
     Hello {
         disk: DiskId,
-        /// Whether it belongs to a group, or did.
+        /// Whether the disk belongs to a group, or once did.
         has_members: bool,
         setup: Setup,
         /// The voter's [`LOG_VERSION`], or 0 if it has no consistent keys.
@@ -193,7 +196,7 @@ pub(crate) enum VoterResponse {
 /// The initial configuration of a voter.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Setup {
-    /// The first voters, ordered by name.
+    /// The initial voters, ordered by name.
     pub(crate) voters: Vec<String>,
     pub(crate) groups: u32,
 }
@@ -207,7 +210,8 @@ pub(crate) const RESTORES: u32 = 2;
 /// The first [`LOG_VERSION`] with [large transactions](Command::admit).
 pub(crate) const LARGE_TRANSACTIONS: u32 = 3;
 
-/// Addresses a voter by its name alone. Other requests name the disk, so that a new disk does not answer for the old one.
+/// Addresses a voter by its name alone. Other requests name the disk, so that a new disk does not respond in place of
+/// the old one.
 pub(crate) const ANY_DISK: DiskId = 0;
 
 wire! {
@@ -242,14 +246,14 @@ wire! {
 }
 
 impl VoterRequest {
-    /// Encodes it for the voter with this disk.
+    /// Encodes the request for the voter with this disk.
     pub(crate) fn encode(&self, to: DiskId) -> Bytes {
         let mut out = Vec::new();
         self.write(Writer::rpc(&mut out).uint(to));
         out.into()
     }
 
-    /// Returns the disk that is addressed, and the request.
+    /// Returns the target disk and the request.
     pub(crate) fn decode(request: &Bytes) -> Result<(DiskId, Self), DecodeError> {
         wire::decode(request)
     }
@@ -284,7 +288,8 @@ mod tests {
         Membership::new(vec![[7].into(), [7, 8].into()], nodes)
     }
 
-    /// Requests and responses as the first version encodes them, in hexadecimal digits. All later versions have to read and write the same.
+    /// Requests and responses as the first version encoded them, in hexadecimal. All later versions must read and write
+    /// the same bytes.
     const FIRST: [&str; 17] = [
         "09000307c3c09303070194930307010093030702019291079207089207a361646108a362656e93030703020991a36164610102c391010092c40161c4009303070403c420070707070707070707070707070707070707070707070707070707070707070701",
         "09010307c393030701",

@@ -44,7 +44,7 @@ impl Member {
         }
     }
 
-    /// What this member itself reports, and not the leader.
+    /// The status that this member itself reports, rather than the leader's.
     async fn own_status(&self) -> Option<VoterStatus> {
         let question = Question::Status.encode();
         let answer = self.node.call(self.node.name(), service(0), question, PATIENCE).await.ok()?;
@@ -124,7 +124,7 @@ async fn without_a_majority_publishers_hear_why_or_go_on_without_an_order() {
     assert_eq!(a.node.topic("loose").publish("1").await.unwrap().group, Some(0));
     b.stop().await;
     c.stop().await;
-    // A message that is under way when the others fail may be published or not.
+    // A message that is in flight when the other voters fail may or may not be published.
     let refused = loop {
         match a.node.topic("strict").publish("2").await {
             Ok(published) => panic!("{published:?}"),
@@ -270,7 +270,7 @@ async fn one_voter_goes_on_when_the_others_are_lost_for_good() {
     members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
     members[2].knows("ledger").await;
     members[2].node.topic("ledger").publish("1").await.unwrap();
-    // A majority has it, and `c` need not be part of that.
+    // A majority has the entry, but that majority need not include `c`.
     let mut decided = 0;
     for member in &members {
         decided = decided.max(member.own_status().await.unwrap().decided);
@@ -328,7 +328,7 @@ async fn a_publisher_whose_memory_went_back_goes_on_as_another_sender() {
     let a = Member::start(&folder, "a", &settings, None).await;
     a.node.create_topic("ledger", [("order", "total")]).await.unwrap();
     let before = a.node.topic("ledger").publish("1").await.unwrap();
-    // A proposal of this member from before its virtual machine went back to a snapshot.
+    // Simulate a proposal that this member sent before its virtual machine was rolled back to a snapshot.
     let sender = before.sender.clone();
     let later = Question::Publish { sender, number: u64::MAX / 2, is_again: false, items: Vec::new() };
     assert!(matches!(a.node.ask_authority(0, &later).await, Ok(Answer::Published { .. })));

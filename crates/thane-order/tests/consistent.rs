@@ -47,7 +47,7 @@ async fn a_lock_has_one_holder_in_the_whole_cluster() {
             let mut fences = Vec::new();
             for _ in 0..5 {
                 let lock = Lock::acquire(&node, "backup").await.unwrap();
-                // Whoever else had the lock would wait for the mutex, and be found here.
+                // Detects a second holder inside the critical section.
                 assert_eq!(std::mem::replace(&mut *inside.lock().unwrap(), 1), 0, "two have the lock");
                 tokio::task::yield_now().await;
                 *inside.lock().unwrap() = 0;
@@ -137,12 +137,12 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
     let late = second.campaign_with(options.clone().value("c").wait(Duration::from_millis(100))).await;
     assert!(matches!(late, Err(ConsistentError::TimedOut(_))), "{late:?}");
     let begun = Instant::now();
-    // It renews its lease for longer than that lasts.
+    // The leader keeps renewing beyond the length of one lease.
     while begun.elapsed() < 2 * LEASE {
         assert!(!leads.is_lost());
         tokio::time::sleep(LEASE / 10).await;
     }
-    // A crash: nobody is told.
+    // Simulate a crash, which notifies no member.
     b.shutdown().await;
     let next =
         tokio::time::timeout(PATIENCE, second.campaign_with(options.value("c"))).await.unwrap().unwrap();
@@ -162,7 +162,7 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
     let first = kv.put("config", "1").await.unwrap();
     assert_eq!(kv.put_if("config", "2", 0).await.unwrap_err().refusal(), Some(Why::Changed));
     let second = kv.put_if("config", "2", first.modified).await.unwrap();
-    // More than fits into one call.
+    // More data than fits in one call.
     let long = vec![b'x'; limits::VALUE_BYTES_MAX];
     for number in 0..5 {
         kv.put(&format!("long/{number}"), long.clone()).await.unwrap();
@@ -175,7 +175,7 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
     let kv = c.node.consistent_kv().await.unwrap();
     kv.catch_up().await.unwrap();
     assert_eq!(kv.get("config"), Some(second));
-    // A log that is compacted leaves only a snapshot, for a new voter and for a member that follows.
+    // A compacted log leaves only a snapshot, both for a new voter and for a following member.
     for number in 0..300 {
         kv.put("count", number.to_string()).await.unwrap();
     }
@@ -221,7 +221,7 @@ async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
             last = next;
         }
         c.stop().await;
-        // The last time it has forgotten the fences of the time before.
+        // In the last round, the restored voter has forgotten the previous round's fencing tokens.
         let saved = backup.get_or_insert_with(|| files.clone().map(|it| std::fs::read(it).unwrap()));
         for (file, saved) in files.iter().zip(saved) {
             std::fs::write(file, saved).unwrap();

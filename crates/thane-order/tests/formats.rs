@@ -11,7 +11,7 @@ use thane_order::{Order, StartError, recover};
 
 /// Written by the first version, with `thane agent -node=first -order-voters=first -data-dir=...`. "v1", "v2" and "v3" were published to the topic `ledger`.
 const FIRST: &[u8] = include_bytes!("data/first-version.redb");
-/// The public key of its signing key.
+/// The public half of its signing key.
 const KEY: PublicKey = [
     125, 172, 26, 139, 57, 98, 194, 189, 207, 90, 157, 163, 223, 42, 24, 82, 197, 21, 160, 158, 233, 206, 50,
     244, 189, 190, 172, 81, 33, 102, 106, 168,

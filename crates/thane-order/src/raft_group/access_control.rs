@@ -1,7 +1,8 @@
-//! Access control for Raft's requests: only voters of the group may ask for votes, replicate a log or say that they lead.
+//! Access control for Raft requests: only the group's voters may request votes, replicate a log or claim leadership.
 //!
-//! Raft itself accepts requests of servers that its configuration does not name, since a new voter may know of its own election before others do (section
-//! 4.1 of Ongaro's dissertation). So a caller that is missing in the configuration here is looked up at the voters that are in it.
+//! Raft itself accepts requests from servers that are not in its configuration, because a new voter may learn of its
+//! own election before the others do (section 4.1 of Ongaro's dissertation). If a caller is missing from the local
+//! configuration, this voter therefore checks with the voters that are in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,14 +17,15 @@ use super::{RPC_TIMEOUT, RaftGroup};
 use crate::member::{Member, PlantedBug};
 use crate::types::VoterRequest;
 
-/// How long a voter may go on to call after the configuration has lost it. A leader that removes itself has to commit that.
+/// How long a voter may keep calling after it has been removed from the configuration. A leader that removes itself
+/// still has to commit that change.
 const ADMITTED: Duration = Duration::from_secs(10);
-/// How long a caller is refused before others are asked about it again.
+/// How long a caller is rejected before the other voters are consulted again.
 const REFUSED: Duration = Duration::from_millis(500);
-/// Callers that are remembered. Any others are refused.
+/// Maximum number of cached callers. Additional callers are rejected.
 const CALLERS_MAX: usize = 64;
 
-/// A cache of decisions: whether the caller was admitted, and until when that holds.
+/// A cache of decisions: whether each caller was admitted, and when that decision expires.
 #[derive(Debug, Default)]
 pub(super) struct Callers(Mutex<BTreeMap<String, (bool, Instant)>>);
 
@@ -33,7 +35,8 @@ impl Callers {
         self.known().insert(name.to_owned(), (is_admitted, until));
     }
 
-    /// The decision about a caller, if it is cached. If not, the caller is refused until the voters have answered. This limits how many requests it can cause.
+    /// Returns the cached decision for a caller. On a miss, the caller is cached as rejected until the voters respond,
+    /// which limits the number of requests that it can trigger.
     fn known_or_asked(&self, name: &str) -> Option<bool> {
         let known = self.known();
         let is_admitted = known.get(name).map(|(is_admitted, _)| *is_admitted);
@@ -68,7 +71,7 @@ impl<M: Member> RaftGroup<M> {
         let is_other =
             |disk| disk == self.own || configuration.get_node(&disk).is_some_and(|it| it.addr != by);
         match request {
-            // It changes nothing, and comes before there is a membership.
+            // This request changes nothing, and is sent before there is a membership.
             VoterRequest::Hello { .. } => return true,
             VoterRequest::AppendEntries(AppendEntriesRequest { vote, .. })
             | VoterRequest::Vote(VoteRequest { vote, .. })
@@ -99,10 +102,10 @@ impl<M: Member> RaftGroup<M> {
     }
 }
 
-/// Whether a member is a voter in the configuration of these others.
+/// Whether a member is a voter according to the configurations of these other voters.
 ///
-/// If they have all left the group or are gone, the list of voters that the cluster gossips decides. If there is none either, this disk is new, and joins the
-/// first group that invites it.
+/// If they have all left the group or are gone, the cluster's gossiped list of voters decides. If there is no such list
+/// either, this disk is new, and joins the first group that invites it.
 pub(crate) async fn is_voter_elsewhere<M: Member>(
     member: &M,
     group: u32,
@@ -127,7 +130,7 @@ pub(crate) async fn is_voter_elsewhere<M: Member>(
         if voters.iter().any(|it| it.has_vote && it.name == by) {
             return true;
         }
-        // A voter without a leader may have been removed, and its configuration is an old one then.
+        // A voter without a leader may have been removed, in which case its configuration is stale.
         is_unknown |= leader.is_some();
     }
     if is_unknown {

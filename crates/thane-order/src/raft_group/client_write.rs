@@ -1,4 +1,5 @@
-//! Writes to the replicated log, with time limits: openraft may never answer for an entry that another leader has overwritten.
+//! Writes to the replicated log, with timeouts, because openraft may never respond for an entry that another leader has
+//! overwritten.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,21 +12,22 @@ use crate::member::{Member, PlantedBug};
 use crate::sequencer::Outcome;
 use crate::types::LogCommand;
 
-/// How long a leader that has lost its quorum waits for the result of a write. Openraft never answers for entries that a snapshot has replaced.
+/// How long a leader that has lost its quorum waits for the result of a write. Openraft never responds for entries that
+/// a snapshot has replaced.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a leader with a quorum may commit nothing while writes wait.
+/// Maximum time that a leader with a quorum may go without committing anything while writes are pending.
 const STALL: Duration = Duration::from_secs(30);
 
 /// Why a write has no result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum NotCommitted {
-    /// It was not appended. The leader, if there is one.
+    /// The write was not appended. Contains the leader, if there is one.
     NotLeader(Option<String>),
-    /// It may still be committed.
+    /// The write may still be committed.
     Unknown,
 }
 
-/// The replicated log indexes of all voters added up, and since when the sum has not changed.
+/// The sum of all voters' replicated log indexes, and when it last changed.
 #[derive(Debug)]
 pub(super) struct CommitProgress {
     reached: u64,
@@ -71,7 +73,8 @@ impl<M: Member> RaftGroup<M> {
         self.leads(metrics) && reached > voters / 2
     }
 
-    /// Restarts the group if writes wait, a quorum answers, and still nothing is replicated. Another voter is elected meanwhile.
+    /// Restarts the group if writes are pending and a quorum is responding, but nothing is being replicated. Another
+    /// voter is elected in the meantime.
     pub(super) fn detect_stall(&self, metrics: &Metrics, progress: &mut CommitProgress) {
         let applied = metrics.last_applied.map_or(0, |it| it.index);
         let replicated = metrics.replication.iter().flat_map(|it| it.values().flatten());

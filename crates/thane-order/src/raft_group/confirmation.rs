@@ -1,6 +1,7 @@
 //! Confirms that this voter's replica is current, with Raft's read index (section 6.4 of Ongaro's dissertation).
 //!
-//! Concurrent callers share a round. A follower asks the leader once for all its members, and the leader asks a quorum once for all voters.
+//! Concurrent callers share a round. A follower sends one request to the leader for all its members, and the leader
+//! contacts a quorum once for all voters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

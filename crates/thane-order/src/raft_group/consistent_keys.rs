@@ -19,15 +19,16 @@ use crate::types::{COMMANDS, LogCommand, VoterRequest, VoterResponse};
 const REPORTS_DUE: Duration = Duration::from_secs(2);
 /// Maximum time for applying the entries of earlier terms.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a leader repeats why it cannot begin an epoch. After that it checks again first, because the voter may have been upgraded.
+/// How long a leader caches the reason that it cannot start an epoch. It then checks again, because the voter may have
+/// been upgraded.
 const PROBLEM_KEPT: Duration = Duration::from_millis(200);
 
 /// The state of the consistent keys that is not replicated.
 #[derive(Debug, Default)]
 pub(super) struct KeysState {
-    /// The term in which this leader has begun its epoch.
+    /// The term in which this leader started its epoch.
     term: AtomicU64,
-    /// Why it cannot begin one, and when it found that.
+    /// Why this leader cannot start an epoch, and when it found that out.
     problem: Mutex<Option<(String, Instant)>>,
     begins: tokio::sync::Mutex<()>,
     /// The highest revision that any member has reported.
@@ -56,7 +57,7 @@ impl<M: Member> RaftGroup<M> {
             && self.keys.reported.load(Ordering::Relaxed) <= self.shared.replica.revision()
     }
 
-    /// Returns why this leader accepts no commands for the consistent keys yet, and starts its epoch if that is the reason.
+    /// Returns why this leader does not accept commands for the consistent keys yet. If it has no epoch, starts one.
     pub(super) fn cannot_decide(self: &Arc<Self>) -> Option<Answer> {
         if self.group > 0 {
             return Some(Answer::Refused("the first group decides consistent keys".to_owned()));
@@ -103,7 +104,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// The problem with a voter that may not know consistent keys. The first command needs all of them.
+    /// Describes a voter that may not support consistent keys, if there is one. The first command requires support from
+    /// all voters.
     async fn earlier_voter(&self) -> Option<String> {
         let hello = VoterRequest::Hello { joins: false, groups: self.setup.groups };
         for (disk, name) in self.others(&self.metrics()) {
@@ -124,7 +126,7 @@ impl<M: Member> RaftGroup<M> {
         None
     }
 
-    /// Decides commands of the leader itself.
+    /// Commits the leader's own commands.
     pub(super) async fn decide(&self, commands: Vec<Command>, above: u64) -> bool {
         let own = commands.iter().map(Command::encode).collect();
         let time = self.member.clock();

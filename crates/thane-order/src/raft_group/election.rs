@@ -16,7 +16,7 @@ use super::{
 use crate::member::{Member, PlantedBug};
 use crate::types::{DiskId, LogId, VoterRequest, VoterResponse};
 
-/// What the log has told the operator, so that only changes are logged.
+/// The state that was last logged, so that only changes are logged.
 #[derive(Debug, Default)]
 struct LoggedState {
     leads: bool,
@@ -48,7 +48,7 @@ impl<M: Member> RaftGroup<M> {
                     && self.disk.busy_for() < DISK_TIMEOUT
                     && !self.transfers_leadership.load(Ordering::Relaxed)
                 {
-                    // An unreachable voter gets one heartbeat a second.
+                    // An unreachable voter gets one heartbeat per second.
                     let is_due =
                         |id| tick % 20 == 0 || self.network.last_contact.is_reached(id, REACHABLE_FOR);
                     for (id, name) in self.others(&metrics).into_iter().filter(|(id, _)| is_due(*id)) {
@@ -66,17 +66,17 @@ impl<M: Member> RaftGroup<M> {
                 if self.wins_pre_vote(&metrics).await
                     && self.network.last_contact.leader_silence() > ELECTION_TIMEOUT
                 {
-                    // `failed` reports an error.
+                    // `failed` reports any error.
                     _ = self.raft.trigger().elect().await;
                 }
-                // Random back-off after a split vote.
+                // Random backoff after a split vote.
                 let chance = self.member.clock() ^ self.own;
                 rests_until = Instant::now() + Duration::from_millis(150 + chance % 150);
             }
         }
     }
 
-    /// Logs when this voter starts or stops to lead, and when it loses or regains the quorum.
+    /// Logs when this voter gains or loses leadership, and when it loses or regains the quorum.
     fn log_changes(&self, metrics: &Metrics, leads: bool, logged: &mut LoggedState) {
         let group = if self.group == 0 { String::new() } else { format!(" of group {}", self.group) };
         if std::mem::replace(&mut logged.leads, leads) != leads {
@@ -85,7 +85,7 @@ impl<M: Member> RaftGroup<M> {
             tracing::info!(target: "thane::order", kind = "order_leader", "{} {what} the voters{group} (term {term})", self.member.name());
         }
         let (reached, voters) = self.reached(metrics);
-        // A follower calls nobody, but hears from its leader.
+        // A follower makes no calls, but receives them from its leader.
         let has_leader = !leads && self.network.last_contact.leader_silence() < REACHABLE_FOR;
         let is_cut_off =
             voters > 1 && !has_leader && reached <= voters / 2 && self.since.elapsed() > REACHABLE_FOR;
@@ -98,7 +98,7 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// The pre-vote: whether a majority would vote for this voter. No term changes.
+    /// Runs the pre-vote, which checks whether a majority would vote for this voter without changing any term.
     async fn wins_pre_vote(&self, metrics: &Metrics) -> bool {
         let others = self.others(metrics);
         let voters = others.len() + 1;
@@ -144,7 +144,7 @@ impl<M: Member> RaftGroup<M> {
         Ok(answer)
     }
 
-    /// The answer to a pre-vote.
+    /// Whether this voter grants a pre-vote.
     pub(super) async fn would_vote(&self, last: Option<LogId>) -> bool {
         let metrics = self.metrics();
         let (reached, voters) = self.reached(&metrics);
@@ -158,10 +158,11 @@ impl<M: Member> RaftGroup<M> {
 
     /// Whether a candidate whose log ends here may get this vote.
     ///
-    /// A voter that is being removed can be the only one with the entry that removes it, such as a leader that has just removed itself. The others cannot lead
-    /// without its vote then. Raft lets it campaign (section 4.2.2 of Ongaro's dissertation), but openraft does not. So it votes for any candidate whose
-    /// log has the configuration before that entry. This is safe, because such a candidate also needs a majority of the voters that stay, and they compare
-    /// whole logs.
+    /// A voter that is being removed can be the only one with the entry that removes it, such as a leader that has just
+    /// removed itself. The others then cannot win an election without its vote. Raft lets it campaign (section 4.2.2 of
+    /// Ongaro's dissertation), but openraft does not, so it votes for any candidate whose log has the configuration
+    /// before that entry. This is safe, because such a candidate also needs a majority of the remaining voters, which
+    /// compare whole logs.
     async fn is_recent_enough(&self, last: Option<LogId>) -> Result<bool, Fatal<DiskId>> {
         if last >= self.log.last() {
             return Ok(true);

@@ -1,4 +1,4 @@
-//! The check that members' requests pass until the log is first used. See [`crate::predecessor`].
+//! The check that members' requests must pass until the log is first used. See [`crate::predecessor`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,7 +27,8 @@ impl<M: Member> RaftGroup<M> {
                 // Without a key, the group accepts no requests.
                 return Lineage::First;
             }
-            // The state machine does this too, but perhaps later. Until then, its key would look like a predecessor's.
+            // The state machine does this too, but possibly later. Until then, the group's key would look like a
+            // predecessor's.
             if self.member.tell_topics(Request::Keys { group: self.group, keys }).await.is_err() {
                 return Lineage::Unknown;
             }
@@ -45,7 +46,7 @@ impl<M: Member> RaftGroup<M> {
         loop {
             match self.lineage().await {
                 Lineage::First => return None,
-                // A follower may only be behind. The leader decides.
+                // A follower may simply be behind, so the leader decides.
                 Lineage::HasPredecessor if self.cannot_lead().is_none() => {
                     return Some(Answer::Refused(SUPERSEDED.to_owned()));
                 }

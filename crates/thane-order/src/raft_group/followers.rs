@@ -1,4 +1,5 @@
-//! Serves the members that follow this voter. A voter that cannot confirm its replica refuses them, so that they move to another one.
+//! Serves the members that follow this voter. A voter that cannot confirm its replica rejects them, so that they switch
+//! to a different voter.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -14,7 +15,7 @@ use super::consistent_keys::lock;
 use crate::member::Member;
 use crate::network::PART_BYTES;
 
-/// Maximum time that a poll is held. Earlier releases ask for more, and would notice a lost quorum late.
+/// Maximum time that a poll is held. Earlier releases request more, and would be slow to notice a lost quorum.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The age at which a confirmation is renewed, and the age at which commands are no longer served with it.
 const RENEW_AFTER: Duration = Duration::from_millis(500);
@@ -75,7 +76,7 @@ impl<M: Member> RaftGroup<M> {
     ) -> Result<Bytes, Answer> {
         let replica = &self.shared.replica;
         if !self.can_continue(position) {
-            // The member may just be ahead of this voter, and a snapshot would then take it back in time.
+            // The member may just be ahead of this voter, in which case a snapshot would roll it back.
             let confirmation = self.confirm().await?;
             if !self.can_continue(position) {
                 return Ok(confirmation.assurance().after(&self.first_part(0)));
@@ -101,7 +102,7 @@ impl<M: Member> RaftGroup<M> {
         Ok(confirmation.assurance().after(&answer))
     }
 
-    /// Responds to a member that asks for the last committed revision. `position` is that of its replica.
+    /// Responds to a member's request for the last committed revision. `position` is the position of its replica.
     pub(super) async fn confirm_for(self: &Arc<Self>, position: Position) -> Result<Bytes, Answer> {
         let confirmation = self.confirm().await?;
         let answer = Answer::Ends(vec![confirmation.revision + 1]);

@@ -1,4 +1,4 @@
-//! Membership changes by joint consensus, leadership transfer, and what the leader maintains.
+//! Membership changes by joint consensus, leadership transfer, and the leader's maintenance tasks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,20 +16,20 @@ use super::{DISK_TIMEOUT, ELECTION_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT,
 use crate::member::{Member, PlantedBug};
 use crate::types::{ANY_DISK, COMMANDS, DiskId, LogCommand, VoterRequest, VoterResponse};
 
-/// How long a learner may take to catch up, until the operator hears that it takes longer.
+/// How long to wait for a learner to catch up before reporting to the operator that it needs more time.
 const CATCH_UP: Duration = Duration::from_secs(25);
-/// For committing a change of the membership.
+/// The timeout for committing a membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum time that a leader which has removed itself waits for the election of its successor.
 const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A learner has caught up when it replicates all new entries of a round within this time (section 4.2.1 of Ongaro's dissertation).
 const ROUND: Duration = Duration::from_secs(1);
-/// A log with more entries or bytes is compacted.
+/// The log is compacted when it exceeds this many entries or bytes.
 const LOG_ENTRIES_MAX: usize = if cfg!(test) { 64 } else { 4096 };
 const LOG_BYTES_MAX: usize = 16 << 20;
-/// With each multiple of this size of the consistent keys, the log may be longer by as much again.
+/// The log's limits grow by their base value for each multiple of this size in the consistent keys.
 const STATE_BYTES: usize = 16 << 20;
-/// What stays for followers that are a little behind, and would need a snapshot otherwise.
+/// The entries and bytes retained after compaction, so that slightly lagging followers do not need a snapshot.
 const LOG_ENTRIES_KEPT: usize = LOG_ENTRIES_MAX / 8;
 const LOG_BYTES_KEPT: usize = 4 << 20;
 
@@ -102,7 +102,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Asks a member to start as a voter, and returns its disk. Retries for a while, since the member may have just started.
+    /// Invites a member to start as a voter, and returns its disk ID. Retries for a while, because the member may have
+    /// just started.
     async fn invite(&self, name: &str, until: Instant) -> Result<DiskId, Error> {
         let hello = VoterRequest::Hello { joins: true, groups: self.setup.groups };
         let tries_until = until.min(Instant::now() + DISK_TIMEOUT);
@@ -137,7 +138,7 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Adds a disk as a learner, and waits until it has caught up. As a voter, it would delay commits until then.
+    /// Adds a disk as a learner, and waits until it has caught up. If it had a vote, it would delay commits until then.
     async fn add_learner(&self, disk: DiskId, name: &str, until: Instant) -> Result<(), Error> {
         let is_known = |it: &Metrics| it.membership_config.membership().get_node(&disk).is_some();
         if !is_known(&self.metrics()) {
@@ -186,12 +187,14 @@ impl<M: Member> RaftGroup<M> {
         }
         let replaced = ChangeMembers::ReplaceAllVoters(voters.clone());
         self.in_time(self.raft.change_membership(replaced, false)).await?;
-        // At once: this voter may fail next, and one that has missed the change may have no other way to learn of the new voters. `maintain` retries.
+        // Announce immediately: this voter may fail next, and a voter that missed the change may have no other way to
+        // learn of the new voters. `maintain` retries on failure.
         _ = self.announce_voters(&metrics, &voters).await;
         Ok(())
     }
 
-    /// Gossips the names of the voters to all members. They are the same in all groups, so the first one does it.
+    /// Gossips the names of the voters to all members. All groups have the same voters, so only the first group does
+    /// this.
     async fn announce_voters(&self, metrics: &Metrics, voters: &BTreeSet<DiskId>) -> Result<(), Error> {
         if self.group > 0 {
             return Ok(());
@@ -205,7 +208,7 @@ impl<M: Member> RaftGroup<M> {
         Ok(())
     }
 
-    /// How many of these voters answer a heartbeat.
+    /// Counts how many of these voters respond to a heartbeat.
     async fn count_reached(&self, metrics: &Metrics, voters: &BTreeSet<DiskId>) -> usize {
         let members = metrics.membership_config.membership();
         let mut answers = JoinSet::new();
@@ -234,7 +237,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Completes joint consensus after the leader that began it has failed. Until then, each commit needs a majority of the old and of the new voters.
+    /// Completes joint consensus after the leader that started it has failed. Until then, each commit needs a majority
+    /// of both the old and the new voters.
     ///
     /// If the new voters have no quorum, the change is undone.
     async fn finish_joint_consensus(&self, metrics: &Metrics) -> Result<(), Error> {
@@ -315,7 +319,7 @@ impl<M: Member> RaftGroup<M> {
             let mut seed = [0; 32];
             getrandom::fill(&mut seed)
                 .map_err(|error| Error::internal(format!("there is no chance for a key: {error}")))?;
-            // If it fails, the next round tries again.
+            // If this fails, the next round retries.
             _ = self.write(LogCommand::Key { seed, made: self.member.clock() }).await;
         }
         let voters = metrics.membership_config.membership().voter_ids().collect();
@@ -329,7 +333,8 @@ impl<M: Member> RaftGroup<M> {
         Ok(())
     }
 
-    /// Replaces a voter that has returned with an empty disk: the new disk joins as a learner, and then gets the vote of the old one.
+    /// Replaces a voter that has returned with an empty disk: the new disk joins as a learner, and then takes over the
+    /// old disk's vote.
     async fn replace_lost_disk(&self, old: DiskId, name: &str) -> Result<(), Error> {
         let hello = VoterRequest::Hello { joins: true, groups: self.setup.groups };
         let Ok(VoterResponse::Hello { disk, has_members, .. }) =
@@ -355,7 +360,8 @@ impl<M: Member> RaftGroup<M> {
         .await
     }
 
-    /// Log compaction: takes a snapshot, and purges the entries before it. Entries stay until this member's topics have persisted their messages.
+    /// Compacts the log by taking a snapshot and purging the entries before it. Entries are retained until this
+    /// member's topics layer has persisted their messages.
     async fn compact_log(&self) {
         let topics = self.shared.unpersisted_topics();
         let places = topics.iter().map(|topic| (self.group, *topic)).collect();
@@ -365,7 +371,7 @@ impl<M: Member> RaftGroup<M> {
         let kept = topics.into_iter().zip(progress).map(|(topic, it)| (topic, it.kept)).collect();
         let Some(kept) = self.shared.kept(&kept) else { return };
         let (entries, bytes) = self.log.size();
-        // Each snapshot has all consistent keys, so large ones are written less often.
+        // Each snapshot contains all consistent keys, so large snapshots are written less often.
         let scale = 1 + self.shared.replica.read(ConsistentStore::bytes) / STATE_BYTES;
         if entries <= scale * LOG_ENTRIES_MAX && bytes <= scale * LOG_BYTES_MAX {
             return;

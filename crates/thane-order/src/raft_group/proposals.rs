@@ -1,4 +1,4 @@
-//! Proposals of members: batched, and appended to the replicated log.
+//! Batches members' proposals and appends them to the replicated log.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,21 +18,22 @@ use crate::member::Member;
 use crate::sequencer::{Outcome, PROPOSAL_TOPICS_MAX};
 use crate::types::{LogCommand, Proposal};
 
-/// Batches that are replicated at one time (pipelining). Later proposals gather in the next batch.
+/// Maximum number of batches replicated concurrently (pipelining). Later proposals accumulate in the next batch.
 const BATCHES_MAX: usize = 2;
-/// If the last batch had so many messages, the next one waits for more: up to [`LINGERS_MAX`] times [`LINGER`], as long as a member that has published within
-/// [`RECENT`] is missing.
+/// If the last batch had at least this many messages, the next one waits for more. It waits up to [`LINGERS_MAX`] times
+/// [`LINGER`], while any member that published within [`RECENT`] has not proposed yet.
 const BUSY_BATCH: usize = 8;
 const LINGER: Duration = Duration::from_millis(1);
 const LINGERS_MAX: usize = 2;
 const RECENT: Duration = Duration::from_millis(100);
-/// Bytes of messages in one batch. A single proposal may have more.
+/// Maximum total size of the messages in one batch. A single proposal may exceed it.
 const ENTRY_BYTES: usize = MESSAGE_BYTES_MAX / 2;
-/// Callers that may wait for one proposal. Members retry when an answer is late.
+/// Maximum number of callers waiting for one proposal. Members retry when a response is late.
 const RETRIES_MAX: usize = 8;
-/// Longer than a member waits for an answer.
+/// Longer than a member waits for a response.
 pub(super) const NO_ANSWER: Duration = Duration::from_secs(5);
-/// A log that is larger accepts no proposals, until this member's topics have persisted messages and it can be compacted.
+/// Above this size, the log accepts no proposals until this member's topics layer has persisted messages and the log
+/// can be compacted.
 const LOG_BYTES_FULL: usize = 256 << 20;
 
 /// The purpose of a proposal.
@@ -59,7 +60,8 @@ impl<M: Member> RaftGroup<M> {
         self.waiting_callers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a proposal. A retry joins the first attempt, as long as that is under way: a second copy would waste bandwidth.
+    /// Queues a proposal. A retry joins the original attempt if that is still in progress, because a second copy would
+    /// waste bandwidth.
     fn accept(&self, proposal: Proposal, back: Respond) {
         if let Some(outcome) = self.shared.sequencer().known_outcome(&proposal) {
             return back(answer_of(outcome).encode());
@@ -76,7 +78,7 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Why this voter accepts no proposals, if it does not: it is no leader, or has no quorum.
+    /// Returns why this voter cannot accept proposals, if it is not the leader or has no quorum.
     pub(super) fn cannot_lead(&self) -> Option<Answer> {
         let metrics = self.metrics();
         let (reached, voters) = self.reached(&metrics);
@@ -127,7 +129,7 @@ impl<M: Member> RaftGroup<M> {
                 None => waiting.recv().await,
             };
             let Some(first) = first else { return };
-            // Busy publishers send their next proposal at once. One entry for all costs far less than one for each.
+            // Busy publishers send their next proposal immediately, and one shared entry is far cheaper than one each.
             askers.retain(|_, at: &mut Instant| at.elapsed() < RECENT);
             for _ in 0..LINGERS_MAX {
                 if last < BUSY_BATCH || waiting.len() + 1 >= askers.len() {
@@ -172,8 +174,8 @@ impl<M: Member> RaftGroup<M> {
                 answer_all(asked.into_iter().flatten(), &Answer::Led(leader));
             }
             Err(NotCommitted::NotLeader(_) | NotCommitted::Unknown) => {
-                // Dropping the callback would answer "busy", which promises that the proposal was not accepted. It may still be committed, so the call has to
-                // time out.
+                // Dropping the callback would send a busy response, which promises that the proposal was not accepted.
+                // It may still be committed, so the call has to time out.
                 tokio::spawn(async move {
                     tokio::time::sleep(NO_ANSWER).await;
                     drop(asked);

@@ -1,4 +1,4 @@
-//! Dispatches the requests of members, and relays them for members that cannot reach the leader.
+//! Dispatches members' requests, and relays them for members that cannot reach the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +74,7 @@ impl<M: Member> RaftGroup<M> {
         self.raft.metrics().borrow().membership_config.membership().nodes().any(|(_, node)| node.addr == name)
     }
 
-    /// Returns the leader if the question is for it, and the member has reported that it cannot reach it.
+    /// Returns the leader if the question needs it and the member has reported it as unreachable.
     fn relay_target(&self, question: &Question, hints: &Hints) -> Option<String> {
         let unreachable = hints.unreachable.as_ref()?;
         let needs_leader =
@@ -87,13 +87,14 @@ impl<M: Member> RaftGroup<M> {
 
     async fn relay(self: Arc<Self>, leader: String, question: Bytes, respond: Respond) {
         match self.member.call(&leader, service(self.group), relay(&question), NO_ANSWER).await {
-            // A leader of an earlier release refuses the envelope. Any other refusal is repeated if the member asks it directly.
+            // A leader on an earlier release rejects the relay envelope. Any other rejection recurs when the member
+            // contacts the leader directly.
             Ok(response) if matches!(Answer::decode(&response), Ok(Answer::Refused(_))) => {
                 respond(Answer::Led(Some(leader)).encode());
             }
             Ok(response) => respond(response),
             Err(error) if error.is_certain() => respond(Answer::Led(None).encode()),
-            // Every response says whether the proposal was accepted, so the member has to time out instead.
+            // Every response states whether the proposal was accepted, so the member has to time out instead.
             Err(_unknown) => tokio::time::sleep(NO_ANSWER).await,
         }
     }
@@ -108,7 +109,8 @@ impl<M: Member> RaftGroup<M> {
             }
             Question::Snapshot { revision, offset } => self.snapshot_part(revision, offset).encode(),
             Question::Ends(topics) if topics == [KEYS_TOPIC] => {
-                // Voters do not send a position, so two voters that each take the other for the leader never wait for each other.
+                // Voters do not send a position, so two voters that each believe the other is the leader never wait for
+                // each other.
                 if hints.replica.is_none() {
                     require_leader()?;
                 }

@@ -13,7 +13,7 @@ use crate::member::Member;
 use crate::revisions::restore_floor;
 use crate::types::{LogCommand, RESTORES};
 
-/// Maximum revision that a restore can skip to. It leaves room below 2^53, where JavaScript loses precision.
+/// Maximum revision that a restore can skip to. It leaves headroom below 2^53, where JavaScript loses precision.
 const REVISION_MAX: u64 = 9_000_000_000_000_000;
 
 impl<M: Member> RaftGroup<M> {

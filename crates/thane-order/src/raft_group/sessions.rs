@@ -10,22 +10,23 @@ use super::RaftGroup;
 use crate::leases::Leases;
 use crate::member::{Member, PlantedBug};
 
-/// How often the leader looks for sessions that are over.
+/// How often the leader checks for expired sessions.
 const LOOK: Duration = Duration::from_millis(100);
-/// How often it looks for members that have failed with a session, in multiples of [`LOOK`].
+/// How often the leader checks for failed members that have sessions, in multiples of [`LOOK`].
 const LOOKS_FOR_MEMBERS: u64 = 5;
-/// The check of a session that stands for the health of its member, as in Consul.
+/// The session check that represents the health of the session's member, as in Consul.
 const MEMBER_CHECK: &str = "serfHealth";
 
 impl<M: Member> RaftGroup<M> {
-    /// Ends sessions and lock delays that are over.
+    /// Ends expired sessions and lock delays.
     pub(super) async fn keep_sessions(self: Arc<Self>) {
         let mut leases = Leases::default();
         for look in 0_u64.. {
             tokio::time::sleep(LOOK).await;
             let is_used = self.shared.replica.revision() > 0;
             if !is_used || self.cannot_lead().is_some() || self.cannot_decide().is_some() {
-                // A successor begins to measure anew, and so does a leader after an outage, in which nobody could renew a session.
+                // A new leader restarts all timers. So does a leader after an outage, during which no session could be
+                // renewed.
                 leases = Leases::default();
                 continue;
             }
@@ -41,7 +42,7 @@ impl<M: Member> RaftGroup<M> {
                 due.extend(self.sessions_of_lost_members(&mut leases).await.into_iter().map(Command::End));
             }
             if !due.is_empty() {
-                // If it fails, the next round tries again.
+                // If this fails, the next round retries.
                 _ = self.decide(due, 0).await;
             }
         }

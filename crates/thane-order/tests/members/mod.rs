@@ -9,7 +9,7 @@ use thane_storage::DataDir;
 
 pub const PATIENCE: Duration = Duration::from_secs(40);
 
-/// The data folders of all members of a test, removed at its end.
+/// The data directories of all members in a test, removed when the test ends.
 pub struct Folder(PathBuf);
 
 impl Folder {
@@ -49,7 +49,7 @@ impl Member {
         Self { node, order }
     }
 
-    /// Stops it like a crash: without leaving the cluster.
+    /// Stops the member without leaving the cluster, as in a crash.
     pub async fn stop(self) {
         self.node.shutdown().await;
         self.order.stop().await;
