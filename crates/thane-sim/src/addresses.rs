@@ -1,4 +1,4 @@
-//! Which host has an address.
+//! Lookup of hosts by address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,7 +13,7 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Adds the next host. False when another has the address.
+    /// Adds the next host. Returns false if another host has the address.
     pub(crate) fn add(&mut self, addr: SocketAddr, host: HostId) -> bool {
         debug_assert_eq!(host.index(), self.by_host.len(), "hosts are added one after the other");
         self.by_host.push(addr);
@@ -39,7 +39,7 @@ impl Addresses {
         }
     }
 
-    /// Where the host is if all addresses go on from the first.
+    /// The host's index, assuming that all addresses are consecutive.
     fn likely_place(&self, addr: SocketAddr) -> Option<usize> {
         match (addr.ip(), self.by_host.first()?.ip()) {
             (IpAddr::V4(addr), IpAddr::V4(first)) => {

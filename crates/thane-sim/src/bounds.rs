@@ -1,8 +1,8 @@
-//! How long a cluster may take to agree once faults stop, derived from its settings.
+//! Upper bounds on how long a cluster takes to converge once faults stop, derived from its settings.
 //!
-//! Serf's rules heal by chance: which member is tried next, with whom state is exchanged next. Such a bound therefore
-//! holds with a probability; here each part is wide enough that it fails less than once in 10^9 tries. Most clusters
-//! agree far sooner: [`typical_healing`] says how soon.
+//! Serf's recovery is randomized: a node picks at random which member to retry and which to exchange state with. The
+//! bounds are therefore probabilistic, and each term is large enough to be exceeded in fewer than one in 10^9 runs.
+//! Most clusters converge much sooner; see [`typical_healing`].
 
 use std::time::Duration;
 
@@ -11,28 +11,28 @@ use thane_core::Config;
 use crate::healing::Division;
 use crate::portable::{exp, ln};
 
-/// −ln(10⁻⁹): a part that succeeds with probability p a round takes at most this many divided by p rounds.
+/// −ln(10⁻⁹). A step that succeeds with probability p per round takes at most `PATIENCE / p` rounds.
 const PATIENCE: f64 = 20.8;
 
-/// The longest time from the moment the last fault stops until all views agree, in a cluster of up to `n` names.
+/// Maximum time from the end of the last fault until all views agree, in a cluster of up to `n` members.
 ///
-/// It is the sum of what may have to happen one after the other:
+/// This is the sum of the steps that may have to happen in sequence:
 ///
-/// 1. **Old streams die**: one that hangs since before, `tcp_timeout`, in each of its three stages.
-/// 2. **Detection.** A member that is dead for good is probed at the latest when the probe ring comes round: `n` probes,
-///    each of which takes up to `probe_interval × awareness_max_multiplier` at a node that believes itself sick. Then it
-///    has the longest suspicion: `suspicion_max_timeout_mult × suspicion_mult × max(1, log10 n) × probe_interval`. Hearsay
-///    from a state exchange also begins with a suspicion, so it may come twice.
-/// 3. **Reconnection.** Each `reconnect_interval` a node tries with probability `min(1, failed / alive)` one of its failed
-///    members, each equally likely: so any one of them with probability `≥ 1 / n`. A meeting of two sides that hold each other
-///    for dead only raises both incarnations; the next one brings the news. That makes two meetings, of
-///    `n × PATIENCE` rounds at most.
-/// 4. **Anti-entropy.** News that gossip no longer carries spreads by push/pull. Each round at least half of those that
-///    do not know yet meet one that does, once half of all know: `log2 n` doublings, then `PATIENCE / ln 2` halvings, of one
-///    (stretched) `push_pull_interval` each.
-/// 5. **Gossip** of what these produce: twice the time that a message is retransmitted.
-/// 6. **Steadiness**, where [`thane_core::Detector::unsteady`] is on: the last trials end, their complaints count for 60 probe intervals, and as many
-///    must pass without two of them. (thane-core: `node/detector/steady.rs`.)
+/// 1. **Old streams time out.** A stream that was already hanging can take `tcp_timeout` in each of its three stages.
+/// 2. **Detection.** A permanently dead member is probed within one pass of the probe ring. That is `n` probes, each of
+///    which takes up to `probe_interval × awareness_max_multiplier` on a node that considers itself unhealthy. The
+///    longest suspicion follows: `suspicion_max_timeout_mult × suspicion_mult × max(1, log10 n) × probe_interval`. A
+///    failure reported in a state exchange also starts a suspicion, so this term counts twice.
+/// 3. **Reconnection.** Every `reconnect_interval`, with probability `min(1, failed / alive)`, a node retries one of
+///    its failed members, chosen uniformly. Any given member is therefore retried with probability `≥ 1 / n`. If both
+///    sides consider each other dead, the first contact only raises their incarnations, and the second delivers the
+///    update. Each of the two contacts takes at most `n × PATIENCE` rounds.
+/// 4. **Anti-entropy.** Updates that are no longer gossiped spread by push/pull. Once half of the members have an
+///    update, at least half of the rest receive it in each round. That gives `log2 n` doublings followed by
+///    `PATIENCE / ln 2` halvings, each taking one (scaled) `push_pull_interval`.
+/// 5. **Gossip** of the resulting updates: twice the time for which a message is retransmitted.
+/// 6. **Steadiness**, if [`thane_core::Detector::unsteady`] is enabled. The last trials finish, their complaints count
+///    for 60 probe intervals, and another 60 must pass without two complaints. (thane-core: `node/detector/steady.rs`.)
 pub fn convergence_bound(config: &Config, n: usize) -> Duration {
     let names = n.max(2) as f64;
     let streams = config.tcp_timeout * 3;
@@ -47,35 +47,39 @@ pub fn convergence_bound(config: &Config, n: usize) -> Duration {
         + if config.detector.unsteady { config.probe_interval * UNSTEADY_INTERVALS } else { Duration::ZERO }
 }
 
-/// Probe intervals after which an unsteady member is steady again everywhere, once it answers: a trial, and twice what a complaint is kept for.
+/// Probe intervals until an unsteady member that responds again is considered steady everywhere: one trial, plus twice
+/// the lifetime of a complaint.
 const UNSTEADY_INTERVALS: u32 = 10 + 2 * 60;
-/// How much rarer than a failed member one is asked that was forgotten as failed. (thane-core: `node/serf/rejoin.rs`.)
+/// Reconnect intervals between attempts to reach failed members that were reaped. (thane-core: `node/serf/rejoin.rs`.)
 const LOST_INTERVALS: f64 = 4.0;
-/// Most forgotten members that one node asks at one time. (The same.)
+/// Maximum number of reaped members that a node contacts per attempt. (thane-core: `node/serf/rejoin.rs`.)
 const LOST_ASKED_AT_ONCE: f64 = 8.0;
 
-/// The longest time from the end of a partition until its two sides are one cluster again, whatever it lasted, with packets lost
-/// all the while.
+/// Maximum time from the end of a partition of any length until its two sides merge, under constant packet loss.
 ///
-/// It is the sum of what may have to happen one after the other:
+/// This is the sum of the steps that may have to happen in sequence:
 ///
-/// 1. **Old streams die**, and those who were just being probed are found: `3 × tcp_timeout` and one probe of the longest kind.
-/// 2. **Meetings.** Let a side have `a` living members and the other `b`, and `d` be the dead that both remember. Each
-///    `reconnect_interval` every member of the one side tries, with probability `min(1, (b + d) / a)`, one of the `b + d` that it holds for
-///    failed: together they reach the other side `min(a, b + d) × b / (b + d)` times an interval, and the other side them likewise.
-///    Each meeting takes two streams, one to ask who is there and one for the exchange. A stream comes about although packets are lost,
-///    with probability `(1 - loss)²` at least. Two meetings are needed, as the
-///    first only raises the incarnations of those who are held for dead; each takes `PATIENCE` over that rate.
-///    After a partition of `reconnect_timeout` both sides have forgotten each other, and ask by a ping every
-///    fourth interval, each member `(b + d) / a` of the lost, at most eight. One meeting suffices then, as nobody is held for dead any more.
-/// 3. **A suspicion** of the longest kind: what a state exchange says of the dead begins with one. Twice, as hearsay may meet hearsay.
-/// 4. **Gossip** of what the meeting brought, twice, slowed by loss.
-/// 5. **Anti-entropy** for the share of members that gossip misses: `q = e^(-R (1 - q))` when each hearer passes a message on
-///    `R = (1 - loss) × retransmit limit` times (the final size of an epidemic). A member that missed it exchanges state with one that did
-///    not within `1 + PATIENCE / ln(1 / q)` push/pull intervals.
+/// 1. **Old streams time out**, and probes in progress finish: `3 × tcp_timeout` plus the longest possible probe.
+/// 2. **Contact.** Let one side have `a` live members and the other `b`, and let `d` be the number of dead members that
+///    both remember. Every `reconnect_interval`, with probability `min(1, (b + d) / a)`, each member of the first side
+///    retries one of the `b + d` members that it considers failed. Together they reach the other side
+///    `min(a, b + d) × b / (b + d)` times per interval, and likewise in the other direction. Each contact takes two
+///    streams, one to identify the peer and one for the exchange, and a stream succeeds despite packet loss with a
+///    probability of at least `(1 - loss)²`. Two contacts are needed, because the first only raises the incarnations of
+///    the members that are considered dead. Each takes `PATIENCE` divided by the contact rate. If the partition lasted
+///    `reconnect_timeout`, the two sides have reaped each other. Every fourth interval, each member then pings
+///    `(b + d) / a` of the reaped members, up to eight. One contact is enough in that case, because no member is still
+///    considered dead.
+/// 3. **The longest suspicion**, because a failure reported in a state exchange starts a suspicion. This counts twice,
+///    since one second-hand report may follow another.
+/// 4. **Gossip** of the updates from the contact, counted twice and slowed by loss.
+/// 5. **Anti-entropy** for the fraction of members that gossip misses. That fraction is `q = e^(-R (1 - q))` if each
+///    recipient forwards a message `R = (1 - loss) × retransmit limit` times (the final size of an epidemic). A member
+///    that missed the message exchanges state with a member that has it within `1 + PATIENCE / ln(1 / q)` push/pull
+///    intervals.
 ///
-/// With the LAN profile and without loss: 16 min for two nodes, 7 min for 50 and 11 min for 500 divided in halves. After three days and
-/// with 30 % loss: 96 min for two nodes, 16 min for 500.
+/// With the LAN profile, no loss and an even split, the bound is 16 min for two nodes, 7 min for 50 and 11 min for 500.
+/// After a three-day partition with 30% loss, it is 96 min for two nodes and 16 min for 500.
 pub fn healing_bound(config: &Config, division: &Division) -> Duration {
     let n = division.hosts;
     let kept = (1.0 - division.loss).max(0.1);
@@ -101,35 +105,35 @@ pub fn healing_bound(config: &Config, division: &Division) -> Duration {
         + anti_entropy_after_gossip(config, n, kept)
 }
 
-/// Time in which anti-entropy reaches those whom gossip missed. `kept` is the share of packets that arrive.
+/// The time that anti-entropy needs to reach the members that gossip missed. `kept` is the packet delivery rate.
 fn anti_entropy_after_gossip(config: &Config, n: usize, kept: f64) -> Duration {
     let passed_on = kept * transmits(config, n);
-    // The final size of an epidemic, from above.
+    // Iterate toward the final size of an epidemic, from above.
     let missed = (0..50).fold(0.5, |missed: f64, _| exp(-passed_on * (1.0 - missed)));
     let rounds = 1.0 + PATIENCE / ln(1.0 / missed.clamp(1e-9, 0.9));
     push_pull_interval(config, n).mul_f64(rounds)
 }
 
-/// How often a hearer passes a message on. (memberlist: `util.go`, retransmitLimit.)
+/// How many times a recipient forwards a message. (memberlist: `util.go`, retransmitLimit.)
 fn transmits(config: &Config, n: usize) -> f64 {
     f64::from(config.retransmit_mult) * ((n + 1) as f64).log10().ceil()
 }
 
-/// The time within which most clusters agree once faults stop: half of all runs must be no slower.
+/// The time within which most clusters converge once faults stop. At least half of all runs must meet it.
 ///
-/// Where each side holds the other for dead, the smaller one tries at every reconnect interval, and two meetings are
-/// needed; a suspicion and two state exchanges follow.
+/// If each side considers the other dead, the smaller side retries at every reconnect interval, and two contacts are
+/// needed. A suspicion and two state exchanges follow.
 pub fn typical_healing(config: &Config, n: usize) -> Duration {
     config.reconnect_interval * 3 + suspicion_max(config, n) + push_pull_interval(config, n) * 2
 }
 
-/// The longest time from a user event to its delivery by all, in a cluster that has agreed and has no faults: gossip
-/// reaches all or nearly all, anti-entropy the rest (see [`convergence_bound`]).
+/// Maximum time until every member has delivered a user event, in a converged cluster without faults. Gossip reaches
+/// all or nearly all members, and anti-entropy reaches the rest (see [`convergence_bound`]).
 pub fn event_spread_bound(config: &Config, n: usize) -> Duration {
     gossip_time(config, n) * 2 + anti_entropy(config, n)
 }
 
-/// The longest suspicion of a member in a cluster of `n`. (memberlist: `state.go`, suspectNode.)
+/// Maximum duration of a suspicion in a cluster of `n`. (memberlist: `state.go`, suspectNode.)
 pub fn suspicion_max(config: &Config, n: usize) -> Duration {
     let stretch = (n.max(1) as f64).log10().max(1.0);
     config
@@ -143,8 +147,8 @@ pub fn push_pull_interval(config: &Config, n: usize) -> Duration {
     config.push_pull_interval.mul_f64(stretch)
 }
 
-/// Time during which a message is passed on: as many rounds as it is retransmitted, and each of the `log2 n` generations
-/// of hearers begins that anew.
+/// How long a message keeps being gossiped: one round per retransmission, for each of the `log2 n` generations of
+/// recipients.
 fn gossip_time(config: &Config, n: usize) -> Duration {
     config.gossip_interval.mul_f64(transmits(config, n) * (n.max(2) as f64).log2().ceil())
 }

@@ -1,4 +1,4 @@
-//! Clocks that are wrong.
+//! Clocks with offset and drift.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use crate::span;
 
 const MILLION: i128 = 1_000_000;
 
-/// The clock that a host's processes read: where it began, and how fast it goes. It never goes back; no process can see
-/// another's.
+/// The clock that a host's processes read, defined by an offset and a rate. It is monotonic, and no process can read
+/// another host's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Clock {
     /// Its reading when the world began.
     #[serde(with = "span")]
     pub offset: Duration,
-    /// Its drift against real time in parts per million. With -100,000 it takes eleven real hours to show ten. At
-    /// least -900,000.
+    /// Its drift in parts per million. At -100,000, it advances nine hours for every ten real hours. The minimum is
+    /// -900,000.
     pub drift_ppm: i32,
 }
 
@@ -30,7 +30,7 @@ impl Clock {
         MILLION + i128::from(self.drift_ppm.max(-900_000))
     }
 
-    /// Its reading at this moment of the world.
+    /// Converts world time to this clock's reading.
     pub fn shows(self, at: Time) -> Time {
         if self == Self::RIGHT {
             return at;
@@ -39,13 +39,13 @@ impl Clock {
         moment(own) + self.offset
     }
 
-    /// The first moment of the world at which it shows this, or later.
+    /// Returns the earliest world time at which this clock reads `shown` or later.
     pub fn when(self, shown: Time) -> Time {
         if self == Self::RIGHT || shown == Time::NEVER {
             return shown;
         }
         let own = nanos(Time::from_start(shown.since_start().saturating_sub(self.offset)));
-        // Rounded up twice, as `shows` rounds down.
+        // Round up, because `shows` rounds down.
         let rate = self.rate();
         moment((own * MILLION + rate - 1) / rate)
     }

@@ -1,9 +1,10 @@
-//! A host's disk: the snapshot and the key ring that its processes leave to the next ones, and what goes wrong with writing them.
+//! A host's disk: the snapshot and keyring that survive a restart, and write faults.
 //!
-//! What is written when is as in the crate `thane` (`snapshot.rs`): lines wait up to half a second, a write that fails is tried
-//! again after a growing pause, a file that has grown too long is replaced by a shorter one. What a crash leaves differs: a
-//! process that ends leaves all that it had written; a machine loses what its kernel had not yet brought to the disk,
-//! perhaps up to the middle of a line, and perhaps finds zeros there.
+//! Writes follow the same schedule as in the `thane` crate (`snapshot.rs`): lines are buffered for up to half a second,
+//! failed writes are retried with backoff, and a file that grows too long is compacted.
+//!
+//! A process crash preserves everything that was written. A machine crash loses data that the kernel had not yet
+//! flushed, which can leave a partial line or trailing zeros.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,43 +21,43 @@ use crate::world::{Crash, Ending, Happening, HostId, Observer, ProcessId, World}
 
 /// How long a line may wait before it is written.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest pause between attempts to write.
+/// Maximum delay between write attempts.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// The age at which the kernel writes dirty pages back. (Linux: `vm.dirty_expire_centisecs`.)
 const WRITE_BACK: Duration = Duration::from_secs(30);
-/// Room that a full disk has left, in bytes: the last write is cut off there.
+/// Upper bound on the free space of a full disk. The last write is truncated at that point.
 const LAST_ROOM_BYTES: usize = 40;
 
-/// A fault of a disk.
+/// A disk fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskFault {
     /// No space left: one write is cut short, and later ones write nothing.
     Full,
-    /// Half of all writes fail, after any part of them.
+    /// Half of all writes fail, possibly after writing some of their bytes.
     Failing,
 }
 
-/// A write that the disk did not take.
+/// A failed write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct WriteError;
 
-/// A host's disk, and the process's part that writes to it.
+/// A host's disk, and the process's writer for it.
 #[derive(Debug)]
 pub(crate) struct Disk {
     rejoin_after_leave: bool,
     fault: Option<DiskFault>,
-    /// How often it got a fault, so that only the last one is ended.
+    /// The number of faults so far. Only the timer of the latest fault takes effect.
     faults: u64,
     room: usize,
     snapshot: Vec<u8>,
     keyring: Option<Vec<u8>>,
-    /// The rows of Thane's own layers. They are always written with fsync.
+    /// The rows of the built-in layers. They are always written with fsync.
     pub(crate) rows: Rows,
-    /// Lengths of the snapshot and since when the kernel had so much of it, as long as that may not be on the disk. What is
-    /// before the first is.
+    /// The time of each append that may not be on disk yet, and the snapshot's length after it. Everything before the
+    /// first of these appends is on disk.
     unsynced: VecDeque<(Time, usize)>,
-    /// The length that has surely reached the disk.
+    /// The length that is known to be on disk.
     synced: usize,
     rng: SimRng,
     writer: Option<Writer>,
@@ -66,7 +67,7 @@ pub(crate) struct Disk {
 #[derive(Debug)]
 struct Writer {
     log: SnapshotLog,
-    /// Length of the file without the rest of a write that failed.
+    /// The length of the file, excluding the remains of a failed write.
     bytes: usize,
     marks: Marks,
     trouble: Option<Duration>,
@@ -93,7 +94,7 @@ impl Disk {
         }
     }
 
-    /// How many of these bytes the disk accepts.
+    /// Attempts to write this many bytes. On failure, returns how many were written.
     fn takes(&mut self, bytes: usize) -> Result<(), (usize, WriteError)> {
         match self.fault {
             None => Ok(()),
@@ -107,7 +108,7 @@ impl Disk {
         }
     }
 
-    /// Appends what waits, or replaces the whole file. False when that failed.
+    /// Appends the buffered lines, or replaces the whole file. Returns false on failure.
     fn flush(&mut self, now: Time) -> bool {
         let Some(mut writer) = self.writer.take() else { return true };
         writer.last_flush = Some(now);
@@ -116,7 +117,7 @@ impl Disk {
         if done.is_ok() {
             writer.trouble = None;
             if writer.log.wants_compaction() {
-                // A failure costs nothing but room.
+                // A failed compaction only wastes space.
                 _ = self.compact(&mut writer);
             }
         } else {
@@ -129,7 +130,7 @@ impl Disk {
     }
 
     fn append(&mut self, writer: &mut Writer, now: Time) -> Result<(), WriteError> {
-        // The rest of a write that failed, on which the next line must not be glued.
+        // Remove the remains of a failed write, so that the next line is not appended to them.
         self.snapshot.truncate(writer.bytes);
         let text = writer.log.to_append().to_vec();
         if let Err((part, error)) = self.takes(text.len()) {
@@ -177,7 +178,7 @@ impl Disk {
         let kept = self.rng.between(self.synced.min(length), length);
         self.snapshot.truncate(kept);
         if kept < length && self.rng.chance(0.2) {
-            // The length of the file came to the disk, its bytes did not.
+            // The file's new length reached the disk, but its contents did not.
             self.snapshot.resize(length, 0);
         }
         self.synced = self.snapshot.len();
@@ -191,7 +192,7 @@ impl Disk {
         self.sync();
     }
 
-    /// Reads the snapshot as a process that starts does, and begins to write it.
+    /// Reads the snapshot as a starting process does, and opens it for writing.
     fn open(&mut self, name: &str) -> thane_core::snapshot::Restored {
         let found = SnapshotLog::replay(&self.snapshot, self.rejoin_after_leave);
         self.snapshot.truncate(found.whole_bytes);
@@ -219,21 +220,21 @@ impl Disk {
 
     fn write_keyring(&mut self, keyring: &Keyring) -> Result<(), String> {
         let text = keyring_file::encode(keyring).into_bytes();
-        // Written beside the old file, and then put in its place.
+        // The new file is written next to the old file and then renamed, so the write is atomic.
         self.takes_whole(text.len())?;
         self.keyring = Some(text);
         Ok(())
     }
 
-    /// Whether it takes so many bytes, where a part of them counts for nothing.
+    /// Attempts an all-or-nothing write of this many bytes.
     pub(crate) fn takes_whole(&mut self, bytes: usize) -> Result<(), String> {
         self.takes(bytes).map_err(|(_, WriteError)| "no space left on device".to_owned())
     }
 }
 
 impl<O: Observer> World<O> {
-    /// Gives a host a disk, on which its processes keep a snapshot and their key ring. Only [`World::restart`] gives them to
-    /// the next process.
+    /// Adds a disk on which the host's processes persist a snapshot and their keyring. Only [`World::restart`] passes
+    /// these files to the next process.
     pub fn add_disk(&mut self, host: HostId, rejoin_after_leave: bool) {
         let rng = SimRng::new(self.seed, "disk", u64::from(host.0));
         let it = &mut self.hosts[host.index()];
@@ -241,11 +242,11 @@ impl<O: Observer> World<O> {
         it.config.persist_keyring = true;
     }
 
-    /// Starts a new process with the files of the last one: it goes on with the keys of its key ring file, and looks
-    /// for the members of its snapshot. As [`World::start`] when the host has no disk, or nothing is on it.
+    /// Starts a process with the previous process's files. It loads the keyring file and rejoins the members in the
+    /// snapshot. Equivalent to [`World::start`] if the host has no disk or the disk is empty.
     ///
     /// # Panics
-    /// When one is running there.
+    /// If a process is already running on the host.
     pub fn restart(&mut self, host: HostId) -> ProcessId {
         let on_disk = self.hosts[host.index()].disk.as_ref();
         if on_disk.is_some_and(|disk| !disk.snapshot.is_empty() || disk.keyring.is_some()) {
@@ -254,7 +255,7 @@ impl<O: Observer> World<O> {
         self.start_process(host)
     }
 
-    /// Makes a disk full or faulty for this long. The last call counts. Has no effect on a host without a disk.
+    /// Injects a disk fault for `span`. A later call replaces an earlier call. Has no effect on a host without a disk.
     pub fn break_disk(&mut self, host: HostId, fault: DiskFault, span: Duration) {
         let Some(disk) = &mut self.hosts[host.index()].disk else { return };
         disk.faults += 1;
@@ -265,7 +266,7 @@ impl<O: Observer> World<O> {
         self.schedule(self.now + span, Happening::DiskMended { host, number });
     }
 
-    /// The present contents of the snapshot file on a host's disk.
+    /// The current contents of the snapshot file on a host's disk.
     pub fn snapshot(&self, host: HostId) -> Option<&[u8]> {
         self.hosts[host.index()].disk.as_ref().map(|disk| disk.snapshot.as_slice())
     }
@@ -276,14 +277,14 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Empties the files of a host on which a process starts that should know nothing.
+    /// Erases a host's files, so that the next process starts without state.
     pub(crate) fn empty_disk(&mut self, host: HostId) {
         if let Some(disk) = &mut self.hosts[host.index()].disk {
             disk.empty();
         }
     }
 
-    /// The keys with which the next process on a host starts, when its files have some.
+    /// The keys in the host's keyring file, if it has one.
     pub(crate) fn keys_on_disk(&self, host: HostId) -> Option<Keyring> {
         self.hosts[host.index()].disk.as_ref().and_then(|disk| disk.keyring())
     }
@@ -297,7 +298,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Takes note of what is to be written down of an output.
+    /// Records the parts of an output that must be persisted.
     pub(crate) fn note_on_disk(&mut self, process: ProcessId, output: &Output) {
         let Some(disk) = &mut self.hosts[process.host.index()].disk else { return };
         match output {
@@ -323,7 +324,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Takes note of how far a node has come, after an input.
+    /// Records the node's progress marks after an input.
     pub(crate) fn catch_up_on_disk(&mut self, process: ProcessId, node: &Node) {
         let Some(disk) = &mut self.hosts[process.host.index()].disk else { return };
         let Some(writer) = &mut disk.writer else { return };
@@ -348,7 +349,7 @@ impl<O: Observer> World<O> {
         self.schedule(due, Happening::Flush { process, due });
     }
 
-    /// Writes what waits. A process that is paused writes nothing.
+    /// Writes the buffered lines. A paused process writes nothing.
     pub(crate) fn flush(&mut self, process: ProcessId, due: Time) {
         if !self.is_current(process) {
             return;
@@ -370,7 +371,7 @@ impl<O: Observer> World<O> {
         self.schedule_flush(process);
     }
 
-    /// A node has begun to leave: that is brought to the disk at once.
+    /// Records the start of a leave, and syncs it to disk immediately.
     pub(crate) fn leave_on_disk(&mut self, host: HostId) {
         let now = self.now;
         let Some(disk) = &mut self.hosts[host.index()].disk else { return };
@@ -382,7 +383,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Settles the contents of the disk after the end of the process.
+    /// Determines what remains on the disk after the process exits.
     pub(crate) fn close_disk(&mut self, host: HostId, ending: Ending) {
         let now = self.now;
         let Some(disk) = &mut self.hosts[host.index()].disk else { return };

@@ -1,5 +1,5 @@
-//! The driver of one node in virtual time. It keeps the core's contract to the letter: after every input it takes
-//! outputs until there are none, then waits for input or for the node's deadline.
+//! Drives a node in virtual time. It strictly follows the core's contract: after every input it drains all outputs, and
+//! then waits for more input or for the node's deadline.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use crate::network::Fate;
 use crate::streams::{ConnId, open_stream};
 use crate::world::{Carried, Ending, Happening, HostId, Observer, ProcessId, World};
 
-/// A real clock wakes a process up to this much late.
+/// Maximum lateness of a wake-up, as with a real timer.
 const TIMER_SLACK: Duration = Duration::from_millis(1);
-/// Packets that a socket keeps for a process that does not read; about what Linux keeps by default.
+/// Capacity of the socket buffer of a process that is not reading. Roughly the Linux default.
 const SOCKET_BUFFER_PACKETS: usize = 256;
-/// A node that asks to be woken at one and the same moment more often than this would hang a real driver.
+/// Maximum number of wake-ups at the same instant. A node that requests more would hang a real driver.
 const SPINS_MAX: u32 = 1000;
-/// Reordering is counted in worlds of up to this many hosts: the count needs a number for each pair.
+/// Maximum number of hosts for which reordering is counted, since that takes one counter per pair of hosts.
 const REORDER_WATCH_HOSTS_MAX: usize = 256;
 
-/// The world's resources for a process.
+/// An input from the world to a process.
 #[derive(Debug)]
 pub(crate) enum Input {
     Packet { from: SocketAddr, bytes: Bytes },
@@ -90,7 +90,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Lets the node handle its deadline if it is reached; it may have moved away since the wake-up was scheduled.
+    /// Fires the node's timers if they are due. The deadline may have moved since the wake-up was scheduled.
     pub(crate) fn due_timers(&mut self, host: HostId) {
         let it = &mut self.hosts[host.index()];
         let now = it.clock.shows(self.now);
@@ -143,13 +143,13 @@ impl<O: Observer> World<O> {
             return;
         }
         let waiting = std::mem::take(&mut it.deferred);
-        // A real event loop may look at its timers or at its sockets first, so both must be fine.
+        // A real event loop may check either its timers or its sockets first, so both orders must work.
         let timers_first = self.rng.chance(0.5);
         if timers_first {
             self.timers_late(process);
         }
         for input in waiting {
-            // A process may end itself while it catches up.
+            // A process may stop itself while it catches up.
             if self.is_current(process) {
                 self.give(host, input);
             }
@@ -173,7 +173,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Gives an input to the process on a host: now, or when its pause ends.
+    /// Delivers an input to the process on a host, or queues it if the process cannot handle it yet.
     pub(crate) fn give(&mut self, host: HostId, input: Input) {
         let it = &mut self.hosts[host.index()];
         if it.paused_until.is_some() {
@@ -188,7 +188,7 @@ impl<O: Observer> World<O> {
         self.take(host, input);
     }
 
-    /// Gives an input to the process on a host, now.
+    /// Delivers an input to the process on a host immediately.
     pub(crate) fn take(&mut self, host: HostId, input: Input) {
         let it = &mut self.hosts[host.index()];
         let now = it.clock.shows(self.now);
@@ -212,8 +212,8 @@ impl<O: Observer> World<O> {
                     node.handle_stream_connected(now, stream);
                 }
             }
-            // Streams accepted during a pause get their number only when the pause is over; until then the connection's
-            // number stands for it.
+            // A stream accepted during a pause gets its ID only when the pause ends. Until then, the connection ID
+            // identifies it.
             Input::Data { stream, conn, bytes } => {
                 if let Some(stream) = open_stream(&it.streams, stream, conn) {
                     node.handle_stream_data(now, stream, &bytes);
@@ -236,7 +236,7 @@ impl<O: Observer> World<O> {
         self.drain(host);
     }
 
-    /// Takes all outputs of a node and does them, then schedules its next wake-up.
+    /// Drains and executes all outputs of a node, then schedules its next wake-up.
     pub(crate) fn drain(&mut self, host: HostId) {
         let Some(mut node) = self.hosts[host.index()].node.take() else { return };
         let process = ProcessId { host, life: self.hosts[host.index()].life };
@@ -264,7 +264,7 @@ impl<O: Observer> World<O> {
             }
         }
         if !node.keyring().is_empty() {
-            // No machine is copied here, so that the next input's can be drawn ahead.
+            // Machines are never cloned here, so it is safe to draw the entropy for the next input in advance.
             node.handle_entropy(self.entropy.entropy());
         }
         self.hosts[host.index()].saboteur = saboteur;
@@ -277,7 +277,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Does what a node asks for.
+    /// Executes one output of a node.
     fn act_on(&mut self, process: ProcessId, output: Output, ending: &mut Option<Ending>) {
         let host = process.host;
         self.trace.output(self.now, host.0, &output);
@@ -304,12 +304,12 @@ impl<O: Observer> World<O> {
                 self.schedule(self.now, Happening::TopicNews { process });
             }
             Output::Told { .. } | Output::Keep { .. } => self.serve_layer(process, output),
-            // For the application and the operator, who look on as the observer.
+            // The remaining outputs are for the application and the operator, which the observer represents.
             _ => {}
         }
     }
 
-    /// Does what a node wants the network to do.
+    /// Executes a network output of a node.
     pub(crate) fn put_on_the_wire(&mut self, process: ProcessId, output: Output) {
         let host = process.host;
         match output {
@@ -317,7 +317,7 @@ impl<O: Observer> World<O> {
             Output::Dial { stream, to, timeout } => self.dial(process, stream, to, timeout),
             Output::Write { stream, bytes } => self.write(host, stream, bytes),
             Output::Close { stream } => self.close(host, stream),
-            // For the application and the operator, who look on as the observer.
+            // Other outputs do not involve the network.
             _ => {}
         }
     }
@@ -357,8 +357,8 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Sees to it that a wake-up is scheduled for the node's deadline. One that is scheduled for earlier is kept: when it
-    /// comes, the deadline is looked at again. So the queue never fills with wake-ups that nobody needs.
+    /// Ensures that a wake-up is scheduled for the node's deadline. An earlier wake-up is kept, and rechecks the
+    /// deadline when it fires, so the queue never fills up with obsolete wake-ups.
     fn schedule_wake(&mut self, host: HostId) {
         let now = self.now;
         let it = &mut self.hosts[host.index()];

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-/// The mean of a number over many runs.
+/// The mean of a measurement over many runs.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Estimate {
     /// The mean.
@@ -12,7 +12,7 @@ pub struct Estimate {
 }
 
 impl Estimate {
-    /// From the number of each run. Without runs it is 0.
+    /// Computes the estimate from one value per run. It is 0 if there are no values.
     pub fn of(values: &[f64]) -> Self {
         let count: f64 = values.len().max(1) as f64;
         let mean: f64 = values.iter().sum::<f64>() / count;
@@ -21,7 +21,7 @@ impl Estimate {
         Self { mean, error: (variance / count).sqrt() }
     }
 
-    /// Whether a figure that others published can be the same number: it is within three standard errors, but for what they rounded.
+    /// Whether a published figure is within three standard errors of the mean, allowing for its rounding.
     pub fn agrees_with(self, published: f64, rounded_by: f64) -> bool {
         (self.mean - published).abs() <= 3.0 * self.error + rounded_by
     }
@@ -35,7 +35,7 @@ mod tests {
     fn an_estimate_has_the_error_of_its_mean() {
         let estimate: Estimate = Estimate::of(&[1.0, 3.0, 5.0, 7.0]);
         assert!((estimate.mean - 4.0).abs() < 1e-9);
-        // The deviation is the root of 20/3, and there are four.
+        // The standard deviation is the square root of 20/3, and there are four values.
         assert!((estimate.error - (20.0_f64 / 3.0).sqrt() / 2.0).abs() < 1e-9);
         assert!(
             estimate.agrees_with(7.8, 0.0)

@@ -1,10 +1,10 @@
-//! A fleet of [cells](thane_core::cells) in one world. Calls between cells are ordinary streams of its network.
+//! A fleet of [cells](thane_core::cells) in one world. Calls between cells are ordinary streams on its network.
 //!
-//! | part | what |
+//! | module | contents |
 //! | --- | --- |
-//! | `application` | what an agent does for its node: seeds, and calls to and from other cells |
-//! | `auditor` | the promises of cells, as rules that look on after each step |
-//! | `drill` | faults, drawn from a seed |
+//! | `application` | the agent's role: resolving seeds, and making and serving calls between cells |
+//! | `auditor` | the guarantees of cells, checked after each step |
+//! | `drill` | faults, generated from a seed |
 
 mod application;
 mod auditor;
@@ -27,7 +27,7 @@ use crate::network::Quality;
 use crate::rng::SimRng;
 use crate::world::{Crash, HostId, World};
 
-/// The time in which shared keys must be the same everywhere.
+/// Maximum time for shared keys to converge.
 const SHARED_WITHIN: Duration = Duration::from_secs(10);
 /// How often conditions on all members are checked.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
@@ -38,16 +38,16 @@ const SEEDS: usize = 3;
 pub struct Shape {
     /// The number of cells.
     pub cells: usize,
-    /// The members of each.
+    /// The number of members per cell.
     pub members: usize,
 }
 
-/// Cells whose round trips to each other take 20 to 120 ms.
+/// A set of cells with round-trip times of 20 to 120 ms between them.
 #[derive(Debug)]
 pub struct Fleet {
     /// The hosts and their network, for faults and planted bugs.
     pub world: World<Auditor>,
-    /// Whether a warm start has summaries of all ages, so that cells renew them at a steady rate.
+    /// Whether a warm start staggers the ages of the summaries, so that cells renew them at a steady rate.
     pub is_aged: bool,
     shape: Shape,
     seeds: Vec<SocketAddr>,
@@ -65,13 +65,14 @@ fn cell_numbered(cell: usize) -> Option<Cell> {
 }
 
 impl Fleet {
-    /// Hosts without processes. `configure` gets the settings of each, and its place in its cell.
+    /// Creates the hosts without starting processes. `configure` receives each host's settings and its index in its
+    /// cell.
     pub fn new(seed: u64, shape: Shape, configure: impl Fn(&mut Config, usize)) -> Self {
         let mut world = World::observed(seed, Quality::good(), Auditor::default());
         for index in 0..shape.cells * shape.members {
             let cell = index / shape.members;
             let mut config = Config::lan(format!("n{index}"), world.next_addr());
-            // They take 300 bytes for each pair of members.
+            // Coordinates cost 300 bytes per pair of members.
             config.coordinates = false;
             config.cell = cell_numbered(cell);
             configure(&mut config, index % shape.members);
@@ -92,7 +93,7 @@ impl Fleet {
         }
     }
 
-    /// Starts all members as if they had found each other: each has its cell's list, and the directory.
+    /// Starts all members in a converged state: each has its cell's member list and the directory.
     pub fn start_warm(&mut self, mut progress: impl FnMut(usize)) {
         self.world.shared_at_start = Some(self.directory_of_all());
         for cell in 0..self.shape.cells {
@@ -104,7 +105,7 @@ impl Fleet {
         self.run_for(Duration::from_secs(1));
     }
 
-    /// The store of a member that has the summaries of all cells.
+    /// Builds a shared store that contains the summaries of all cells.
     fn directory_of_all(&self) -> Memory {
         let member = |host: HostId| {
             let config = Config::clone(&self.world.hosts[host.index()].config);
@@ -129,7 +130,7 @@ impl Fleet {
         scratch.store_memory(host)
     }
 
-    /// Starts all members at random moments of this span. They know only the seeds.
+    /// Starts all members at random times within `span`. Initially they know only the seeds.
     pub fn start_cold(&mut self, span: Duration) {
         let (now, seeds) = (self.world.now(), self.seeds.clone());
         let mut starts = Vec::new();
@@ -144,13 +145,13 @@ impl Fleet {
         }
     }
 
-    /// Starts one member, with the files on its disk if it has one, and the seeds.
+    /// Starts one member with the seeds, and with the files on its disk if it has one.
     pub fn start(&mut self, host: HostId) {
         self.world.start_process(host);
         self.world.command(host, |node, now| node.seeds_changed(now, SEEDS));
     }
 
-    /// The hosts that belong to a cell now.
+    /// The hosts that currently belong to a cell.
     pub fn hosts_of(&self, cell: usize) -> Vec<HostId> {
         self.world.observer.hosts_of(cell).to_vec()
     }
@@ -169,7 +170,7 @@ impl Fleet {
         *self.rng.pick(&hosts).expect("invariant: a fault spares some member")
     }
 
-    /// Ends this share of the members of each cell, but never its last one.
+    /// Crashes this fraction of each cell's members, but always leaves at least one.
     pub fn crash_share(&mut self, share: f64, crash: Crash) {
         for cell in 0..self.shape.cells {
             let mut hosts = self.hosts_of(cell);
@@ -185,7 +186,7 @@ impl Fleet {
         Directory::new(self.world.hosts[host.index()].shared.clone().unwrap_or_default())
     }
 
-    /// Runs until the time is over, or a promise is broken.
+    /// Runs for `span`, or until a guarantee is violated.
     pub fn run_for(&mut self, span: Duration) {
         let until = self.world.now() + span;
         self.serve();
@@ -195,15 +196,15 @@ impl Fleet {
         self.world.run_to(until);
     }
 
-    /// Whether all promises have held so far.
+    /// Checks that all guarantees have held so far.
     ///
     /// # Errors
-    /// The first one that was broken.
+    /// Returns the first violation.
     pub fn verdict(&self) -> Result<(), Violation> {
         self.world.observer.verdict()
     }
 
-    /// Runs until `flaw` finds nothing. Returns how long that took.
+    /// Runs until `flaw` returns `None`, and returns how long that took.
     fn demand(
         &mut self,
         promise: Promise,
@@ -222,10 +223,11 @@ impl Fleet {
         }
     }
 
-    /// Runs until each member lists exactly the living of its cell, and has a live contact of each cell that has one.
+    /// Runs until every member lists exactly the live members of its cell, and knows a live contact in every cell that
+    /// has one.
     ///
     /// # Errors
-    /// If that takes longer, or another promise is broken meanwhile.
+    /// If that takes longer than `within`, or another guarantee is violated first.
     pub fn become_whole(&mut self, within: Duration) -> Result<Duration, Violation> {
         self.demand(Promise::FindsOthers, within, |fleet| {
             fleet.flaw_of_lists().or_else(|| fleet.flaw_of_directories())
@@ -264,17 +266,17 @@ impl Fleet {
         })
     }
 
-    /// Changes a shared key at one member.
+    /// Edits a shared key on one member.
     pub fn edit_shared(&mut self, host: HostId, key: &str, action: Action) {
         let edits = vec![Edit { key: key.to_owned(), action, expects: None, lasts: None }];
         let write = KvCommand::Write { now: self.world.wall_clock(host), edits }.encode();
         self.world.command(host, |node, now| node.command_layer(now, SHARED_NUMBER, &write));
     }
 
-    /// Runs until all members have this value of a shared key, or none.
+    /// Runs until all members have this value for a shared key. `None` means that the key is absent.
     ///
     /// # Errors
-    /// If that takes more than ten seconds, or another promise is broken meanwhile.
+    /// If that takes more than ten seconds, or another guarantee is violated first.
     pub fn agree_on(&mut self, key: &str, value: Option<&str>) -> Result<Duration, Violation> {
         self.demand(Promise::SharesKeys, SHARED_WITHIN, |fleet| {
             fleet.living().find_map(|(host, node)| {
@@ -286,7 +288,7 @@ impl Fleet {
         })
     }
 
-    /// The bytes that all members have sent, with the headers of IP, UDP and TCP.
+    /// The total bytes sent by all members, including IP, UDP and TCP headers.
     pub fn bytes_sent(&self) -> u64 {
         self.world.observer.bytes
     }

@@ -1,20 +1,21 @@
-//! A gate between a process and the network: the fault of the Lifeguard paper.
+//! A gate between a process and the network, which models the fault used in the Lifeguard paper.
 //!
-//! While a host is blocked, its process runs and its timers go off, but whatever it exchanges with others waits: "immediately before
-//! sending or after receiving any protocol message" (Dadgar, Phillips, Currey, DSN 2018, section 5). What it wants to send or write
-//! stays at the gate in order, and the core is told that its packets do not leave ([`Node::handle_sends_held`]), as any driver
-//! would whose socket is full. Packets that arrive wait in the socket's buffer, which can overflow. What is no message does not wait: a
-//! connection that is opened, refused or lost.
+//! While a host is blocked, its process runs and its timers fire, but its messages are held "immediately before sending
+//! or after receiving any protocol message" (Dadgar, Phillips, Currey, DSN 2018, section 5). Outgoing packets and
+//! stream writes queue at the gate in order. The core is notified that its packets are not being sent
+//! ([`Node::handle_sends_held`]), as it would be by any driver with a full socket. Incoming packets wait in the socket
+//! buffer, which can overflow. Connection events (opened, refused or lost) are not messages, and are not held.
 //!
-//! When the block ends, what waited to go out goes, and the core goes on. memberlist reads packets in one task, and each stream in
-//! another. So what a stream has brought is taken up at once, each stream for itself. Packets are taken up one by one, each taking
-//! [`World::set_catch_up`]; the first one at once, because the process had it in hand. The next block stops that wherever it is. So
-//! somebody who is blocked again and again, with little time in between, falls behind and lives on old news, as the paper's members
-//! do, until an exchange of state brings fresh ones.
+//! When the block ends, the queued output is sent and the core resumes. memberlist reads packets in one task, and each
+//! stream in a separate task. Data from streams is therefore handled immediately, while packets are handled one at a
+//! time, each taking the time set by [`World::set_catch_up`]. The first packet takes no time, because the process had
+//! already read it. A new block interrupts this catch-up. As in the paper, a member that is blocked repeatedly with
+//! only short breaks falls behind, and acts on stale information until a state exchange updates it.
 //!
-//! Streams keep their deadlines meanwhile, as memberlist's do. What it wants to write and cannot until the exchange is given up is never
-//! written. A request that somebody else has made is read by the kernel, so that no deadline of its reader counts while it waits; whoever
-//! made it may have given up when the reply comes, and what it said is taken over all the same.
+//! Stream deadlines keep running during a block, as in memberlist. A write that is still held when the exchange is
+//! abandoned is never sent. An incoming request is buffered by the kernel, so the reader's deadline does not run while
+//! it waits. The requester may have given up by the time the reply is sent, but the state in its request is merged
+//! anyway.
 //!
 //! [`Node::handle_sends_held`]: thane_core::Node::handle_sends_held
 
@@ -28,24 +29,24 @@ use crate::drive::Input;
 use crate::streams::ConnId;
 use crate::world::{Happening, Host, HostId, Observer, ProcessId, World};
 
-/// What a socket keeps for a process that does not read, as [`buffered`] counts it: what Linux gives, unless its administrator allows more,
-/// to a process that asks for more, as memberlist does.
+/// The size of the socket's receive buffer, as measured by [`buffered`]. This is what Linux grants by default to a
+/// process that requests a larger buffer, as memberlist does.
 const SOCKET_BUFFER_BYTES: usize = 2 * 212_992;
 
 /// Messages held back in both directions.
 #[derive(Debug)]
 pub(crate) struct Gate {
-    /// When it opens; `None` when it is open, and what waited is being taken up.
+    /// When the gate opens, or `None` if it is open and the backlog is being processed.
     closed_until: Option<Time>,
     /// Outgoing messages, with the time at which the node sent them.
     out: VecDeque<(Time, Output)>,
     /// Packets that have come in.
     packets: VecDeque<Input>,
-    /// The bytes that the packets take in the socket's buffer.
+    /// The space that the packets occupy in the socket buffer.
     buffered: usize,
     /// Input that has arrived on streams.
     streams: VecDeque<Input>,
-    /// Whether taking up the next packet is scheduled.
+    /// Whether processing of the next packet is scheduled.
     catching_up: bool,
 }
 
@@ -61,13 +62,12 @@ impl Gate {
         }
     }
 
-    /// Whether something that has come in on this connection waits.
+    /// Whether any input from this connection is being held.
     fn keeps_of(&self, conn: ConnId) -> bool {
         self.streams.iter().any(|input| matches!(input, Input::Accept { conn: of, .. } | Input::Data { conn: of, .. } if *of == conn))
     }
 
-    /// Drops what was written before this moment to a stream that the node now closes. Returns whether anything is
-    /// left to write.
+    /// Drops earlier writes to a stream that the node is now closing. Returns whether any writes remain.
     fn give_up(&mut self, now: Time, closed: StreamId) -> bool {
         let is_of = |output: &Output| matches!(output, Output::Write { stream, .. } if *stream == closed);
         self.out.retain(|(since, output)| *since == now || !is_of(output));
@@ -75,8 +75,8 @@ impl Gate {
     }
 }
 
-/// What a packet takes of a socket's buffer: Linux counts the memory that holds it, which is its bytes and those for its headers and
-/// for what the kernel notes about it, in blocks of a power of two.
+/// The space that a packet occupies in a socket buffer. Linux charges for the whole allocation: the payload, headers
+/// and kernel metadata, in blocks whose size is a power of two.
 fn buffered(packet: &Bytes) -> usize {
     const HEADERS: usize = 60;
     const NOTES_INSIDE: usize = 320;
@@ -85,12 +85,12 @@ fn buffered(packet: &Bytes) -> usize {
 }
 
 impl Host {
-    /// Whether a packet that arrives is lost because too many wait already.
+    /// Whether the socket buffer is full, so that an arriving packet is dropped.
     pub(crate) fn gate_overflows(&self) -> bool {
         self.gate.as_ref().is_some_and(|gate| gate.buffered >= SOCKET_BUFFER_BYTES)
     }
 
-    /// Gives the input back if nothing keeps it; otherwise it waits.
+    /// Holds the input at the gate, or returns it if it can be handled now.
     pub(crate) fn admit(&mut self, input: Input) -> Option<Input> {
         let Some(gate) = &mut self.gate else { return Some(input) };
         let waits = match &input {
@@ -111,12 +111,12 @@ impl Host {
         Some(input)
     }
 
-    /// Whether anything waits to go out.
+    /// Whether any output is being held.
     pub(crate) fn holds_outputs(&self) -> bool {
         self.gate.as_ref().is_some_and(|gate| !gate.out.is_empty())
     }
 
-    /// Gives the output back if nothing keeps it.
+    /// Holds the output at the gate, or returns it if it can be sent now.
     pub(crate) fn hold(&mut self, now: Time, output: Output) -> Option<Output> {
         let Some(gate) = self.gate.as_mut().filter(|gate| gate.closed_until.is_some()) else {
             return Some(output);
@@ -135,8 +135,8 @@ impl Host {
 }
 
 impl<O: Observer> World<O> {
-    /// Blocks all exchange of the process with others for this long, in both directions, while its timers go on (see the module's
-    /// documentation). Blocking a blocked process prolongs the block. Does nothing if no process runs.
+    /// Blocks the process's network I/O in both directions for `span`, while its timers keep running (see the module
+    /// documentation). Blocking a blocked process can extend the block. Does nothing if no process is running.
     pub fn block(&mut self, host: HostId, span: Duration) {
         let until = self.now + span;
         let it = &mut self.hosts[host.index()];
@@ -153,7 +153,7 @@ impl<O: Observer> World<O> {
         self.schedule(until, Happening::Unblock { process, until });
     }
 
-    /// How long a process on this host that was blocked takes over each input that has waited. Default none: it takes all at once.
+    /// Sets how long a process on this host takes to handle each held input after a block. The default is zero.
     pub fn set_catch_up(&mut self, host: HostId, each: Duration) {
         self.hosts[host.index()].catch_up_each = each;
     }
@@ -171,7 +171,7 @@ impl<O: Observer> World<O> {
         let paused_until = it.paused_until;
         let Some(gate) = it.gate.as_mut().filter(|gate| gate.closed_until == Some(until)) else { return };
         if let Some(until) = paused_until {
-            // A process that does nothing notices no end of a block either.
+            // A paused process does not notice the end of a block until it resumes.
             gate.closed_until = Some(until);
             self.schedule(until, Happening::Unblock { process, until });
             return;
@@ -201,7 +201,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Takes up the next input that has waited. The gate is gone when none is left.
+    /// Handles the next held input, and removes the gate once none are left.
     pub(crate) fn catch_up(&mut self, process: ProcessId) {
         loop {
             if !self.is_current(process) {

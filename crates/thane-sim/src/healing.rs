@@ -1,7 +1,7 @@
-//! Partitions of any length, and the time until the parts are one cluster again.
+//! Measures how long a cluster takes to heal after a partition of any length.
 //!
-//! A [`Division`] is one experiment: a cluster forms, is divided, perhaps loses those through whom it formed, and is joined again
-//! after seconds or days; from then on it must be one cluster within [`crate::bounds::healing_bound`], without an operator.
+//! A [`Division`] is one experiment. A cluster forms, is partitioned, and may lose its seeds. The network is restored
+//! seconds or days later, and the cluster must then merge within [`crate::bounds::healing_bound`], without an operator.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,49 +16,50 @@ use crate::network::{Loss, Quality};
 use crate::rng::SimRng;
 use crate::world::{Crash, HostId, World};
 
-/// The longest partition that is drawn.
+/// Maximum duration of a generated partition.
 const LONGEST: Duration = Duration::from_secs(72 * 3600);
-/// The largest cluster that is drawn.
+/// Maximum size of a generated cluster.
 const LARGEST: usize = 500;
-/// How often a cluster is looked at.
+/// How often the cluster's state is checked.
 const LOOK: Duration = Duration::from_secs(1);
 /// The cluster counts as healed once it has been whole for this long. A short partition may end before any member has
 /// noticed it.
 const STEADY: Duration = Duration::from_secs(10);
 
-/// A cluster that is divided for a while.
+/// An experiment in which a cluster is temporarily partitioned.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Division {
-    /// Where everything is drawn from.
+    /// The random seed.
     pub seed: u64,
-    /// Hosts before the partition, 2 or more. All joined through the first.
+    /// The number of hosts, at least 2. They all join through the first host.
     pub hosts: usize,
-    /// Hosts on the first one's side, at least 1 and fewer than all.
+    /// The number of hosts on the first host's side. Each side must have at least one.
     pub here: usize,
     /// How long the partition lasts.
     pub lasting: Duration,
-    /// Share of packets that are lost, all the time, 0 to 1.
+    /// The packet loss rate throughout the run, from 0 to 1.
     pub loss: f64,
-    /// Machines that die for good at the beginning of the partition: the first one, through whom all joined, and those after it, as long as
-    /// somebody is left there.
+    /// The number of machines that die permanently when the partition begins, starting with the first host (the seed).
+    /// At least one host on that side survives.
     pub dead_seeds: usize,
-    /// How many times slower than a LAN's the detector and its gossip are. Days of a LAN's rhythm cost minutes with many members, and show
-    /// nothing that a slower rhythm does not: what is remembered, for how long, and who is asked how often, is not slowed down.
+    /// The factor by which failure detection and gossip are slower than in the LAN profile. With many members,
+    /// simulating days at LAN speed takes minutes and reveals nothing new. The factor does not affect how long members
+    /// are remembered or how often they are retried.
     pub pace: u32,
 }
 
-/// A cluster that became one again.
+/// The result of an experiment in which the cluster healed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Healed {
-    /// How long it took.
+    /// The time that it took to heal.
     pub took: Duration,
-    /// How long it might have taken.
+    /// The maximum time allowed.
     pub bound: Duration,
-    /// Inputs that its nodes were given: what it cost.
+    /// The number of inputs that the nodes handled, as a measure of the simulation's cost.
     pub inputs: u64,
 }
 
-/// A cluster that did not.
+/// The result of an experiment in which the cluster did not heal.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Unhealed {
     /// The experiment that failed.
@@ -92,8 +93,8 @@ impl fmt::Display for Division {
 }
 
 impl Division {
-    /// Draws one: 2 to 500 hosts, 1 s to 72 h, up to 30 % loss, the seeds alive or dead. Small clusters and short partitions are as likely as
-    /// large and long ones. The pace is chosen so that it costs about this many inputs at most.
+    /// Generates an experiment: 2 to 500 hosts, a partition of 1 s to 72 h, up to 30% loss, and live or dead seeds.
+    /// Size and duration are log-uniform. The pace is chosen so that the run costs at most about `inputs` inputs.
     pub fn draw(seed: u64, inputs: u64) -> Self {
         let mut rng = SimRng::new(seed, "division", 0);
         let hosts = (logarithmic(&mut rng, 2.0, LARGEST as f64 + 1.0) as usize).clamp(2, LARGEST);
@@ -101,19 +102,19 @@ impl Division {
         let here = rng.between(1, hosts - 1);
         let loss = if rng.chance(0.5) { rng.unit() * 0.3 } else { 0.0 };
         let dead_seeds = if rng.chance(0.5) { 0 } else { rng.between(1, 3).min(here - 1) };
-        // A node is given some ten inputs a second in a LAN's rhythm.
+        // At LAN speed, a node handles about ten inputs per second.
         let cost = hosts as f64 * lasting.as_secs_f64() * 10.0;
         let pace = (cost / inputs.max(1) as f64).ceil().clamp(1.0, 1000.0) as u32;
         Self { seed, hosts, here, lasting, loss, dead_seeds, pace }
     }
 
-    /// Runs it.
+    /// Runs the experiment.
     ///
     /// # Errors
-    /// When the cluster does not form, or is not one again within the bound.
+    /// If the cluster does not form, or does not heal within the bound.
     ///
     /// # Panics
-    /// When it has fewer than 2 hosts, or a side has none.
+    /// If there are fewer than 2 hosts, or a side has no hosts.
     pub fn run(&self) -> Result<Healed, Box<Unhealed>> {
         assert!(self.here >= 1 && self.here < self.hosts, "each side has a host: {self}");
         let unhealed = |what: String| Box::new(Unhealed { division: self.clone(), what });
@@ -145,7 +146,8 @@ impl Division {
         Ok(Healed { took: one.since(healed), bound, inputs: world.tally().inputs })
     }
 
-    /// Runs until the cluster has been one for [`STEADY`], in its own pace. Gives since when; `None` if it is not at the deadline.
+    /// Runs until the cluster has been whole for [`STEADY`], scaled by the pace. Returns when it became whole, or
+    /// `None` if it is not whole at the deadline.
     fn one_since(&self, world: &mut World, hosts: &[HostId], deadline: Time) -> Option<Time> {
         let pace = self.pace.max(1);
         let mut since = None;
@@ -168,15 +170,15 @@ impl Division {
         }
     }
 
-    /// Whether the running members list each other as alive, and nobody else.
+    /// Whether the running members list each other, and no one else, as alive.
     fn is_one(&self, world: &World, hosts: &[HostId]) -> bool {
         let running: Vec<&Node> = hosts.iter().filter_map(|host| world.node(*host)).collect();
-        // The counts first: they cost nothing.
+        // Check the counts first, because that is cheap.
         running.iter().all(|node| node.stats().live == running.len())
             && running.iter().all(|node| running.iter().all(|other| self.holds_for_alive(node, other)))
     }
 
-    /// With packet loss there is always some suspicion, which is not a fault.
+    /// Under packet loss, occasional suspicions are normal and do not count as failures.
     fn holds_for_alive(&self, node: &Node, other: &Node) -> bool {
         let may_be_suspected = self.loss > 0.0;
         node.member(&other.config().name).is_some_and(|member| {
@@ -226,7 +228,7 @@ impl Division {
             }
             world.run_for(Duration::from_millis(50));
         }
-        // A join whose packets were lost is tried again, as `retry-join` does.
+        // Retry joins that failed because of packet loss, as `retry-join` does.
         for _ in 0..20 {
             world.run_for(Duration::from_secs(15));
             let alone = |host: &&HostId| world.node(**host).is_some_and(|node| node.stats().members < 2);
@@ -241,7 +243,7 @@ impl Division {
     }
 }
 
-/// Between the two, each order of magnitude as likely as any other.
+/// Draws from a log-uniform distribution between the two values.
 fn logarithmic(rng: &mut SimRng, from: f64, to: f64) -> f64 {
     crate::portable::exp(rng.unit() * crate::portable::ln(to / from)) * from
 }
@@ -257,8 +259,7 @@ fn until(world: &mut World, within: Duration, condition: impl Fn(&World) -> bool
     true
 }
 
-/// Runs many experiments on several threads. `progress` gets the number of finished ones. The results have the order
-/// of the divisions.
+/// Runs experiments in parallel, and returns the results in input order. `progress` receives the number completed.
 pub fn heal_all(
     divisions: &[Division],
     threads: usize,

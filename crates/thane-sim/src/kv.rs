@@ -1,4 +1,4 @@
-//! The store on simulated nodes: what its application does for it, and a way to read and write it.
+//! The store on simulated nodes: the application's role, and read and write access.
 
 use std::sync::MutexGuard;
 
@@ -10,7 +10,7 @@ use thane_core::{Config, Node, Time};
 use crate::shared_layer::SharedLayer;
 use crate::world::{HostId, Observer, ProcessId, World};
 
-/// When the world began, in milliseconds since 1970.
+/// The wall-clock time at which the world starts, in milliseconds since 1970.
 const WORLD_BEGAN: u64 = 1 << 40;
 
 pub(crate) fn milliseconds(time: Time) -> u64 {
@@ -18,35 +18,35 @@ pub(crate) fn milliseconds(time: Time) -> u64 {
 }
 
 impl<O: Observer> World<O> {
-    /// The store of the present process on this host, or of its last one.
+    /// The store of the host's current or last process.
     pub fn store(&self, host: HostId) -> Option<&View> {
         self.hosts[host.index()].store.as_ref()
     }
 
-    /// Changes the store from this host. `None` if nothing runs there.
+    /// Writes to the store on this host. Returns `None` if no process is running there.
     pub fn write_store(&mut self, host: HostId, edits: Vec<Edit>) -> Option<Result<KvAnswer, String>> {
         let write = KvCommand::Write { now: self.wall_clock(host), edits };
         let answer = self.command(host, |node, now| node.command_kv(now, write))?;
         Some(answer.map_err(|refused| refused.to_string()))
     }
 
-    /// Sets a host's wall clock, which gives writes to the store their timestamps, this many milliseconds ahead of
-    /// the right time, or behind it.
+    /// Sets the offset of a host's wall clock, in milliseconds; negative values put it behind. This clock timestamps
+    /// writes to the store.
     pub fn set_wall_clock(&mut self, host: HostId, ahead: i64) {
         self.hosts[host.index()].wall_ahead = ahead;
     }
 
-    /// Milliseconds since 1970, as the host's clock shows them.
+    /// The host's wall-clock time, in milliseconds since 1970.
     pub(crate) fn wall_clock(&self, host: HostId) -> u64 {
         (WORLD_BEGAN + milliseconds(self.now)).saturating_add_signed(self.hosts[host.index()].wall_ahead)
     }
 
-    /// A planted bug: each process that starts on this host writes under the same name.
+    /// Plants a bug: every process on this host uses the same writer ID.
     pub fn reuse_store_writer(&mut self, host: HostId, writer: u64) {
         self.hosts[host.index()].store_writer = Some(writer);
     }
 
-    /// The store of a new process, unless its layers have one.
+    /// Creates the store for a new process, unless `layers` already contains one.
     pub(crate) fn make_store(&mut self, host: HostId, config: &Config, layers: &mut Vec<Box<dyn Layer>>) {
         if config.cell.is_some() {
             let mut store = Kv::shared();
@@ -66,26 +66,27 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// A copy of what the store of the process on this host has in memory.
+    /// Copies the in-memory state of the store on this host.
     ///
     /// # Panics
-    /// When it has none.
+    /// If the host has no store.
     pub fn store_memory(&self, host: HostId) -> Memory {
         self.shared_store(host).memory()
     }
 
-    /// Sets the store of the process on this host back to what it had in memory, as a virtual machine goes back to a snapshot. Everything else goes on.
+    /// Rolls the store on this host back to an earlier in-memory state, as when a virtual machine is restored from a
+    /// snapshot. The rest of the process is unaffected.
     ///
     /// # Panics
-    /// When it has none.
+    /// If the host has no store.
     pub fn set_store_back(&mut self, host: HostId, memory: Memory) {
         self.shared_store(host).set_back(memory);
     }
 
-    /// A planted bug: the store of the process on this host never notices that its memory was set back.
+    /// Plants a bug: the store on this host never detects that it was rolled back.
     ///
     /// # Panics
-    /// When it has none.
+    /// If the host has no store.
     pub fn blind_store(&mut self, host: HostId) {
         self.shared_store(host).blind();
     }
@@ -95,10 +96,10 @@ impl<O: Observer> World<O> {
         store.unwrap_or_else(|| panic!("{host:?} has no store")).lock()
     }
 
-    /// The first commands to the store of a process.
+    /// Sends the initial commands to a new process's store.
     ///
     /// # Panics
-    /// When it cannot read what an earlier one has kept.
+    /// If the store cannot read the rows that an earlier process persisted.
     pub(crate) fn begin_store(&mut self, process: ProcessId, node: &mut Node, shown: Time) {
         if node.config().kv {
             self.begin_replica(process, node, shown, NUMBER);

@@ -1,4 +1,4 @@
-//! Layers on simulated nodes: what each process starts with, and the records that it leaves to the next one.
+//! Layers on simulated nodes: their creation for each process, and the records that persist across restarts.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use crate::world::{Happening, HostId, Observer, ProcessId, World};
 /// How long a record takes to reach the disk.
 const WRITING: Duration = Duration::from_millis(2);
 
-/// A record that a layer has kept.
+/// A record that a layer has persisted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kept {
-    /// Which layer.
+    /// The layer's number.
     pub layer: u8,
     /// The payload.
     pub bytes: Bytes,
@@ -40,7 +40,8 @@ impl fmt::Debug for HostLayers {
 }
 
 impl<O: Observer> World<O> {
-    /// Gives layers to the processes that start on this host from now on. `make` makes them for each, from what earlier ones have kept.
+    /// Sets the layers for processes that start on this host from now on. `make` is called for each process, with the
+    /// records that earlier processes persisted.
     pub fn set_layers(
         &mut self,
         host: HostId,
@@ -74,7 +75,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// A record has reached the disk, unless its process did not live to see it.
+    /// Completes the write of a record. The record is lost if its process has exited.
     pub(crate) fn record_kept(&mut self, process: ProcessId, record: u64, kept: Kept) {
         let it = &mut self.hosts[process.host.index()];
         if it.life != process.life || it.node.is_none() {

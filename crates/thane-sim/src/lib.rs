@@ -1,10 +1,10 @@
-//! A deterministic network of cores: virtual time, faults, invariants.
+//! A deterministic cluster simulator with virtual time, fault injection and invariant checks.
 //!
-//! A [`World`] runs many [`thane_core::Node`]s, the very code that runs in production, on virtual hosts. Time jumps from
-//! one event to the next; the network between the hosts delays, loses, doubles, reorders and cuts ([`Network`]); hosts
-//! start processes, crash, pause, slow down, go by wrong clocks ([`Clock`]), write to full disks ([`DiskFault`]) and come back
-//! with or without their files; others lie ([`Byzantine`]). Everything is drawn from one seed, and the same seed gives the same run
-//! bit for bit ([`World::trace_hash`]).
+//! A [`World`] runs many [`thane_core::Node`]s on virtual hosts, using the same code that runs in production. Time
+//! jumps from one event to the next. The [`Network`] delays, drops, duplicates and reorders packets, and cuts links.
+//! Hosts start processes, crash, pause, slow down, have skewed clocks ([`Clock`]), write to full disks ([`DiskFault`])
+//! and restart with or without their files. Some peers misbehave on purpose ([`Byzantine`]). All randomness derives
+//! from one seed, and the same seed reproduces a run bit for bit ([`World::trace_hash`]).
 //!
 //! ```
 //! use std::time::Duration;
@@ -24,25 +24,25 @@
 //! assert!(joined);
 //! ```
 //!
-//! On top of it stand the things that find bugs: [`check`] holds the invariants as checkers that look on after every
-//! step, [`bounds`] says how long the cluster may take to agree once faults stop, [`Scenario`] draws a mix of faults from
-//! a seed and runs it under all checkers, and [`sweep`] does so for many seeds.
+//! The tools that find bugs are built on top of this. [`check`] verifies the invariants after every step, [`bounds`]
+//! computes how long the cluster may take to converge once faults stop, [`Scenario`] generates a mix of faults from a
+//! seed and runs it under all checkers, and [`sweep`] repeats that for many seeds.
 //!
-//! # The parts
+//! # Modules
 //!
-//! | part | what |
+//! | module | contents |
 //! | --- | --- |
-//! | `world`, `schedule`, `drive`, `tally` | hosts, what happens next, the driver of each node, which keeps the core's contract to the letter, and counts |
-//! | `network` | how good all ways are ([`Quality`]), how far apart hosts are, and what is wrong between some of them: plain data, read from TOML and JSON |
-//! | `streams` | connections that are refused, time out, arrive in pieces, or break in the middle |
-//! | `slow`, `clock`, `disk`, `gate` | machines that are slow, clocks that drift, disks that are full or torn, processes whose exchange waits |
-//! | `layers`, `rows`, `topics`, `kv`, `services` | layers on the nodes, the records that they leave, and what applications do with Thane's own |
-//! | `byzantine` | peers that malform, replay, forge and impersonate, with the key or without |
-//! | `scenario` | the standard mix, drawn from a seed, and its run: faults, peace, good order |
-//! | `check`, `bounds`, `shrink`, `sweep` | what must hold, how soon, the smallest plan that breaks it, and many seeds |
-//! | `rumour` | one message and the rule that ends its gossip, in rounds: which rule misses whom, and what it costs |
-//! | `fleet` | many cells in one world, their promises and their faults |
-//! | `lab` | what `thane sim` does, but for the talking |
+//! | `world`, `schedule`, `drive`, `tally` | hosts, the event queue, a node driver that strictly follows the core's contract, and counters |
+//! | `network` | overall link [`Quality`], latency between hosts, and link faults, as plain data that is read from TOML and JSON |
+//! | `streams` | connections that are refused, time out, deliver data in chunks, or break midway |
+//! | `slow`, `clock`, `disk`, `gate` | slow machines, drifting clocks, full disks and torn writes, and processes whose network I/O is blocked |
+//! | `layers`, `rows`, `topics`, `kv`, `services` | layers on the nodes, the records that they persist, and application access to the built-in layers |
+//! | `byzantine` | peers that corrupt, replay and forge messages and impersonate members, with or without the key |
+//! | `scenario` | the standard fault mix, generated from a seed, and its run: faults, recovery, then normal operation |
+//! | `check`, `bounds`, `shrink`, `sweep` | invariants, time limits, minimization of failing plans, and runs over many seeds |
+//! | `rumour` | a round-based model of gossiping one message: the coverage and cost of each stop rule |
+//! | `fleet` | many cells in one world, with their guarantees and faults |
+//! | `lab` | the implementation of `thane sim`, except for its input and output |
 
 mod addresses;
 pub mod bounds;

@@ -1,9 +1,9 @@
-//! Logarithm and exponential from additions and multiplications alone. Those of the standard library are the
-//! system's, which may differ in the last bit from one machine to the next; a simulation must not.
+//! Logarithm and exponential, computed with basic arithmetic only. The standard library uses the system's versions,
+//! which may differ in the last bit between machines and would make simulations irreproducible.
 
 use std::f64::consts::{LN_2, SQRT_2};
 
-/// The natural logarithm of a number over zero, to about 15 digits.
+/// The natural logarithm of a positive number, accurate to about 15 digits.
 pub(crate) fn ln(x: f64) -> f64 {
     debug_assert!(x > 0.0 && x.is_finite(), "the logarithm of {x}");
     let mut mantissa = x;
@@ -23,7 +23,7 @@ pub(crate) fn ln(x: f64) -> f64 {
     f64::from(exponent) * LN_2 + 2.0 * fraction * series
 }
 
-/// e to this power, to about 15 digits; powers beyond ±300 count as ±300.
+/// The exponential function, accurate to about 15 digits. `x` is clamped to ±300.
 pub(crate) fn exp(x: f64) -> f64 {
     let x = x.clamp(-300.0, 300.0);
     let twos = (x / LN_2).round();

@@ -1,4 +1,4 @@
-//! Chance, all of it from one number.
+//! Random numbers, all derived from one seed.
 
 use std::time::Duration;
 
@@ -6,23 +6,23 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 use thane_core::{Entropy, Seed};
 
-/// A seeded random number generator. Each purpose has a stream of its own, derived from one seed. So drawing more
-/// numbers for the network, say, does not change the fault plan.
+/// A seeded random number generator. Each purpose has a separate stream, so drawing more numbers for the network, for
+/// example, does not change the fault plan.
 #[derive(Debug, Clone)]
 pub struct SimRng(ChaCha8Rng);
 
 impl SimRng {
-    /// The stream for one purpose. `index` separates streams of the same purpose.
+    /// Creates the stream for one purpose. `index` distinguishes streams with the same purpose.
     pub fn new(seed: u64, purpose: &'static str, index: u64) -> Self {
         Self(ChaCha8Rng::from_seed(derive(seed, purpose, index)))
     }
 
-    /// A whole number, each equally likely.
+    /// A uniformly distributed integer.
     pub fn u64(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    /// For a node's next input.
+    /// Entropy for a node's next input.
     pub(crate) fn entropy(&mut self) -> Entropy {
         let mut bytes = [0; 16];
         self.0.fill_bytes(&mut bytes);
@@ -44,7 +44,7 @@ impl SimRng {
         (self.u64() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// From the bell curve of mean 0 and standard deviation 1. (Marsaglia's polar method.)
+    /// A sample from the standard normal distribution, using Marsaglia's polar method.
     pub fn normal(&mut self) -> f64 {
         loop {
             let (x, y) = (2.0 * self.unit() - 1.0, 2.0 * self.unit() - 1.0);
@@ -55,7 +55,7 @@ impl SimRng {
         }
     }
 
-    /// True with this probability. Nothing is drawn for 0 and 1, so that faults that are off cost nothing.
+    /// Returns true with this probability. Consumes no randomness for 0 and 1, so disabled faults cost nothing.
     pub fn chance(&mut self, probability: f64) -> bool {
         if probability <= 0.0 {
             false
@@ -66,7 +66,7 @@ impl SimRng {
         }
     }
 
-    /// A span between the two, each equally likely.
+    /// A uniformly distributed duration between `low` and `high`.
     pub fn span(&mut self, low: Duration, high: Duration) -> Duration {
         let width = high.saturating_sub(low);
         if width.is_zero() {
@@ -81,12 +81,12 @@ impl SimRng {
     }
 }
 
-/// The seed of a node: its host and how many processes that host has had before.
+/// Derives a node's seed from its host and its process number.
 pub(crate) fn node_seed(seed: u64, host: u32, life: u32) -> Seed {
     Seed(derive(seed, "node", u64::from(host) << 32 | u64::from(life)))
 }
 
-/// Seed, purpose and index side by side; the generator does the mixing.
+/// Concatenates the seed, index and purpose. The generator does the mixing.
 fn derive(seed: u64, purpose: &'static str, index: u64) -> [u8; 32] {
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&seed.to_le_bytes());

@@ -1,5 +1,4 @@
-//! The rows that Thane's own layers keep on a host's disk. As in a database, a record is written as a whole or not at
-//! all.
+//! The rows that the built-in layers persist on a host's disk. As in a database, each record is written atomically.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,10 +9,10 @@ use thane_core::layer::rows::{Change, changes};
 use crate::drive::Input;
 use crate::world::{Happening, HostId, Observer, ProcessId, World};
 
-/// How long a record takes to reach the disk: from a fast one to one that is busy.
+/// The range of write latencies, from a fast disk to a busy disk.
 const WRITING: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(20));
 
-/// Rows by the numbers of their layers, ordered by their keys. A copy of them is a backup.
+/// Rows grouped by layer number and ordered by key. A clone serves as a backup.
 #[derive(Debug, Clone, Default)]
 pub struct Rows(BTreeMap<u8, BTreeMap<Bytes, Bytes>>);
 
@@ -44,22 +43,22 @@ impl Rows {
 }
 
 impl<O: Observer> World<O> {
-    /// The rows on a host's disk: to copy them, or to put an earlier copy in their place while nothing runs there.
+    /// The rows on a host's disk. Use this to take a backup, or to restore one while no process is running.
     ///
     /// # Panics
-    /// When it has no disk.
+    /// If the host has no disk.
     pub fn rows(&mut self, host: HostId) -> &mut Rows {
         let disk = self.hosts[host.index()].disk.as_mut();
         &mut disk.unwrap_or_else(|| panic!("{host:?} has no disk")).rows
     }
 
-    /// A layer wants a record to be kept.
+    /// Starts writing a layer's record.
     pub(crate) fn keep_rows(&mut self, process: ProcessId, layer: u8, record: u64, bytes: Bytes) {
         let took: Duration = self.rng.span(WRITING.0, WRITING.1);
         self.schedule(self.now + took, Happening::RowsKept { process, layer, record, bytes });
     }
 
-    /// The disk has a record, or refuses it. If the process did not live to see it, nothing of it is there.
+    /// Completes the write of a record, which may fail. Nothing is written if the process has exited.
     pub(crate) fn rows_kept(&mut self, process: ProcessId, layer: u8, record: u64, bytes: &Bytes) {
         if !self.is_current(process) {
             return;

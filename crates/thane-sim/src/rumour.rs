@@ -1,17 +1,18 @@
-//! One message in a cluster, passed on until the rule of its topic ends that: who misses it, and what it costs.
+//! Models the spread of one message under a topic's stop rule, to measure its coverage and cost.
 //!
-//! This is no [`crate::World`] but something much simpler, in rounds, so that thousands of runs take seconds. What decides is the very
-//! [`Rule`] that a member asks. A round goes like this:
+//! This is a simple round-based model rather than a [`crate::World`], so thousands of runs take seconds. It uses the
+//! same [`Rule`] implementations as real members. In each round:
 //!
-//! * Each member that has the message and has not ended asks its rule once, and does what that says. They act in the order in which they got
-//!   the message. Who gets it in this round begins in the next.
-//! * It turns to as many others as the rule says, all different, each equally likely.
-//! * A copy counts as heard again as soon as it arrives, even in the round of the first one.
-//! * Who lacks the message answers an offer: it asks, and gets the message in the same round. Offer, question and message are a packet each.
-//!   If one of them is lost, another offer has to come.
+//! * Every member that has the message and has not stopped consults its rule once. Members act in the order in which
+//!   they received the message, starting in the round after they received it.
+//! * The rule determines how many distinct peers the member contacts. They are chosen uniformly at random.
+//! * A duplicate counts as soon as it arrives, even in the same round as the first copy.
+//! * A member that is offered a message that it does not have requests it, and receives it in the same round. The
+//!   offer, the request and the message take one packet each. If any of them is lost, the member needs another offer.
 //!
-//! Once all have ended, the members compare what they have. In each period everybody does so with one other, one member after the other, and
-//! either gets what it lacks. That takes a packet each way, and if one is lost nothing comes of it. It goes on until everybody has the message.
+//! Once all members have stopped, anti-entropy begins. In each period, every member in turn compares its state with one
+//! peer, and whichever is missing the message receives it. This takes one packet in each direction, and fails if either
+//! is lost. Anti-entropy continues until every member has the message.
 
 mod compared;
 mod figures;
@@ -25,9 +26,9 @@ use thane_core::topics::stop::{Progress, Rule, Turn};
 
 use crate::rng::SimRng;
 
-/// A rule that goes on for longer than this never ends.
+/// A rule that runs for more rounds than this is assumed never to stop.
 const ROUNDS_MAX: u32 = 1000;
-/// Where comparing takes longer than this, it counts as without end.
+/// Anti-entropy that takes more periods than this is assumed never to finish.
 const PERIODS_MAX: u32 = 1000;
 
 /// The cluster, and the quality of its network.
@@ -35,7 +36,7 @@ const PERIODS_MAX: u32 = 1000;
 pub struct Cluster {
     /// The number of members.
     pub members: usize,
-    /// The share of packets that are lost, 0 to 1.
+    /// The packet loss rate, from 0 to 1.
     pub loss: f64,
 }
 
@@ -44,24 +45,24 @@ pub struct Cluster {
 pub struct Run {
     /// The rounds of gossip.
     pub rounds: Vec<Round>,
-    /// Members that gossip did not reach.
+    /// The number of members that gossip did not reach.
     pub missed: usize,
-    /// Periods of comparing until everybody had it; `None` if that takes more than a thousand.
+    /// The number of anti-entropy periods until every member had the message, or `None` if it takes more than 1,000.
     pub periods: Option<u32>,
-    /// How often comparing sent the message.
+    /// The number of copies that anti-entropy sent.
     pub compared: u64,
 }
 
 /// One round of gossip in the whole cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Round {
-    /// Members that got the message.
+    /// The number of members that first received the message.
     pub reached: u64,
-    /// How often the message was sent.
+    /// The number of copies sent.
     pub sent: u64,
-    /// How often it was offered.
+    /// The number of offers sent.
     pub offered: u64,
-    /// How often it was asked for.
+    /// The number of requests sent.
     pub asked: u64,
 }
 
@@ -71,13 +72,13 @@ impl Run {
         self.rounds.iter().rposition(|round: &Round| round.reached > 0).map_or(0, |at: usize| at + 1)
     }
 
-    /// Something of all rounds together.
+    /// Sums a per-round value over all rounds.
     pub fn total(&self, of: fn(&Round) -> u64) -> u64 {
         self.rounds.iter().map(of).sum()
     }
 }
 
-/// Spreads one message from the first member, once.
+/// Simulates the spread of one message from the first member.
 pub fn spread(rule: &dyn Rule, cluster: &Cluster, seed: u64) -> Run {
     let mut rumour: Rumour = Rumour {
         cluster: *cluster,
@@ -90,7 +91,7 @@ pub fn spread(rule: &dyn Rule, cluster: &Cluster, seed: u64) -> Run {
         *first = Some(Progress::default());
         rumour.news.push(0);
     }
-    // In the order in which they got it.
+    // The active members, in the order in which they received the message.
     let mut telling: Vec<usize> = Vec::new();
     for _ in 0..ROUNDS_MAX {
         telling.append(&mut rumour.news);
@@ -106,18 +107,18 @@ pub fn spread(rule: &dyn Rule, cluster: &Cluster, seed: u64) -> Run {
     run
 }
 
-/// A message on its way.
+/// The state of one run.
 struct Rumour {
     cluster: Cluster,
     chance: SimRng,
-    /// How far each member has passed it on; `None` if it does not have it.
+    /// Each member's progress in forwarding the message, or `None` if it does not have the message.
     known: Vec<Option<Progress>>,
     /// The members that received it in this round.
     news: Vec<usize>,
 }
 
 impl Rumour {
-    /// A member's turn in a round; false if it ends.
+    /// Runs a member's turn. Returns false if the member stops.
     fn tells(&mut self, rule: &dyn Rule, member: usize, round: &mut Round) -> bool {
         let Some(progress) = self.known[member] else { return false };
         let (count, is_offer): (u32, bool) =
@@ -170,7 +171,7 @@ impl Rumour {
         self.chance.chance(self.cluster.loss)
     }
 
-    /// So many different others, or all if there are fewer.
+    /// Picks `count` distinct peers, or all peers if there are fewer.
     fn others(&mut self, member: usize, count: usize) -> Vec<usize> {
         let count: usize = count.min(self.cluster.members - 1);
         let mut others: Vec<usize> = Vec::with_capacity(count);
@@ -193,7 +194,7 @@ impl Rumour {
         self.known.iter().filter(|progress: &&Option<Progress>| progress.is_none()).count()
     }
 
-    /// Lets the members compare until everybody has it: in how many periods, and how often that sent it.
+    /// Runs anti-entropy until every member has the message. Returns the number of periods and of copies sent.
     fn compare(&mut self) -> (Option<u32>, u64) {
         let (mut lacking, mut sent): (usize, u64) = (self.lacking(), 0);
         for period in 0..PERIODS_MAX {

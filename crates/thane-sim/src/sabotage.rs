@@ -8,27 +8,25 @@ use thane_core::{Node, Output, Time};
 
 use crate::world::ProcessId;
 
-/// Stands between the world and the processes of one host and makes them misbehave, as a core with a bug would: what they
-/// hear, what they put out, what they are. Everything else of the run is real, and what follows from the bug follows.
+/// Simulates a buggy core by intercepting the inputs, outputs and state of one host's processes. The rest of the run is
+/// unchanged, so the bug has its natural consequences.
 ///
-/// Each method does nothing unless it is written. A saboteur is asked in the order of the run, so one that is
-/// deterministic keeps the run so. See [`crate::World::sabotage`].
+/// Every method does nothing by default. Methods are called in simulation order, so a deterministic saboteur keeps the
+/// run deterministic. See [`crate::World::sabotage`].
 pub trait Saboteur: fmt::Debug + Send {
-    /// Intercepts a packet before the node receives it. It may be changed. If it returns false, the packet is
-    /// dropped.
+    /// Intercepts a packet before the node receives it, and may modify it. Returning false drops the packet.
     fn hears(&mut self, at: Time, process: ProcessId, from: SocketAddr, packet: &mut Bytes) -> bool {
         let _ = (at, process, from, packet);
         true
     }
 
-    /// The node put this out; what is returned is done and seen in its place.
+    /// Intercepts an output of the node. The returned outputs are executed and observed instead.
     fn puts_out(&mut self, at: Time, process: ProcessId, output: Output) -> Vec<Output> {
         let _ = (at, process);
         vec![output]
     }
 
-    /// The node was given an input; what it puts out is taken next. It may be told things that nobody said, or be
-    /// replaced altogether.
+    /// Called after each input, before the outputs are drained. It may inject further inputs or replace the node.
     fn meddles(&mut self, at: Time, process: ProcessId, node: &mut Node) {
         let _ = (at, process, node);
     }

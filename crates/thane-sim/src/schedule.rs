@@ -1,8 +1,9 @@
-//! What will happen, in order.
+//! The event queue.
 //!
-//! A radix heap: it needs that nothing is scheduled before what was taken last, which time grants, and then moves each entry a few times
-//! from one list to another, all of them short and read from end to end. A binary heap of as many compares and moves along a path that
-//! lies in memory here and there. Ties are never left to chance: entries come in order of time, then of scheduling.
+//! This is a radix heap. It requires that no event is scheduled before the last event taken, which holds because time
+//! is monotonic. Each entry moves a few times between short buckets that are scanned sequentially, whereas a binary
+//! heap of the same size would access scattered memory. Ties are deterministic: events are ordered by time, then by the
+//! order in which they were scheduled.
 
 use std::time::Duration;
 
@@ -11,24 +12,24 @@ use thane_core::Time;
 /// One bucket for each bit in which an entry's key may first differ from that of the entry taken last.
 const LISTS: usize = 128;
 
-/// Something, and when it happens.
+/// A reference to a scheduled event.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    /// The time in the upper half, the number in the lower.
+    /// The time in the upper half, and the sequence number in the lower half.
     key: u128,
-    /// Where the rest of it is.
+    /// The event's index in `things`.
     place: u32,
 }
 
-/// Everything that is scheduled.
+/// A priority queue of events, ordered by time.
 #[derive(Debug)]
 pub(crate) struct Schedule<T> {
     lists: Vec<Vec<Entry>>,
     /// One bit for each bucket: whether it has entries.
     filled: u128,
-    /// The key of what was taken last, or one below all that are left.
+    /// The key of the last entry taken, or a key below all remaining keys.
     last: u128,
-    /// Numbers everything, from one on.
+    /// The next sequence number, starting at 1.
     next_number: u64,
     things: Vec<Option<T>>,
     free: Vec<u32>,
@@ -46,12 +47,12 @@ impl<T> Schedule<T> {
         }
     }
 
-    /// The number that the next thing gets.
+    /// The sequence number that the next event will get.
     pub(crate) fn next_number(&self) -> u64 {
         self.next_number
     }
 
-    /// Schedules something, not before what was taken last.
+    /// Schedules an event. It must not be earlier than the last event taken.
     pub(crate) fn add(&mut self, at: Time, thing: T) {
         let key = nanos(at) << 64 | u128::from(self.next_number);
         self.next_number += 1;
@@ -66,14 +67,14 @@ impl<T> Schedule<T> {
         self.put(Entry { key, place });
     }
 
-    /// Puts an entry into the bucket of the highest bit in which its key differs from the last one.
+    /// Puts an entry into the bucket for the highest bit in which its key differs from `last`.
     fn put(&mut self, entry: Entry) {
         let list = 127 - (entry.key ^ self.last).leading_zeros() as usize;
         self.lists[list].push(entry);
         self.filled |= 1 << list;
     }
 
-    /// Takes what happens next, if that is not after `until`.
+    /// Takes the next event, unless it is later than `until`.
     pub(crate) fn take(&mut self, until: Time) -> Option<(Time, T)> {
         let until = nanos(until) << 64 | u128::from(u64::MAX);
         // Entries that differ only in a lower bit come before all that differ in a higher one.
@@ -90,7 +91,7 @@ impl<T> Schedule<T> {
         Some((Time::from_start(Duration::from_nanos((first.key >> 64) as u64)), thing))
     }
 
-    /// Moves the entries of a list, but for the one that is the last one now, to where they differ from that.
+    /// Removes the entry that was just taken from a bucket, and redistributes the rest relative to its key.
     fn take_apart(&mut self, list: usize, last: usize) {
         let mut entries = std::mem::take(&mut self.lists[list]);
         entries.swap_remove(last);
@@ -98,7 +99,7 @@ impl<T> Schedule<T> {
         for entry in entries.drain(..) {
             self.put(entry);
         }
-        // All of its entries went to lower buckets. Its memory is kept for new ones.
+        // All entries moved to lower buckets. Keep the allocation for reuse.
         self.lists[list] = entries;
     }
 }
@@ -125,7 +126,7 @@ mod tests {
         let mut expected: BTreeMap<(u64, u64), u64> = BTreeMap::new();
         let (mut now, mut taken) = (0, 0);
         for number in 0..20_000 {
-            // Some at the very moment, some soon, some in an hour; many at the same time.
+            // Mix events that are due now, soon and in an hour, with many ties.
             let span = [0, 0, 3, 1000, 1_000_000_000, 3_600_000_000_000][rng.between(0, 5)];
             let when = now + if span > 3 { rng.between(0, span) as u64 } else { span as u64 };
             schedule.add(at(when), number);

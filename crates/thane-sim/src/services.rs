@@ -1,4 +1,4 @@
-//! The directory of services on simulated nodes: what its application does for it, and a way to read and write it.
+//! The service directory on simulated nodes: the application's role, and read and write access.
 
 use std::sync::MutexGuard;
 
@@ -12,16 +12,16 @@ use crate::shared_layer::SharedLayer;
 use crate::world::{HostId, Observer, ProcessId, World};
 
 impl<O: Observer> World<O> {
-    /// The directory of the present process on this host, or of its last one.
+    /// The service directory of the host's current or last process.
     ///
     /// # Panics
-    /// When it has none.
+    /// If the host has no service directory.
     pub fn services(&self, host: HostId) -> MutexGuard<'_, Services> {
         let services = self.hosts[host.index()].services.as_ref();
         services.unwrap_or_else(|| panic!("{host:?} has no services")).lock()
     }
 
-    /// Changes the records of this host. `None` if nothing runs there.
+    /// Changes this host's service records. Returns `None` if no process is running there.
     pub fn write_services(
         &mut self,
         host: HostId,
@@ -32,12 +32,12 @@ impl<O: Observer> World<O> {
         Some(answer.map_err(|refused| refused.to_string()))
     }
 
-    /// Whether the processes that start on this host from now on have a directory.
+    /// Enables or disables services for the processes that start on this host from now on.
     pub fn set_services(&mut self, host: HostId, has_services: bool) {
         self.hosts[host.index()].config.services = has_services;
     }
 
-    /// The directory of a new process, unless its layers have one.
+    /// Creates the service directory for a new process, unless `layers` already contains one.
     pub(crate) fn make_services(&mut self, host: HostId, config: &Config, layers: &mut Vec<Box<dyn Layer>>) {
         if config.services && layers.iter().all(|layer| layer.number() != NUMBER) {
             let services = SharedLayer::new(Services::default());
@@ -46,10 +46,10 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// The first commands to the directory of a process.
+    /// Sends the initial commands to a new process's service directory.
     ///
     /// # Panics
-    /// When it cannot read what an earlier one has kept.
+    /// If the layer cannot read the rows that an earlier process persisted.
     pub(crate) fn begin_services(&mut self, process: ProcessId, node: &mut Node, shown: Time) {
         if !self.hosts[process.host.index()].config.services {
             return;

@@ -1,4 +1,4 @@
-//! One of Thane's own layers on a simulated node, which the world can reach too.
+//! A built-in layer that is shared between a simulated node and the world.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

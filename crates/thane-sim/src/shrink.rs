@@ -1,8 +1,8 @@
-//! Making a failing scenario small before it is shown: fewer hosts, fewer steps, simpler settings, a shorter run.
+//! Minimizes a failing scenario before it is reported: fewer hosts, fewer steps, simpler settings and a shorter run.
 //!
-//! Each candidate is run; one that still fails by the same rule takes the place of what was there. (Another way to fail is another
-//! bug, and does not count.) Nothing here is left to chance or to a clock, so the same failure always shrinks to the same
-//! one; the work is bounded by a number of runs and of inputs.
+//! Each candidate is run, and replaces the current scenario if it still violates the same rule. A different failure is
+//! a different bug, and does not count. Shrinking uses neither randomness nor a clock, so a failure always shrinks to
+//! the same result. The work is bounded by limits on runs and inputs.
 
 use std::fmt;
 
@@ -12,21 +12,21 @@ use crate::network::Quality;
 use crate::scenario::{Failure, FailureCause, Planned, Prepare, Rules, Scenario};
 use crate::world::HostId;
 
-/// Candidates that are run at most.
+/// Maximum number of candidates to run.
 const RUNS_MAX: usize = 250;
-/// Inputs that the candidates' nodes may be given together: half a minute's work, or four times what the failure itself took.
+/// The input budget for all candidates, about 30 s of work. It rises to four times the cost of the failing run.
 const INPUTS_MAX: u64 = 6_000_000;
-/// Seeds that are tried for a smaller cluster, whose network has other luck.
+/// The number of seeds to try for a smaller cluster, since removing hosts changes the network's random draws.
 const SEEDS_TRIED: u64 = 3;
 
-/// A failure, and the smallest one like it that was found.
+/// A failure, and the smallest equivalent failure found.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Shrunk {
     /// The original failure.
     pub original: Box<Failure>,
     /// The smallest scenario that still breaks the same rule.
     pub smallest: Box<Failure>,
-    /// Candidates that were run.
+    /// The number of candidates that were run.
     pub runs: usize,
 }
 
@@ -50,7 +50,7 @@ impl fmt::Display for Shrunk {
     }
 }
 
-/// Shrinks a failure. `prepare` is what the failing run was prepared with ([`Scenario::run_with`]).
+/// Shrinks a failure. `prepare` must be the function that the failing run used ([`Scenario::run_with`]).
 pub fn shrink(failure: Box<Failure>, prepare: &Prepare<'_>) -> Shrunk {
     let inputs_max = INPUTS_MAX.max(4 * failure.tally.inputs);
     let mut shrinking = Shrinking { best: failure.clone(), prepare, runs: 0, inputs: 0, inputs_max };
@@ -109,7 +109,7 @@ impl Shrinking<'_> {
         }
     }
 
-    /// Steps after the failure have no part in it.
+    /// Drops the steps after the failure, which cannot have caused it.
     fn cut_the_end(&mut self) {
         let mut candidate = self.best.scenario.clone();
         let end = self.best.at;
@@ -117,7 +117,7 @@ impl Shrinking<'_> {
         self.try_this(&candidate);
     }
 
-    /// Without half of the hosts, a quarter, and so on down to one.
+    /// Tries removing half of the hosts, then a quarter, and so on down to single hosts.
     fn fewer_hosts(&mut self) {
         let mut chunk = self.best.scenario.parameters.hosts / 2;
         while chunk > 0 {
@@ -147,11 +147,11 @@ impl Shrinking<'_> {
         })
     }
 
-    /// Without half of the steps, a quarter, and so on down to one.
+    /// Tries removing half of the steps, then a quarter, and so on down to single steps.
     fn fewer_steps(&mut self) {
         let mut chunk = self.best.scenario.plan.len() / 2;
         while chunk > 0 {
-            // From the end: what comes later is more often needless.
+            // Start from the end, because later steps are more often irrelevant.
             let mut to = self.best.scenario.plan.len();
             while to > 0 {
                 let from = to.saturating_sub(chunk);
@@ -179,7 +179,7 @@ impl Shrinking<'_> {
         }
     }
 
-    /// Faults that stop with the last step, in whole seconds, in half the time.
+    /// Tries ending the faults at the last step, rounding times to whole seconds, and halving all times.
     fn shorter(&mut self) {
         let stop_with_the_last = |it: &mut Scenario| {
             let last = it.plan.last().map_or(Time::ZERO, |planned| planned.at);
@@ -214,7 +214,7 @@ fn map_times(scenario: &mut Scenario, map: impl Fn(Time) -> Time) {
     }
 }
 
-/// The same scenario as if the host had never been; those after it move up.
+/// Removes a host from a scenario, and renumbers the hosts after it.
 fn without_host(scenario: &Scenario, gone: HostId) -> Scenario {
     let mut parameters = scenario.parameters.clone();
     parameters.hosts -= 1;
@@ -231,7 +231,7 @@ fn without_host(scenario: &Scenario, gone: HostId) -> Scenario {
     Scenario { parameters, plan }
 }
 
-/// Whether two runs failed in the same way: by the same rule, about the same thing, with the same words but for numbers.
+/// Whether two runs failed in the same way: the same rule, the same subject, or the same panic apart from numbers.
 fn is_same(one: &FailureCause, other: &FailureCause) -> bool {
     match (one, other) {
         (FailureCause::Violation(one), FailureCause::Violation(other)) => one.rule == other.rule,

@@ -1,4 +1,4 @@
-//! Slow machines: each input takes its time, and the others wait for it.
+//! Slow machines, on which each input takes time to process and later inputs queue behind it.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use crate::drive::Input;
 use crate::world::{Happening, Host, HostId, Observer, ProcessId, World};
 
 impl Host {
-    /// Whether inputs wait for others on a slow machine.
+    /// Whether inputs must queue because the machine is slow.
     pub(crate) fn is_slow(&self) -> bool {
         !self.each_takes.is_zero() || self.working
     }
 }
 
 impl<O: Observer> World<O> {
-    /// Lets an input wait until a slow process has time for it.
+    /// Queues an input for a slow process.
     pub(crate) fn queue_for_slow(&mut self, host: HostId, input: Input) {
         let it = &mut self.hosts[host.index()];
         self.tally.inputs_queued += u64::from(it.working);
@@ -21,7 +21,7 @@ impl<O: Observer> World<O> {
         self.begin_work(host);
     }
 
-    /// Begins with the next input or the timers that are due, unless the process is busy.
+    /// Starts processing the next input or the due timers, unless the process is busy.
     pub(crate) fn begin_work(&mut self, host: HostId) {
         let it = &mut self.hosts[host.index()];
         if it.node.is_none() || it.paused_until.is_some() || std::mem::replace(&mut it.working, true) {
@@ -32,7 +32,7 @@ impl<O: Observer> World<O> {
         self.schedule(done, Happening::Work { process });
     }
 
-    /// A slow process has worked its time: the next input is dealt with, and the timers if they are due.
+    /// Handles the next input, and any due timers, once the processing time has elapsed.
     pub(crate) fn work_done(&mut self, process: ProcessId) {
         if !self.is_current(process) {
             return;
@@ -56,7 +56,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// The machine has its speed back. What still waits is dealt with at once.
+    /// Restores the machine's normal speed. Queued inputs are then handled without delay.
     pub(crate) fn slow_ends(&mut self, host: HostId, number: u64) {
         let it = &mut self.hosts[host.index()];
         if it.slowdowns == number {

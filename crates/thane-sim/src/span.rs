@@ -1,4 +1,4 @@
-//! Spans of time as people write them: `200us`, `1.5s`, `2h45m`. Scenarios in TOML and JSON bear them so.
+//! Human-readable durations such as `200us`, `1.5s` and `2h45m`, as used in TOML and JSON scenarios.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,13 +15,13 @@ const UNITS: [(&str, u64); 6] = [
     ("ns", 1),
 ];
 
-/// People write days. [`text`] writes hours, as stored plans have them.
+/// Days are accepted as input only. [`text`] writes hours, to match stored plans.
 const DAY: (&str, u64) = ("d", 86_400_000_000_000);
 
-/// Reads a span: numbers, each with its unit (`d`, `h`, `m`, `s`, `ms`, `us` or `µs`, `ns`), or a bare `0`.
+/// Parses a duration: a sequence of numbers with units (`d`, `h`, `m`, `s`, `ms`, `us` or `µs`, `ns`), or a bare `0`.
 ///
 /// # Errors
-/// What is wrong with it, as a sentence.
+/// Returns a sentence that describes the problem.
 ///
 /// ```
 /// use std::time::Duration;
@@ -55,14 +55,14 @@ pub fn parse(text: &str) -> Result<Duration, String> {
         nanos += number * *scale as f64;
         rest = &rest[letters..];
     }
-    // Ten years: more is a slip, and sums of spans must not overflow.
+    // More than ten years is a typo, and sums of durations must not overflow.
     if nanos > 3.2e17 {
         return Err(format!("{text:?} is too long; at most ten years"));
     }
     Ok(Duration::from_nanos(nanos.round() as u64))
 }
 
-/// Writes a span so that [`parse`] reads it again, to the nanosecond.
+/// Formats a duration so that [`parse`] reads it back exactly.
 pub fn text(span: Duration) -> String {
     let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
     let (unit, scale) =
@@ -70,18 +70,18 @@ pub fn text(span: Duration) -> String {
     format!("{}{unit}", nanos / scale)
 }
 
-/// For `#[serde(with = "...")]`.
+/// Serializes a duration, for `#[serde(with = "...")]`.
 ///
 /// # Errors
-/// The serializer's.
+/// If the serializer fails.
 pub fn serialize<S: Serializer>(span: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&text(*span))
 }
 
-/// For `#[serde(with = "...")]`. A bare number is taken as seconds.
+/// Deserializes a duration, for `#[serde(with = "...")]`. A bare number means seconds.
 ///
 /// # Errors
-/// When it is no span of time.
+/// If the value is not a valid duration.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     struct Visitor;
     impl de::Visitor<'_> for Visitor {

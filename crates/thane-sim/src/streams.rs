@@ -1,4 +1,4 @@
-//! Streams between processes: opened or refused, delivered in order and in any pieces, broken in the middle.
+//! Simulated TCP streams. Connections can be refused or break midway, and data arrives in order, in arbitrary chunks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -11,18 +11,18 @@ use crate::drive::Input;
 use crate::network::HEADER_BYTES;
 use crate::world::{Carried, Crash, Ending, Happening, HostId, Observer, ProcessId, World};
 
-/// A piece that cannot get through is tried again after this long, then twice as long, up to [`RETRY_MAX`].
+/// The initial retransmission delay for a segment. It doubles with each attempt, up to [`RETRY_MAX`].
 const RETRY: Duration = Duration::from_millis(200);
-/// The longest wait between two tries of a stream that is cut.
+/// Maximum retransmission delay on a link that is cut.
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// Time between connection requests that get no answer: this long, then twice as long, and so on, as Linux does.
+/// The initial delay before a connection request is retried. It doubles with each attempt, as in Linux.
 const SYN_RETRY: Duration = Duration::from_secs(1);
-/// Connections that a kernel accepts for a process that does not.
+/// Maximum number of connections that the kernel queues for a process that is not accepting.
 const BACKLOG: usize = 128;
-/// The kernel gives up on a connection that both programs have closed after this many tries.
+/// Retransmissions after which the kernel abandons a connection that both processes have closed.
 const ORPHAN_TRIES: u32 = 8;
 
-/// A connection in the world.
+/// The ID of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ConnId(u64);
 
@@ -49,13 +49,13 @@ impl Side {
 #[derive(Debug)]
 struct End {
     process: ProcessId,
-    /// The node's name for the stream; an acceptor has none until it has accepted.
+    /// The node's ID for the stream. An acceptor has none until it has accepted.
     stream: Option<StreamId>,
     /// Whether the node still uses it.
     open: bool,
 }
 
-/// A segment on its way.
+/// A segment in flight.
 #[derive(Debug)]
 enum Segment {
     /// The acceptor's kernel has accepted the connection.
@@ -63,7 +63,7 @@ enum Segment {
     Bytes(Bytes),
     /// The rest of a segment that was split.
     Rest(Bytes),
-    /// Nothing more follows.
+    /// The end of the stream.
     End,
     /// The other end is gone, or does not know the connection.
     Reset,
@@ -73,9 +73,9 @@ enum Segment {
 #[derive(Debug, Default)]
 struct Pipe {
     waiting: VecDeque<Segment>,
-    /// Whether the delivery of the first piece is scheduled.
+    /// Whether delivery of the first segment is scheduled.
     moving: bool,
-    /// Tries of the first piece so far.
+    /// Delivery attempts for the first segment so far.
     tries: u32,
 }
 
@@ -102,14 +102,14 @@ pub(crate) fn open_stream(
 }
 
 impl<O: Observer> World<O> {
-    // ---- what nodes ask for ----
+    // ---- requests from nodes ----
 
     pub(crate) fn dial(&mut self, process: ProcessId, stream: StreamId, to: SocketAddr, timeout: Duration) {
         let conn = ConnId(self.next_conn);
         self.next_conn += 1;
         let deadline = self.now + timeout;
         self.hosts[process.host.index()].streams.insert(stream, (conn, Side::Dialer));
-        // There is no machine at this address, so the connection times out.
+        // If there is no machine at this address, the connection times out.
         let target = self.addrs.find(to);
         let end = End { process, stream: Some(stream), open: true };
         self.conns.insert(
@@ -147,11 +147,11 @@ impl<O: Observer> World<O> {
         self.forget_if_over(conn);
     }
 
-    /// A node has answered a connection: with its name for it, or with "too many".
+    /// Handles a node's response to an incoming connection: a stream ID, or `None` if it has too many streams.
     pub(crate) fn accepted(&mut self, host: HostId, conn: ConnId, stream: Option<StreamId>) {
         let Some(end) = self.conns.get_mut(&conn).and_then(|it| it.ends[Side::Acceptor.index()].as_mut())
         else {
-            // Broken before the process came round to it: it learns so by the failure that follows in its queue.
+            // The connection broke before the process accepted it. The failure is already in the process's queue.
             if let Some(stream) = stream {
                 self.hosts[host.index()].streams.insert(stream, (conn, Side::Acceptor));
             }
@@ -166,7 +166,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    // ---- what the network does ----
+    // ---- network events ----
 
     pub(crate) fn syn_arrives(&mut self, conn: ConnId, attempt: u32) {
         let Some(it) = self.conns.get(&conn) else { return };
@@ -214,7 +214,7 @@ impl<O: Observer> World<O> {
         self.conns.remove(&conn);
     }
 
-    /// Delivers the first piece of a direction, or a part of it, or tries again later.
+    /// Delivers all or part of the first segment in one direction, or schedules a retry.
     pub(crate) fn pipe_moves(&mut self, conn: ConnId, from: Side) {
         let Some(it) = self.conns.get_mut(&conn) else { return };
         let [dialer, acceptor] = it.hosts;
@@ -256,7 +256,7 @@ impl<O: Observer> World<O> {
             return;
         }
         if !open || self.process(host) != Some(process) {
-            // Data for a closed end: its kernel answers with a reset.
+            // The kernel responds to data for a closed end with a reset.
             if matches!(segment, Segment::Bytes(_) | Segment::Rest(_)) {
                 self.push(conn, to, Segment::Reset);
             }
@@ -288,7 +288,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// A fault: only the beginning of these bytes arrives, perhaps nothing of them; then both ends find the stream broken.
+    /// Injects a fault: a possibly empty prefix of these bytes arrives, and then the stream fails at both ends.
     fn break_in_the_middle(&mut self, conn: ConnId, from: Side, bytes: &Bytes) {
         let arrive = self.rng.below(bytes.len().max(1));
         if arrive > 0 {

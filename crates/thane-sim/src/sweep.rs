@@ -1,4 +1,4 @@
-//! Many seeds, one after the other, on several threads.
+//! Runs scenarios for many seeds in parallel.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,37 +13,37 @@ use crate::shrink::{Shrunk, shrink};
 use crate::tally::Tally;
 use crate::world::World;
 
-/// Failures after which a sweep gives up: more of them teach nothing.
+/// A sweep stops after this many failures, since more would add little information.
 const FAILURES_MAX: usize = 5;
 
 /// The result of a sweep.
 #[derive(Debug, Default)]
 pub struct Summary {
-    /// Runs that kept all rules.
+    /// The number of runs without violations.
     pub passed: usize,
-    /// The number of scenarios by the detector's rules.
+    /// The number of scenarios for each set of detector rules.
     pub by_rules: BTreeMap<Rules, usize>,
     /// Counts of the events in all scenarios.
     pub tally: Tally,
-    /// How long each took to heal.
+    /// The healing time of each run.
     pub healing: Vec<Duration>,
-    /// The number of scenarios that healed within the time that is typical of their settings.
+    /// The number of scenarios that healed within the typical time for their settings.
     pub healed_as_typical: usize,
     /// User events sent.
     pub events_sent: u64,
-    /// How often an operator had to join parts that knew nothing of each other.
+    /// How often an operator had to join partitions that had no knowledge of each other.
     pub operator_joins: u64,
-    /// How often an operator had to start a process anew.
+    /// How often an operator had to restart a process.
     pub operator_restarts: u64,
-    /// Queries asked while there were faults.
+    /// Queries sent while faults were active.
     pub queries_asked: u64,
-    /// Changes of keys that all members carried out while there were faults.
+    /// Key changes that all members completed while faults were active.
     pub keys_rotated: u64,
-    /// Virtual time that passed.
+    /// The total virtual time simulated.
     pub virtual_time: Duration,
-    /// Runs that were left out, because so many had failed that more would have taught nothing.
+    /// The number of runs that were skipped because the failure limit was reached.
     pub not_run: usize,
-    /// Runs that did not, in order of their seeds, each made small.
+    /// The failed runs, shrunk and ordered by seed.
     pub failures: Vec<Shrunk>,
 }
 
@@ -62,7 +62,7 @@ impl Summary {
         self.virtual_time += report.virtual_time;
     }
 
-    /// The healing time that this share of the runs (0 to 1) did not exceed.
+    /// The given quantile (0 to 1) of the healing times.
     pub fn healing_quantile(&self, share: f64) -> Duration {
         let mut sorted = self.healing.clone();
         sorted.sort_unstable();
@@ -113,14 +113,14 @@ impl fmt::Display for Summary {
     }
 }
 
-/// Seeds that have nothing in common, `count` of them, from one number. (The generator `SplitMix64`.)
+/// Derives `count` unrelated seeds from one number, using `SplitMix64`.
 pub fn seeds(base: u64, count: usize) -> Vec<u64> {
     (1..=count as u64)
         .map(|number| {
             let mut z = base.wrapping_add(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
             z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            // Short enough to be typed.
+            // Keep seeds short enough to type.
             (z ^ (z >> 31)) >> 24
         })
         .collect()
@@ -129,19 +129,19 @@ pub fn seeds(base: u64, count: usize) -> Vec<u64> {
 /// The progress of a sweep.
 #[derive(Debug)]
 pub enum News<'a> {
-    /// A run has broken a rule. This comes before the scenario is shrunk, which may take far longer than the run.
+    /// A run violated a rule. This is reported before shrinking, which can take far longer than the run.
     Failed(&'a Failure),
-    /// So many runs are over, with the shrinking of those that failed.
+    /// This many runs are complete, including the shrinking of failures.
     Done(usize),
 }
 
-/// Runs the standard mix of faults ([`Scenario::draw`]) for each of these seeds, and shrinks those that fail. `progress` is told how it goes,
-/// by several threads at a time. Threads only share out the seeds; each run is the same on any number of them.
+/// Runs the standard fault mix ([`Scenario::draw`]) for each seed, and shrinks the failures. `progress` is called
+/// concurrently from several threads. The number of threads does not affect the result of any run.
 pub fn sweep(seeds: &[u64], threads: usize, progress: impl Fn(News<'_>) + Sync) -> Summary {
     sweep_with(seeds, threads, &|_| {}, progress)
 }
 
-/// The same with worlds that are prepared before they run, as [`Scenario::run_with`] does.
+/// Like `sweep`, but prepares each world before it runs, as [`Scenario::run_with`] does.
 pub fn sweep_with(
     seeds: &[u64],
     threads: usize,

@@ -1,9 +1,9 @@
-//! How often each thing really happened in a world.
+//! Counters of what actually happened in a world.
 
-/// Makes a count of each of these, and gives it a name for people.
+/// Defines a counter and a display name for each entry.
 macro_rules! tally {
     ($($(#[$what:meta])* $count:ident = $name:literal,)+) => {
-        /// How often each thing really happened. Tests use it to prove that a fault that they asked for took place.
+        /// Counters of what actually happened. Tests use them to prove that a requested fault took place.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
         pub struct Tally {
             $($(#[$what])* pub $count: u64,)+
@@ -24,37 +24,37 @@ macro_rules! tally {
 }
 
 tally! {
-    /// Inputs that nodes were given.
+    /// Inputs handled by nodes.
     inputs = "inputs",
     /// Packets that arrived at a running process.
     packets_delivered = "packets delivered",
-    /// Packets lost by chance.
+    /// Packets lost at random.
     packets_lost = "packets lost",
-    /// Of those, how many in a burst of loss.
+    /// The subset of lost packets that were lost in a burst.
     packets_lost_in_bursts = "packets lost in bursts",
-    /// Packets larger than the way allowed.
+    /// Packets that exceeded a link's size limit.
     packets_oversized = "packets oversized",
-    /// Packets for which the queue before a narrow line had no room.
+    /// Packets dropped because the queue of a bandwidth-limited link was full.
     packets_overflowed = "packets overflowed",
-    /// Packets that a partition or cut stopped.
+    /// Packets dropped by a partition or a cut link.
     packets_cut = "packets cut",
     /// Packets that were delivered a second time.
     packets_duplicated = "packets duplicated",
     /// Packets that arrived after one that the same sender had sent later (counted in worlds of up to 256 hosts).
     packets_reordered = "packets reordered",
-    /// Packets for a process that was not there, or whose buffer was full while it was paused or slow.
+    /// Packets for a process that was not running, or whose buffer was full while it was paused or slow.
     packets_unheard = "packets unheard",
     /// Streams that were connected.
     streams_opened = "streams opened",
-    /// Streams refused because no process listened.
+    /// Streams refused because no process was listening.
     streams_refused = "streams refused",
-    /// Dials that got no answer in time.
+    /// Dials that timed out.
     streams_timed_out = "streams timed out",
-    /// Streams that broke while open: by chance, or because one end crashed.
+    /// Open streams that broke, either at random or because one end crashed.
     streams_broken = "streams broken",
-    /// Of those that broke by chance, how many had brought the beginning of a piece.
+    /// The subset of randomly broken streams that delivered part of a segment first.
     streams_cut_short = "streams cut short",
-    /// Pieces of streams that were cut in two on the way.
+    /// Stream segments that were split in transit.
     streams_split = "streams split",
     /// Processes started.
     starts = "starts",
@@ -66,36 +66,36 @@ tally! {
     slowdowns = "slowdowns",
     /// Inputs that had to wait because a slow process was busy with others.
     inputs_queued = "inputs queued",
-    /// Starts of processes whose clock goes wrong.
+    /// Process starts with a skewed clock.
     skewed_starts = "skewed starts",
-    /// Starts of processes with the files of an earlier one.
+    /// Process starts with the files of an earlier process.
     restores = "restores",
     /// Writes to disks.
     disk_writes = "disk writes",
-    /// Writes that a disk did not take.
+    /// Failed disk writes.
     disk_errors = "disk errors",
-    /// Hosts that got another address.
+    /// Hosts that moved to a new address.
     moves = "moves",
     /// Disks that became full or began to fail.
     disk_faults = "disk faults",
     /// Machines that went down before the last lines of a snapshot were on the disk.
     snapshots_torn = "snapshots torn",
-    /// Blocks.
+    /// Times that a process's network I/O was blocked.
     blocks = "blocks",
     /// Graceful leaves that completed.
     leaves = "leaves",
-    /// Partitions and one-way cuts that were made.
+    /// Partitions and one-way cuts.
     partitions = "partitions",
-    /// Faults between some hosts that were made, cuts included.
+    /// Link faults, including cuts.
     link_faults = "link faults",
     /// How often a flapping fault came back.
     flaps = "flaps",
-    /// Malformed messages of byzantine peers.
+    /// Malformed messages from byzantine peers.
     lies_malformed = "malformed messages",
-    /// Replayed messages of byzantine peers.
+    /// Replayed messages from byzantine peers.
     lies_replayed = "replayed messages",
-    /// Forged messages of byzantine peers.
+    /// Forged messages from byzantine peers.
     lies_forged = "forged messages",
-    /// Messages of byzantine peers that put others where they are not.
+    /// Messages from byzantine peers that claimed a false address for a member.
     lies_impersonating = "impersonations",
 }

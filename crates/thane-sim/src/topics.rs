@@ -1,4 +1,4 @@
-//! The application's part in topics on simulated nodes: it gives each process a key, and reads a topic.
+//! Topics on simulated nodes. The simulated application gives each process a signing key, and reads a topic.
 
 use thane_core::topics::NUMBER;
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
@@ -15,13 +15,13 @@ pub(crate) struct Reader {
 }
 
 impl<O: Observer> World<O> {
-    /// From now on the application on this host reads a topic, and each of its processes begins with the oldest message. What it reads is shown to
-    /// the observer.
+    /// Makes the application on this host read a topic from now on, and report the deliveries to the observer. Each
+    /// process starts from the oldest message.
     pub fn read_topic(&mut self, host: HostId, topic: &str) {
         self.hosts[host.index()].reader = Some(Reader { topic: topic.to_owned(), from: StartAt::Oldest });
     }
 
-    /// A topic has new messages.
+    /// Reads any new messages after a notification.
     pub(crate) fn topic_news(&mut self, process: ProcessId) {
         let it = &mut self.hosts[process.host.index()];
         let (Some(reader), Some(node)) = (&it.reader, &mut it.node) else { return };
@@ -30,7 +30,7 @@ impl<O: Observer> World<O> {
         }
         let (topic, from): (String, StartAt) = (reader.topic.clone(), reader.from);
         let read = TopicCommand::Read { topic, from, count: u32::MAX, bytes: u32::MAX };
-        // The news may have been of another topic.
+        // The notification may have been for another topic.
         if let Ok(TopicAnswer::Read { items, next }) = node.command_topics(it.clock.shows(self.now), read) {
             it.reader = Some(Reader { from: StartAt::Cursor(next), topic: reader.topic.clone() });
             self.observer.read(self.now, process, &items);
@@ -38,10 +38,10 @@ impl<O: Observer> World<O> {
         self.drain(process.host);
     }
 
-    /// The first commands to a process that takes part in topics.
+    /// Sends the initial commands to a new process that has topics enabled.
     ///
     /// # Panics
-    /// When it cannot read what an earlier one has kept.
+    /// If the layer cannot read the rows that an earlier process persisted.
     pub(crate) fn begin_topics(&mut self, process: ProcessId, node: &mut Node, shown: Time) {
         let it = &mut self.hosts[process.host.index()];
         if !it.config.topics {

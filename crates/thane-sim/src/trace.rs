@@ -1,11 +1,11 @@
-//! A running hash over everything that every node put out: two runs are the same if their hashes are.
+//! A running hash of all outputs of all nodes. Runs with equal hashes are identical.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use thane_core::{Output, OutputHash, Time};
 
-/// The hash so far. Its value means nothing by itself and may change between versions; it is for comparing runs.
+/// The hash so far. It is only useful for comparing runs, and may change between versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TraceHash(OutputHash);
 
@@ -16,12 +16,12 @@ impl TraceHash {
     }
 }
 
-/// Makes a trace's hash.
+/// Computes the trace hash.
 #[derive(Debug, Default)]
 pub(crate) struct Tracer {
     hash: TraceHash,
-    /// What was written to streams last, and its hash. In a cluster at rest it is always the same list of members, in the same
-    /// place: hashing it each time would be most of the work.
+    /// The latest stream writes and their hashes. An idle cluster keeps sending the same member list from the same
+    /// buffer, and rehashing it would dominate the run time.
     written: VecDeque<(Bytes, u64)>,
 }
 

@@ -1,4 +1,4 @@
-//! A cluster that is there from the beginning, for simulations of what comes after.
+//! Warm starts, which skip cluster formation.
 
 use bytes::Bytes;
 use thane_core::{Capabilities, Member, Node, Output, Time};
@@ -10,15 +10,15 @@ use thane_wire::stream::{PushPull, Role};
 use crate::world::{HostId, Observer, ProcessId, World};
 
 impl<O: Observer> World<O> {
-    /// Starts a process on each of these hosts, all of which know each other at once. Joining one after the other through a seed takes
-    /// a large cluster minutes of virtual time, and far longer to simulate.
+    /// Starts processes on these hosts as an already formed cluster. Joining through a seed would take a large cluster
+    /// minutes of virtual time, and far longer to simulate.
     ///
-    /// Each node learns the others as it always does, from a state exchange that somebody opens to it: the bytes are those that a
-    /// member which knows them all would send, and the node judges them as any others. Only the network is left out: all of it
-    /// happens now, nothing is lost, and the nodes' own replies go nowhere.
+    /// Each node learns about its peers from an ordinary incoming state exchange. The bytes are exactly what a member
+    /// that knows them all would send, and the node validates them as usual. Only the network is bypassed: the
+    /// exchanges are instant and lossless, and the nodes' replies are discarded.
     ///
     /// # Panics
-    /// As [`World::start`]; and when a node refuses the exchange, which members of different labels or keys do.
+    /// In the same cases as [`World::start`], and if a node rejects the exchange because labels or keys differ.
     pub fn start_as_cluster(&mut self, hosts: &[HostId]) {
         for host in hosts {
             self.start(*host);
@@ -26,10 +26,11 @@ impl<O: Observer> World<O> {
         self.introduce(hosts);
     }
 
-    /// The second half of [`World::start_as_cluster`]: the processes on these hosts, which run already, know each other at once.
+    /// The second half of [`World::start_as_cluster`]: introduces the processes already running on these hosts to each
+    /// other.
     ///
     /// # Panics
-    /// When a node refuses the exchange (see [`World::start_as_cluster`]).
+    /// If a node rejects the exchange (see [`World::start_as_cluster`]).
     pub fn introduce(&mut self, hosts: &[HostId]) {
         let announced = |node: &Node| (node.local(), node.config().abilities);
         let members: Vec<(Member, Capabilities)> =
@@ -46,7 +47,7 @@ impl<O: Observer> World<O> {
     /// dropped.
     fn tell_state(&mut self, host: HostId, state: &Bytes) {
         let now = self.now;
-        // An address for documentation, which no host has.
+        // An address reserved for documentation, which no host uses.
         let from = ([192, 0, 2, 1], 7946).into();
         let it = &mut self.hosts[host.index()];
         let process = ProcessId { host, life: it.life };
@@ -64,7 +65,7 @@ impl<O: Observer> World<O> {
         self.drain(host);
     }
 
-    /// Takes out what belongs to the exchange; it is traced, observed and written down like any output.
+    /// Drains the outputs of the exchange. They are traced, observed and persisted as usual, but not sent.
     fn drain_silently(&mut self, now: Time, process: ProcessId) {
         let next = |world: &mut Self| world.hosts[process.host.index()].node.as_mut()?.poll_output();
         while let Some(output) = next(self) {
@@ -79,7 +80,7 @@ impl<O: Observer> World<O> {
     }
 }
 
-/// The message as a member with the keys and the label of this node sends it; `None` if that is no other than it is.
+/// Applies this node's label and encryption to a message. Returns `None` if the node uses neither.
 fn sealed_for(node: &Node, message: &Bytes) -> Option<Bytes> {
     let config = node.config();
     if config.label.is_empty() && node.keyring().is_empty() {
@@ -92,7 +93,7 @@ fn sealed_for(node: &Node, message: &Bytes) -> Option<Bytes> {
         ..CodecConfig::default()
     };
     let codec = Codec::new(sealed_so).expect("invariant: the node itself runs with this label");
-    // Only this message is ever sealed with it, and only for these virtual nodes.
+    // A fixed nonce is acceptable: it is used only for this message, and only with simulated nodes.
     Some(codec.seal_stream(Role::Dialer, message, [0; 12]).into())
 }
 

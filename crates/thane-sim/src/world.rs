@@ -1,4 +1,4 @@
-//! The world: hosts, their clock, and what happens next.
+//! The simulated world: hosts, virtual time and the event loop.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -29,16 +29,16 @@ use crate::tally::Tally;
 use crate::topics::Reader;
 use crate::trace::{TraceHash, Tracer};
 
-/// Smaller worlds keep everything once for each node, as agents do.
+/// Minimum number of hosts at which nodes share state. In smaller worlds each node has its own copy, as agents do.
 const SHARING_HOSTS_MIN: usize = 64;
 
-/// A host: a machine with an address, on which one process after another may run.
+/// A machine with an address. It runs at most one process at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct HostId(pub(crate) u32);
 
 impl HostId {
-    /// The host of this place in the order in which hosts were added, from 0. It need not be there yet.
+    /// Returns the ID for a zero-based index, in the order in which hosts are added. The host need not exist yet.
     pub fn numbered(index: usize) -> Self {
         Self(index as u32)
     }
@@ -49,12 +49,12 @@ impl HostId {
     }
 }
 
-/// A process on a host. A restart makes a new one.
+/// A process on a host. Each restart creates a new process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProcessId {
-    /// Where it runs.
+    /// The host that it runs on.
     pub host: HostId,
-    /// Counted from 1 on each host.
+    /// The number of this process on its host, starting at 1.
     pub life: u32,
 }
 
@@ -68,65 +68,65 @@ impl fmt::Display for ProcessId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Crash {
-    /// The process only. Its host closes what was open, and refuses connections to the port.
+    /// Only the process crashes. Its host closes its open connections, and refuses new connections to the port.
     Process,
-    /// The whole machine: connections to it time out.
+    /// The whole machine crashes, so connections to it time out.
     Machine,
 }
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
-    /// Without a word.
+    /// It crashed without notifying its peers.
     Crashed(Crash),
-    /// After a graceful leave that was complete.
+    /// It completed a graceful leave.
     Left,
-    /// Its own core asked for it to be stopped.
+    /// Its core requested a stop.
     Stopped,
 }
 
 /// Network traffic of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Carried {
-    /// A packet of so many bytes, without headers.
+    /// A packet of this many bytes, excluding headers.
     Packet(usize),
-    /// So many bytes of a stream.
+    /// A chunk of a stream, of this many bytes.
     Piece(usize),
 }
 
-/// Looks on. It sees everything and changes nothing.
+/// A passive observer of everything that happens in a world.
 pub trait Observer {
-    /// A process has begun; its first outputs come next.
+    /// Called when a process starts, before its first outputs.
     fn started(&mut self, at: Time, process: ProcessId, node: &Node) {
         let _ = (at, process, node);
     }
 
-    /// A process has ended.
+    /// Called when a process exits.
     fn stopped(&mut self, at: Time, process: ProcessId, ending: Ending) {
         let _ = (at, process, ending);
     }
 
-    /// A node put out something; the world acts on it next.
+    /// Called for each output of a node, before the world acts on it.
     fn output(&mut self, at: Time, process: ProcessId, output: &Output) {
         let _ = (at, process, output);
     }
 
-    /// Something is on its way from one host to another. It may still be lost.
+    /// Called when one host sends data to another. The data may still be lost.
     fn carries(&mut self, from: HostId, to: HostId, what: Carried) {
         let _ = (from, to, what);
     }
 
-    /// A node was given an input and has put out everything that follows from it.
+    /// Called after a node has handled an input and all resulting outputs have been drained.
     fn settled(&mut self, at: Time, process: ProcessId, node: &Node) {
         let _ = (at, process, node);
     }
 
-    /// An application has read this of a topic: [`World::read_topic`].
+    /// Called when an application reads from a topic. See [`World::read_topic`].
     fn read(&mut self, at: Time, process: ProcessId, items: &[Delivery]) {
         let _ = (at, process, items);
     }
 
-    /// Whether the observer has seen enough: the world then stands still.
+    /// Whether the world should stop running.
     fn halted(&self) -> bool {
         false
     }
@@ -138,10 +138,10 @@ pub struct Unobserved;
 
 impl Observer for Unobserved {}
 
-/// Something that will happen.
+/// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum Happening {
-    /// A node's deadline has come. `deadline` tells a current wake-up from an outdated one.
+    /// A node's deadline is reached. `deadline` distinguishes a current wake-up from an outdated one.
     Wake {
         process: ProcessId,
         deadline: Time,
@@ -163,29 +163,29 @@ pub(crate) enum Happening {
         conn: ConnId,
         attempt: u32,
     },
-    /// A dial has taken as long as it may.
+    /// A dial times out.
     DialDeadline {
         conn: ConnId,
     },
-    /// The next piece of a stream arrives.
+    /// The next chunk of a stream arrives.
     Pipe {
         conn: ConnId,
         from: Side,
     },
-    /// A block is over.
+    /// A process's network I/O is unblocked.
     Unblock {
         process: ProcessId,
         until: Time,
     },
-    /// A process that was blocked takes up the next of what waits for it.
+    /// A process that was blocked handles the next input in its backlog.
     CatchUp {
         process: ProcessId,
     },
-    /// A flapping fault comes or goes.
+    /// A flapping fault turns on or off.
     Flap {
         fault: FaultId,
     },
-    /// A slow process has done what the next input takes.
+    /// A slow process has spent the processing time for its next input.
     Work {
         process: ProcessId,
     },
@@ -194,7 +194,7 @@ pub(crate) enum Happening {
         process: ProcessId,
         due: Time,
     },
-    /// A key ring was written, or could not be.
+    /// A keyring write completes or fails.
     KeyringWritten {
         process: ProcessId,
         token: u64,
@@ -227,17 +227,17 @@ pub(crate) enum Happening {
         bytes: Vec<u8>,
         closes: bool,
     },
-    /// A disk has no fault any more.
+    /// A disk fault ends.
     DiskMended {
         host: HostId,
         number: u64,
     },
-    /// A slow machine has its speed back.
+    /// A slow machine returns to normal speed.
     SlowEnds {
         host: HostId,
         number: u64,
     },
-    /// A fault has lasted as long as it should.
+    /// A timed link fault ends.
     FaultEnds {
         fault: FaultId,
     },
@@ -246,37 +246,37 @@ pub(crate) enum Happening {
 /// A host and the process on it.
 #[derive(Debug)]
 pub(crate) struct Host {
-    /// In a box: a step needs hardly anything of it, and most of the rest of a host.
+    /// Boxed because a step rarely reads it, whereas it reads most of the other fields.
     pub(crate) config: Box<Config>,
-    /// Processes started so far; the current or last one bears this number.
+    /// The number of processes started so far, which is also the number of the latest process.
     pub(crate) life: u32,
     pub(crate) node: Option<Box<Node>>,
     pub(crate) machine_down: bool,
     pub(crate) paused_until: Option<Time>,
     /// Input that arrived during a pause, in order.
     pub(crate) deferred: VecDeque<Input>,
-    /// The clock of the next process, and of the one that runs.
+    /// The clock of the running process and of later processes.
     pub(crate) clock: Clock,
     /// How long each input takes, on a slow machine.
     pub(crate) each_takes: Duration,
-    /// How often it became slow, so that only the last one is ended.
+    /// The number of slowdowns so far. Only the timer of the latest slowdown takes effect.
     pub(crate) slowdowns: u64,
-    /// Whether the next input that waits for a slow machine is under way.
+    /// Whether the slow machine is currently processing a queued input.
     pub(crate) working: bool,
-    /// Whether the core of its last process asked to be stopped.
+    /// Whether the core of its last process requested a stop.
     pub(crate) was_stopped: bool,
     /// The files of its processes.
     pub(crate) disk: Option<Box<Disk>>,
-    /// While its exchange with the others is blocked.
+    /// Present while the host's network I/O is blocked.
     pub(crate) gate: Option<Box<Gate>>,
-    /// How long its process takes over each input that has waited at the gate.
+    /// The processing time for each input that was held at the gate.
     pub(crate) catch_up_each: Duration,
     /// The deadline that a wake-up is scheduled for.
     pub(crate) wake: Option<Time>,
-    /// Wake-ups in a row at one and the same moment.
+    /// The number of consecutive wake-ups at the same instant.
     pub(crate) spins: u32,
     pub(crate) streams: BTreeMap<StreamId, (ConnId, Side)>,
-    /// The leave after which the process ends.
+    /// The leave operation whose completion terminates the process.
     pub(crate) last_leave: Option<OpId>,
     /// The highest packet number received from each host, to count reordering.
     pub(crate) heard: Vec<u64>,
@@ -290,7 +290,7 @@ pub(crate) struct Host {
     pub(crate) store: Option<View>,
     /// The shared store of its last process, if that had a cell.
     pub(crate) shared: Option<View>,
-    /// The same, to set it back.
+    /// The key-value layer itself, so that its state can be rolled back.
     pub(crate) kv: Option<SharedLayer<Kv>>,
     /// The directory of services of its process, if it has one.
     pub(crate) services: Option<SharedLayer<Services>>,
@@ -299,7 +299,7 @@ pub(crate) struct Host {
     pub(crate) store_writer: Option<u64>,
 }
 
-/// Virtual hosts on a virtual network in virtual time. See the crate's documentation.
+/// Virtual hosts on a virtual network, running in virtual time. See the crate documentation.
 #[derive(Debug)]
 pub struct World<O = Unobserved> {
     pub(crate) seed: u64,
@@ -317,22 +317,22 @@ pub struct World<O = Unobserved> {
     pub(crate) byzantine: Vec<Peer>,
     pub(crate) trace: Tracer,
     pub(crate) tally: Tally,
-    /// Shares the announcements of members between all nodes of a large world. `None`: each node keeps its own.
+    /// Shares member announcements between all nodes of a large world. If `None`, each node keeps its own copy.
     interner: Option<Interner>,
-    /// The contents with which shared stores start.
+    /// The initial contents of shared stores.
     pub(crate) shared_at_start: Option<Memory>,
     pub(crate) observer: O,
 }
 
 impl World {
-    /// An empty world without an observer.
+    /// Creates an empty world without an observer.
     pub fn new(seed: u64, quality: Quality) -> Self {
         Self::observed(seed, quality, Unobserved)
     }
 }
 
 impl<O: Observer> World<O> {
-    /// An empty world with an observer.
+    /// Creates an empty world with an observer.
     pub fn observed(seed: u64, quality: Quality, observer: O) -> Self {
         Self {
             seed,
@@ -354,18 +354,18 @@ impl<O: Observer> World<O> {
         }
     }
 
-    // ---- building ----
+    // ---- setup ----
 
-    /// The address that the next host should have: 10.0.0.1:7946 and upwards.
+    /// The address to use for the next host, counting up from 10.0.0.1:7946.
     pub fn next_addr(&self) -> SocketAddr {
         let number = self.hosts.len() as u32 + 1;
         SocketAddr::new(Ipv4Addr::from_bits(0x0a00_0000 + number).into(), 7946)
     }
 
-    /// Adds a host whose processes run with this configuration. Nothing runs on it yet.
+    /// Adds a host whose processes use this configuration. Does not start a process.
     ///
     /// # Panics
-    /// When another host has the address.
+    /// If another host has the same address.
     pub fn add_host(&mut self, config: Config) -> HostId {
         let host = HostId(self.hosts.len() as u32);
         let taken = self.addrs.add(config.advertise, host);
@@ -408,18 +408,18 @@ impl<O: Observer> World<O> {
         self.add_host(Config::lan(name, self.next_addr()))
     }
 
-    /// From now on nodes that start share nothing with the others. Each writes and reads every state exchange in full, as an agent does.
-    /// It takes far more time and memory.
+    /// Disables state sharing for nodes that start from now on. Each node then encodes and decodes every state exchange
+    /// in full, as an agent does, which takes far more time and memory.
     pub fn share_nothing(&mut self) {
         self.interner = None;
     }
 
-    // ---- what can be done to it ----
+    // ---- actions and faults ----
 
-    /// Starts a new process on the host, which knows nothing of earlier ones. Brings a machine up that was down.
+    /// Starts a process with no state from earlier processes. Brings the machine up if it was down.
     ///
     /// # Panics
-    /// When one is running there, or when the configuration is refused.
+    /// If a process is already running on the host, or the configuration is invalid.
     pub fn start(&mut self, host: HostId) -> ProcessId {
         self.empty_disk(host);
         self.start_process(host)
@@ -462,7 +462,8 @@ impl<O: Observer> World<O> {
         process
     }
 
-    /// Ends the process without a word. Does nothing if none is running, except that a machine goes down.
+    /// Kills the process without notifying its peers. A machine crash takes the host down even if no process is
+    /// running.
     pub fn crash(&mut self, host: HostId, crash: Crash) {
         if self.hosts[host.index()].node.is_some() {
             self.tally.crashes += 1;
@@ -471,8 +472,8 @@ impl<O: Observer> World<O> {
         self.hosts[host.index()].machine_down |= crash == Crash::Machine;
     }
 
-    /// Stops the process from doing anything for this long, as a stopped or starved one. Packets wait in its socket's
-    /// buffer, streams in the kernel. Pausing a paused process prolongs its pause.
+    /// Pauses the process for `span`, as if it were stopped or starved of CPU. Packets wait in its socket buffer, and
+    /// stream data waits in the kernel. Pausing a paused process can extend the pause.
     pub fn pause(&mut self, host: HostId, span: Duration) {
         let until = self.now + span;
         let it = &mut self.hosts[host.index()];
@@ -485,8 +486,8 @@ impl<O: Observer> World<O> {
         self.schedule(until, Happening::Resume { process, until });
     }
 
-    /// Makes a machine slow for this long: each input and each timer takes its process this much time, one after
-    /// another. Meanwhile input waits in the socket's buffer. The last call counts.
+    /// Slows a machine down for `span`. Its process handles inputs and timers one at a time, spending `each` on every
+    /// one, while further input waits in the socket buffer. A later call replaces an earlier call.
     pub fn slow(&mut self, host: HostId, each: Duration, span: Duration) {
         let it = &mut self.hosts[host.index()];
         it.each_takes = each;
@@ -496,21 +497,21 @@ impl<O: Observer> World<O> {
         self.schedule(self.now + span, Happening::SlowEnds { host, number });
     }
 
-    /// Gives a host a clock, for all processes that are started on it from now on.
+    /// Sets the clock for all processes that start on the host from now on.
     ///
     /// # Panics
-    /// When a process is running there: no clock goes another way while somebody reads it.
+    /// If a process is running on the host, because a clock must not change while it is in use.
     pub fn set_clock(&mut self, host: HostId, clock: Clock) {
         let it = &mut self.hosts[host.index()];
         assert!(it.node.is_none(), "a process reads the clock of {host:?}");
         it.clock = clock;
     }
 
-    /// Gives a host an address that nobody had before, as a container gets one that is made anew. Where it was, nobody answers any more.
-    /// Its name and its disk stay.
+    /// Moves a host to an unused address, like a re-created container. The old address becomes unreachable. The host
+    /// keeps its name and its disk.
     ///
     /// # Panics
-    /// When a process is running there.
+    /// If a process is running on the host.
     pub fn move_host(&mut self, host: HostId) -> SocketAddr {
         assert!(self.hosts[host.index()].node.is_none(), "a process is reached at the address of {host:?}");
         self.tally.moves += 1;
@@ -523,8 +524,8 @@ impl<O: Observer> World<O> {
         addr
     }
 
-    /// Gives the node a command, as its application would, and does what follows from it. `None` when no process is
-    /// running, or when it is paused.
+    /// Runs a command on the node, as its application would, and processes the outputs. Returns `None` if no process is
+    /// running or the process is paused.
     pub fn command<R>(&mut self, host: HostId, command: impl FnOnce(&mut Node, Time) -> R) -> Option<R> {
         let now = self.now;
         let it = &mut self.hosts[host.index()];
@@ -536,12 +537,12 @@ impl<O: Observer> World<O> {
         Some(result)
     }
 
-    /// Tells the node to leave, and ends its process when the leave is complete.
+    /// Starts a graceful leave, and terminates the process when the leave completes.
     ///
     /// # Errors
-    /// As [`Node::leave`].
+    /// See [`Node::leave`].
     pub fn leave(&mut self, host: HostId) -> Option<Result<OpId, CommandError>> {
-        // The end of a leave may be among the very next outputs, so the number must be known before they are taken.
+        // The leave may complete in the very next outputs, so record its ID before draining them.
         let now = self.now;
         let it = &mut self.hosts[host.index()];
         if it.paused_until.is_some() {
@@ -556,24 +557,24 @@ impl<O: Observer> World<O> {
         Some(result)
     }
 
-    /// Splits these hosts off from all others, and counts it.
+    /// Partitions these hosts from all others, and counts the partition in the tally.
     pub fn partition(&mut self, hosts: &[HostId]) {
         self.tally.partitions += 1;
         self.network.isolate(hosts);
     }
 
-    /// Cuts one direction between two hosts, and counts it.
+    /// Cuts one direction of the link between two hosts, and counts it as a partition.
     pub fn cut_one_way(&mut self, from: HostId, to: HostId) {
         self.tally.partitions += 1;
         self.network.cut_one_way(from, to);
     }
 
-    /// Plants a bug in the processes of a host, those that run later too. For tests of what looks on.
+    /// Plants a bug in the current and future processes of a host, in order to test the checkers.
     pub fn sabotage(&mut self, host: HostId, saboteur: impl Saboteur + 'static) {
         self.hosts[host.index()].saboteur = Some(Box::new(saboteur));
     }
 
-    /// Makes a fault between some hosts, which lasts until it is ended or the network is healed.
+    /// Injects a link fault, which lasts until it is ended or the network is healed.
     pub fn begin_fault(&mut self, fault: LinkFault) -> FaultId {
         self.tally.link_faults += 1;
         self.tally.partitions += u64::from(matches!(fault.effect, Effect::Cut));
@@ -585,14 +586,14 @@ impl<O: Observer> World<O> {
         id
     }
 
-    /// Makes a fault between some hosts that ends by itself.
+    /// Injects a link fault that ends after `span`.
     pub fn fault_for(&mut self, fault: LinkFault, span: Duration) -> FaultId {
         let id = self.begin_fault(fault);
         self.schedule(self.now + span, Happening::FaultEnds { fault: id });
         id
     }
 
-    /// Ends a fault. False if it had ended already.
+    /// Ends a fault. Returns false if it had already ended.
     pub fn end_fault(&mut self, fault: FaultId) -> bool {
         self.network.remove(fault)
     }
@@ -600,7 +601,7 @@ impl<O: Observer> World<O> {
     pub(crate) fn flap(&mut self, fault: FaultId) {
         let Some((on, span)) = self.network.flap(fault) else { return };
         self.tally.flaps += u64::from(on);
-        // A fault that is there or away for no time at all would stop the clock.
+        // A phase of zero length would keep time from advancing.
         self.schedule(self.now + span.max(Duration::from_millis(1)), Happening::Flap { fault });
     }
 
@@ -609,14 +610,14 @@ impl<O: Observer> World<O> {
         &self.network
     }
 
-    /// The network, to change its quality or to heal it.
+    /// Mutable access to the network, to change its quality or heal it.
     pub fn network_mut(&mut self) -> &mut Network {
         &mut self.network
     }
 
     // ---- time ----
 
-    /// Lets the next thing happen. False when nothing ever will, or when the observer has seen enough.
+    /// Runs the next event. Returns false if there are no more events, or the observer has halted the world.
     pub fn step(&mut self) -> bool {
         if self.observer.halted() {
             return false;
@@ -624,7 +625,7 @@ impl<O: Observer> World<O> {
         self.step_until(Time::NEVER)
     }
 
-    /// Lets the next thing happen, unless that is later than this.
+    /// Runs the next event, unless it is later than `until`.
     pub(crate) fn step_until(&mut self, until: Time) -> bool {
         let Some((at, what)) = self.schedule.take(until) else { return false };
         debug_assert!(at >= self.now, "time went back from {} to {at}", self.now);
@@ -633,7 +634,7 @@ impl<O: Observer> World<O> {
         true
     }
 
-    /// Lets everything happen up to and including this moment, and sets the clock to it.
+    /// Runs all events up to and including `until`, and advances the clock to that time.
     pub fn run_to(&mut self, until: Time) {
         while !self.observer.halted() && self.step_until(until) {}
         if self.observer.halted() {
@@ -642,13 +643,13 @@ impl<O: Observer> World<O> {
         self.now = self.now.max(until);
     }
 
-    /// Lets this much time pass.
+    /// Runs the world for `span`.
     pub fn run_for(&mut self, span: Duration) {
         self.run_to(self.now + span);
     }
 
-    /// Lets time pass until the condition holds, at most this long; it is looked at every 50 ms of virtual time. True if
-    /// it came to hold.
+    /// Runs until the condition holds or `at_most` has elapsed, and returns whether it holds. The condition is checked
+    /// every 50 ms of virtual time.
     pub fn run_until(&mut self, at_most: Duration, mut condition: impl FnMut(&Self) -> bool) -> bool {
         let deadline = self.now + at_most;
         loop {
@@ -664,12 +665,12 @@ impl<O: Observer> World<O> {
 
     // ---- getters ----
 
-    /// The time now.
+    /// The current virtual time.
     pub fn now(&self) -> Time {
         self.now
     }
 
-    /// The seed that everything is drawn from.
+    /// The seed from which all randomness derives.
     pub fn seed(&self) -> u64 {
         self.seed
     }
@@ -700,12 +701,12 @@ impl<O: Observer> World<O> {
         self.hosts[host.index()].config.advertise
     }
 
-    /// Whether the core of the last process on a host asked to be stopped.
+    /// Whether the core of the host's last process requested a stop.
     pub fn was_stopped(&self, host: HostId) -> bool {
         self.hosts[host.index()].was_stopped
     }
 
-    /// Gives a host other keys, for the processes that are started on it from now on. A key ring file on its disk has its own.
+    /// Sets the keys for processes that start on the host from now on. A keyring file on its disk takes precedence.
     pub fn set_keyring(&mut self, host: HostId, keyring: Keyring) {
         self.hosts[host.index()].config.keyring = keyring;
     }
@@ -715,7 +716,7 @@ impl<O: Observer> World<O> {
         &self.hosts[host.index()].config.name
     }
 
-    /// A hash of everything that every node has put out so far.
+    /// A hash of all outputs of all nodes so far.
     pub fn trace_hash(&self) -> TraceHash {
         self.trace.hash()
     }
@@ -730,18 +731,18 @@ impl<O: Observer> World<O> {
         &self.observer
     }
 
-    /// The observer.
+    /// Mutable access to the observer.
     pub fn observer_mut(&mut self) -> &mut O {
         &mut self.observer
     }
 
-    // ---- within ----
+    // ---- internals ----
 
     pub(crate) fn schedule(&mut self, at: Time, what: Happening) {
         self.schedule.add(at.max(self.now), what);
     }
 
-    /// Ends the process on a host: its node is dropped, its streams close or go silent.
+    /// Terminates the process on a host. Its node is dropped, and its streams close or go silent.
     pub(crate) fn end(&mut self, host: HostId, ending: Ending) {
         let it = &mut self.hosts[host.index()];
         if it.node.take().is_none() {

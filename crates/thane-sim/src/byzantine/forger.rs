@@ -15,20 +15,20 @@ use thane_wire::stream::{PushPull, Role};
 use super::Lie;
 use crate::rng::SimRng;
 
-/// Packets that it keeps to send them again.
+/// Maximum number of captured packets kept for replay.
 const OVERHEARD_MAX: usize = 64;
-/// Made-up member names that it gossips about.
+/// The number of fictitious member names to gossip about.
 const GHOSTS: usize = 3;
 /// memberlist's and Serf's minimum, maximum and current protocol.
 const VERSIONS: [u8; 6] = [1, 5, 2, 2, 5, 5];
 
-/// Makes messages that no node sends.
+/// Builds messages that no correct node would send.
 #[derive(Debug)]
 pub(super) struct Forger {
     codec: Codec,
     name: String,
     addr: SocketAddr,
-    /// The members, and where they are.
+    /// The members' names and addresses.
     members: Vec<(String, SocketAddr)>,
     /// The highest incarnation that it has seen of each member.
     incarnations: BTreeMap<String, u32>,
@@ -72,7 +72,7 @@ impl Forger {
         }
     }
 
-    /// Keeps a packet, and learns from it what it can read.
+    /// Stores a captured packet, and learns from its contents if it can decrypt them.
     pub(super) fn overhears(&mut self, packet: &[u8]) {
         if self.overheard.len() == OVERHEARD_MAX {
             self.overheard.pop_front();
@@ -104,16 +104,16 @@ impl Forger {
         }
     }
 
-    /// Something that was overheard, as it was.
+    /// Returns a captured packet, unmodified.
     pub(super) fn replayed(&self, rng: &mut SimRng) -> Option<Vec<u8>> {
         self.overheard.get(rng.below(self.overheard.len())).cloned()
     }
 
-    /// Something that is not a packet, or one that was changed.
+    /// Returns random bytes or a corrupted packet.
     pub(super) fn malformed(&self, rng: &mut SimRng) -> Option<Vec<u8>> {
         Some(match rng.below(5) {
             0 => random_bytes(rng, 1400),
-            // An overheard packet, with its plaintext changed if the peer has the key.
+            // A captured packet. If the peer has the key, corrupt the plaintext.
             1 | 2 => {
                 let packet = self.replayed(rng)?;
                 match self.codec.open_packet(Bytes::from(packet.clone())) {
@@ -134,7 +134,7 @@ impl Forger {
     fn wrapped_in_itself(&self, rng: &mut SimRng) -> Vec<u8> {
         let mut inner = self.message(rng);
         for _ in 0..rng.between(1, 40) {
-            // A compound of one: type 7, one part, its length.
+            // A compound message with a single part: type 7, a count of 1, and the part's length.
             let length = inner.len().min(60_000) as u16;
             let mut outer = vec![7, 1];
             outer.extend_from_slice(&length.to_be_bytes());
@@ -144,7 +144,7 @@ impl Forger {
         self.seal(&[inner], rng)
     }
 
-    /// A packet of lies, sealed as the truth is.
+    /// Returns a packet of forged messages, encoded and encrypted like a genuine packet.
     pub(super) fn forged(&self, rng: &mut SimRng) -> Vec<u8> {
         let messages: Vec<Vec<u8>> = (0..rng.between(1, 4)).map(|_| self.message(rng)).collect();
         self.seal(&messages, rng)
@@ -187,7 +187,7 @@ impl Forger {
         }
     }
 
-    /// An exchange of states in which hardly anything is true.
+    /// Builds a state exchange whose contents are mostly false.
     fn exchange(&self, rng: &mut SimRng) -> Vec<u8> {
         let (mut records, mut count) = (Vec::new(), 0);
         let (mut ltimes, mut left) = (Vec::new(), Vec::new());
@@ -336,7 +336,7 @@ fn random_bytes(rng: &mut SimRng, most: usize) -> Vec<u8> {
     (0..rng.between(0, most)).map(|_| rng.below(256) as u8).collect()
 }
 
-/// Some bytes other, some missing, or some twice.
+/// Corrupts the input by overwriting, truncating or repeating bytes.
 fn changed(bytes: &[u8], rng: &mut SimRng) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     if bytes.is_empty() {

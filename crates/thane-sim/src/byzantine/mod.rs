@@ -1,8 +1,8 @@
-//! Byzantine peers: hosts on which no node runs but somebody who sends what no node would.
+//! Byzantine peers: hosts that send messages that no correct node would send.
 //!
-//! Such a host overhears what others send, and sends, at a pace and up to a number, messages that are malformed, replayed or
-//! forged; packets with any source address, and streams that it breaks off or leaves hanging. With the cluster's key (or in a
-//! cluster without keys) its lies are sealed as the truth is. What can still be promised then is less: see
+//! A byzantine peer captures other hosts' packets, and sends a limited number of malformed, replayed or forged messages
+//! at a given rate. It spoofs source addresses, and aborts streams or leaves them hanging. If it has the cluster's key,
+//! or the cluster is unencrypted, its messages look genuine. Fewer guarantees hold in that case; see
 //! [`Byzantine::can_forge`].
 
 mod forger;
@@ -21,9 +21,9 @@ use crate::rng::SimRng;
 use crate::span;
 use crate::world::{Happening, HostId, Observer, ProcessId, World};
 
-/// A byzantine peer overhears one packet in this many.
+/// A byzantine peer captures one in this many packets.
 const OVERHEARS_ONE_IN: usize = 8;
-/// The longest pause on a stream before the peer sends something.
+/// Maximum delay before the peer writes to a stream.
 const HESITATION_MAX: Duration = Duration::from_secs(2);
 
 /// The behaviour of a byzantine peer.
@@ -33,44 +33,46 @@ pub struct Byzantine {
     /// Mean time between two of its messages.
     #[serde(with = "span")]
     pub pace: Duration,
-    /// The most messages that it sends.
+    /// Maximum number of messages that it sends.
     pub messages: u32,
-    /// Whether it has the cluster's keys. Without keys in the cluster it needs none.
+    /// Whether it has the cluster's keys. Irrelevant if the cluster is unencrypted.
     pub has_key: bool,
-    /// The kinds of messages that it sends, in equal shares.
+    /// The kinds of messages that it sends, each with equal probability.
     pub lies: Vec<Lie>,
 }
 
-/// A kind of message that no node sends.
+/// A kind of message that no correct node sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Lie {
-    /// Bytes that are nothing, or something that was changed, cut off or wrapped in itself.
+    /// Random bytes, or a message that is corrupted, truncated or deeply nested.
     Malformed,
-    /// Messages of others, sent again.
+    /// Other hosts' messages, sent again.
     Replayed,
-    /// Well-formed and untrue: others dead, alive, gone; members, events and queries that never were.
+    /// Well-formed but false messages: claims that members are dead, alive or gone, and fictitious members, events and
+    /// queries.
     Forged,
-    /// Others where they are not. Whoever believes that votes against the true owner of a name, who stops when the vote is
-    /// lost, as Serf does.
+    /// Claims that a member is at another address. Members that believe this vote against the name's real owner, which
+    /// stops if it loses the vote, as in Serf.
     Impersonating,
 }
 
 impl Byzantine {
-    /// Whether members will believe what it makes up: then names may appear that never were, who left may seem to come back, and
-    /// events are delivered that nobody sent; a process may stop because it loses the vote over its name. Malformed messages are
-    /// forged ones with luck. Otherwise every promise holds.
+    /// Whether members will accept this peer's forgeries. If so, fictitious names may appear, members that left may
+    /// seem to return, events that were never sent may be delivered, and a process may stop because it loses the vote
+    /// on its name. Malformed messages count as forgeries, because they can happen to be valid. If not, every guarantee
+    /// holds.
     pub fn can_forge(&self, encrypted: bool) -> bool {
         can_forge(self.has_key, encrypted, self.lies.iter().copied())
     }
 }
 
-/// The same of what it has and tells.
+/// Like `Byzantine::can_forge`, but takes the peer's properties separately.
 pub(crate) fn can_forge(has_key: bool, encrypted: bool, mut lies: impl Iterator<Item = Lie>) -> bool {
     (has_key || !encrypted) && lies.any(|lie| lie != Lie::Replayed)
 }
 
-/// A byzantine peer at work.
+/// The state of a running byzantine peer.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) host: HostId,
@@ -83,11 +85,11 @@ pub(crate) struct Peer {
 }
 
 impl<O: Observer> World<O> {
-    /// Adds a host on which a byzantine peer begins its work at once. Of `config` it takes the address, the name, the label and
-    /// the keys. It knows all hosts that were added before.
+    /// Adds a host that immediately starts acting as a byzantine peer. Its address, name, label and keys come from
+    /// `config`. It knows all hosts that were added before it.
     ///
     /// # Panics
-    /// When another host has the address.
+    /// If another host has the same address.
     pub fn add_byzantine(&mut self, config: Config, what: Byzantine) -> HostId {
         let others: Vec<(String, SocketAddr)> =
             self.hosts.iter().map(|host| (host.config.name.clone(), host.config.advertise)).collect();
@@ -106,7 +108,7 @@ impl<O: Observer> World<O> {
         host
     }
 
-    /// Ends the work of all byzantine peers; their machines go down.
+    /// Stops all byzantine peers and takes their machines down.
     pub fn end_byzantine(&mut self) {
         let all: Vec<HostId> = self.byzantine.iter().map(|peer| peer.host).collect();
         for host in all {
@@ -114,7 +116,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Ends the work of the byzantine peer on this host; its machine goes down. Does nothing if there is none.
+    /// Stops the byzantine peer on this host, if there is one, and takes its machine down.
     pub fn end_byzantine_on(&mut self, host: HostId) {
         if let Some(peer) = self.byzantine.iter_mut().find(|peer| peer.host == host) {
             peer.is_active = false;
@@ -122,7 +124,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Shows a packet to the peers, which keep some of them.
+    /// Offers a packet to the byzantine peers, each of which may capture it.
     pub(crate) fn overhear(&mut self, packet: &[u8]) {
         for peer in self.byzantine.iter_mut().filter(|peer| peer.is_active) {
             if peer.rng.below(OVERHEARS_ONE_IN) == 0 {
@@ -131,7 +133,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// The next message of a byzantine peer.
+    /// Sends a byzantine peer's next message.
     pub(crate) fn lie(&mut self, number: usize) {
         let peer = &mut self.byzantine[number];
         if !peer.is_active || peer.sent >= peer.what.messages {
@@ -141,7 +143,7 @@ impl<O: Observer> World<O> {
         let wait = peer.rng.span(Duration::ZERO, peer.what.pace * 2).max(Duration::from_millis(1));
         self.schedule(self.now + wait, Happening::Lie { peer: number });
         let peer = &mut self.byzantine[number];
-        // A host on which no process ever ran has no use as a target.
+        // Skip hosts that have never run a process.
         let targets: Vec<HostId> = (self.hosts.iter().zip(0..))
             .filter(|(host, _)| host.life > 0)
             .map(|(_, number)| HostId(number))
@@ -166,7 +168,7 @@ impl<O: Observer> World<O> {
             Lie::Forged => Some(peer.forger.forged(&mut peer.rng)),
             Lie::Impersonating => Some(peer.forger.impersonating(&mut peer.rng)),
         };
-        // UDP believes any source address.
+        // UDP does not verify source addresses.
         let from =
             if peer.rng.chance(0.5) { *peer.rng.pick(&targets).unwrap_or(&peer.host) } else { peer.host };
         let (host, Some(packet)) = (peer.host, packet) else { return };
@@ -186,7 +188,7 @@ impl<O: Observer> World<O> {
         let bytes = peer.forger.stream(&mut peer.rng, lie);
         let wait = peer.rng.span(Duration::from_millis(10), HESITATION_MAX);
         let closes = peer.rng.chance(0.5);
-        // No node runs there, so nobody hears of what comes back; its kernel answers with a reset.
+        // The host runs no node, so replies are never read, and its kernel responds with a reset.
         let process = ProcessId { host: peer.host, life: 0 };
         self.dial(process, stream, to, Duration::from_secs(10));
         self.schedule(self.now + wait, Happening::LieOnStream { peer: number, stream, bytes, closes });

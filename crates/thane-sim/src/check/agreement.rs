@@ -1,4 +1,4 @@
-//! Convergence: once faults have stopped and the cluster has had time to heal, all members agree, and they are right.
+//! Convergence: once faults have stopped and the cluster has had time to heal, all views agree and are correct.
 
 use std::collections::BTreeMap;
 
@@ -10,28 +10,31 @@ use crate::world::{Ending, ProcessId};
 /// The true state of a member.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Truth {
-    /// It runs, and has this record of itself.
+    /// It is running, and this is its own record of itself.
     Runs(ProcessId, Member),
     /// Its last process has ended.
     Ended {
-        /// How.
+        /// How the process exited.
         ending: Ending,
-        /// Whether it ever left, or was forced to. Its failure may then be shown as a leave.
+        /// Whether it ever left or was forced to leave. If so, its failure may be listed as a leave.
         ever_left: bool,
-        /// Whether all of the leave happened while the network was in order, so that everybody must know of it.
+        /// Whether the network was healthy throughout the leave, so that every member must know about it.
         leave_was_heard: bool,
     },
 }
 
-/// Compares what all running processes believe with the truth and with one another. Empty when they agree:
+/// Compares the views of all running processes with the true state and with each other. Returns the violations of these
+/// rules:
 ///
-/// * A member that runs is alive in every view, for both layers, with its current incarnation, tags and address.
-/// * A member that crashed for good is failed in every view that lists it. If the name ever left, or was forced to, in an
-///   earlier life, stale news of that may turn the failure into a leave (Serf: serf.md, left lists of push/pull).
-/// * A member that left is left in every view that lists it. If nobody may have heard the leave (the network was cut, or
-///   lost too much) it may have failed instead.
-/// * No two views differ about a member that is gone. (Views may omit it: nobody tells a newcomer of the dead.)
-/// * No view lists a name that never was.
+/// * A running member is alive in every view, in both the memberlist and the Serf layer, with its current incarnation,
+///   tags and address.
+/// * A member that crashed and never restarted is failed in every view that lists it. If it left or was forced to leave
+///   in a previous run, stale gossip may turn the failure into a leave (Serf: serf.md, left lists of push/pull).
+/// * A member that left is listed as left in every view that has it. If the leave may not have reached any member,
+///   because of a partition or heavy loss, it may be listed as failed instead.
+/// * No two views disagree about a member that is gone. A view may omit it, since newcomers do not learn of dead
+///   members.
+/// * No view lists a name that never existed.
 pub fn disagreements(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, Vec<Member>>) -> Vec<String> {
     let mut wrong = Vec::new();
     for (holder, view) in views {
@@ -102,7 +105,7 @@ fn two_opinions(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, Vec<Me
         .collect()
 }
 
-/// Compares the key rings of all running processes: after a rotation each holds the same keys, and seals with the same one.
+/// Checks that all running processes have the same keys and the same primary key, as they must after a rotation.
 pub fn keyrings_agree(rings: &BTreeMap<String, Keyring>) -> Vec<String> {
     let Some((first, expected)) = rings.first_key_value() else { return Vec::new() };
     let sorted = |ring: &Keyring| {
@@ -122,14 +125,14 @@ pub fn keyrings_agree(rings: &BTreeMap<String, Keyring>) -> Vec<String> {
     wrong
 }
 
-/// Compares which user events were delivered. If one process that was there all the time delivered an event, each of them
-/// must have: anti-entropy brings what gossip lost, within the 512 Lamport times that nodes remember.
+/// Compares the user events that processes delivered. If one process that ran throughout delivered an event, all such
+/// processes must have. Anti-entropy repairs what gossip loses, within the 512 Lamport times that nodes remember.
 ///
-/// An event may have several Lamport times: a sender whose clock was behind sends it again. A process that has delivered it
-/// with any of them has it.
+/// An event can have several Lamport times, because a sender whose clock was behind sends it again. Delivery with any
+/// of these times counts.
 ///
-/// `listening` gives for each running process the Lamport time from which on it must have heard everything: a join that
-/// ignores old events forgoes those before it.
+/// `listening` maps each running process to the first Lamport time from which it must have every event. A join that
+/// ignores old events skips the earlier times.
 pub fn events_agree(delivered: &Delivered, listening: &BTreeMap<ProcessId, u64>) -> Vec<String> {
     let mut wrong = Vec::new();
     for ((name, _), (ltime, by)) in delivered.by_contents() {

@@ -36,8 +36,8 @@ impl Checker for DeliveredAtMostOnce {
     }
 }
 
-/// **A user event that is delivered was sent**: somebody sent that name and payload before, and it bears one and the same
-/// Lamport time everywhere. (Who sends in these worlds never sends the same name and payload twice.)
+/// **Every delivered user event was sent**: an application sent that name and payload earlier, and the event has the
+/// same Lamport time everywhere. Simulated applications never send the same name and payload twice.
 #[derive(Debug, Default)]
 pub struct EventsAreGenuine {
     /// Each event that was sent, with the Lamport time of its first delivery.
@@ -89,12 +89,12 @@ impl Delivered {
         }
     }
 
-    /// Every user event that was delivered anywhere, and where.
+    /// Iterates over all delivered user events, with the processes that delivered each.
     pub fn iter(&self) -> impl Iterator<Item = (&EventKey, &BTreeSet<ProcessId>)> {
         self.by.iter()
     }
 
-    /// The same by name and payload, with the newest Lamport time of each.
+    /// Groups the deliveries by name and payload, with the latest Lamport time of each group.
     pub(super) fn by_contents(&self) -> BTreeMap<(&str, &Bytes), (u64, BTreeSet<ProcessId>)> {
         let mut contents: BTreeMap<_, (u64, BTreeSet<ProcessId>)> = BTreeMap::new();
         for ((ltime, name, payload), by) in &self.by {
@@ -105,7 +105,7 @@ impl Delivered {
         contents
     }
 
-    /// Whether a process delivered the event of this Lamport time and name.
+    /// Whether a process delivered the event with this Lamport time, name and payload.
     pub fn has(&self, process: ProcessId, ltime: u64, name: &str, payload: &Bytes) -> bool {
         self.by.get(&(ltime, name.to_owned(), payload.clone())).is_some_and(|by| by.contains(&process))
     }

@@ -1,7 +1,7 @@
-//! What the store promises, held against all that was ever done to it.
+//! Checks the store's guarantees against the full history of writes.
 //!
-//! Whoever knows every write, and what its writer saw, knows what must be there in the end: what nobody has replaced. Each value that is written must be
-//! another one.
+//! Given every write and the values that its writer had seen, the final state is known: it consists of the values that
+//! no write replaced. Every written value must be unique.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ pub struct StoreHistory {
     replaced: BTreeMap<String, Vec<Done>>,
 }
 
-/// Something that was done at a member.
+/// An operation on a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Done {
     key: String,
@@ -38,10 +38,10 @@ pub fn contents(view: &View) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 impl StoreHistory {
-    /// A member has written this value, or deleted the key, and saw these values there.
+    /// Records that a member wrote `value`, or deleted the key, while it could see the values in `saw`.
     ///
     /// # Panics
-    /// When a value is written twice: the checker would see nothing.
+    /// If a value is written twice, since the checker could not tell the two writes apart.
     pub fn wrote(&mut self, member: &str, at: Time, key: &str, value: Option<&str>, saw: BTreeSet<String>) {
         let done: Done = Done { key: key.to_owned(), member: member.to_owned(), at, may_be_lost: false };
         for value in saw {
@@ -53,7 +53,7 @@ impl StoreHistory {
         }
     }
 
-    /// A member ended. What it has done since then may be lost.
+    /// Records that a member stopped. Its operations from `since` onward may be lost.
     pub fn ended(&mut self, member: &str, since: Time) {
         let all = self.values.values_mut().chain(self.replaced.values_mut().flatten());
         for done in all.filter(|done: &&mut Done| done.member == member && done.at >= since) {
@@ -61,7 +61,7 @@ impl StoreHistory {
         }
     }
 
-    /// Compares the members' final contents with the history. Returns what is wrong.
+    /// Compares the members' final contents with the history, and returns the violations.
     pub fn judge(&self, members: &BTreeMap<String, BTreeMap<String, BTreeSet<String>>>) -> Vec<String> {
         let mut wrong: Vec<String> = Vec::new();
         let Some((first, expected)) = members.first_key_value() else { return wrong };
@@ -99,7 +99,7 @@ impl StoreHistory {
     }
 }
 
-/// What one process has shown so far. A value that was overwritten must not come back.
+/// The values that one process has exposed so far. An overwritten value must not reappear.
 #[derive(Debug, Default)]
 pub struct Seen {
     there: BTreeSet<String>,
@@ -107,7 +107,7 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// Looks at what is there now; gives what has come back.
+    /// Records the current contents, and returns a value that has reappeared, if any.
     pub fn look(&mut self, view: &View) -> Option<String> {
         let now: BTreeSet<String> = contents(view).into_values().flatten().collect();
         self.gone.extend(self.there.difference(&now).cloned());

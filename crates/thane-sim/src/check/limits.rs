@@ -7,19 +7,19 @@ use thane_core::Time;
 use super::{Checker, Limits, Observation};
 use crate::world::ProcessId;
 
-/// Complaints that wait to be gossiped are at most one a member, and so many more. (thane-core: `node/detector/steady.rs`.)
+/// The gossip queue holds at most one complaint per member, plus this many. (thane-core: `node/detector/steady.rs`.)
 const COMPLAINTS_MAX: usize = 64;
-/// Names that one message may bring.
+/// Maximum number of names that one forged message can introduce.
 const FORGED_NAMES_A_MESSAGE: usize = 50;
 
-/// **Queues and tables stay within their limits**: a node lists no more members than there are names; its queue of
-/// statements about members holds at most one a member, and complaints besides where members complain of each other; Serf's queues stay within twice the configured depth; the health score
-/// stays below the configured worst; and whatever else others can fill stays within the limit that the core names for it
-/// ([`thane_core::Node::occupancy`]).
+/// **Queues and tables stay within their limits.** A node lists no more members than there are names. Its membership
+/// queue holds at most one message per member, plus complaints if those are enabled. Serf's queues stay within twice
+/// the configured depth, and the health score stays below the configured maximum. Everything else that peers can fill
+/// stays within the limit that the core reports for it ([`thane_core::Node::occupancy`]).
 #[derive(Debug, Default)]
 pub struct WithinLimits {
     names: BTreeSet<String>,
-    /// Names that may have been forged.
+    /// Maximum number of names that may have been forged.
     forged: usize,
     limits: BTreeMap<ProcessId, Limits>,
 }
@@ -74,7 +74,7 @@ impl Checker for WithinLimits {
     }
 
     fn survives_forgery(&mut self, messages: usize) -> bool {
-        // A message that is changed names as many as fit one packet.
+        // A corrupted message can contain as many names as fit in one packet.
         self.forged += messages * FORGED_NAMES_A_MESSAGE;
         true
     }

@@ -1,22 +1,24 @@
-//! Linearizability of a register: a history is correct if each operation could have taken effect at one moment between its call and its return.
+//! Linearizability of a register: a history is correct if each operation could have taken effect atomically between its
+//! call and its return.
 //!
-//! The search is that of Wing and Gong, with Lowe's memory of the states that it has seen ("Testing for linearizability", 2017). Keys do not depend on each other,
-//! so each has a history of its own.
+//! The search is Wing and Gong's, with Lowe's memoization of visited states ("Testing for linearizability", 2017). Keys
+//! are independent, so each key's history is checked separately.
 
 use std::collections::BTreeSet;
 
-/// An operation on one key. Times are on one clock.
+/// An operation on one key. All times come from the same clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// When the client has called.
+    /// When the client made the call.
     pub called: u64,
-    /// When it got the answer; `None`: it never knew the outcome. Such an operation may take effect at any later time, or never.
+    /// When the call returned, or `None` if the outcome is unknown. In that case, the operation may take effect at any
+    /// later time, or never.
     pub returned: Option<u64>,
-    /// The operation with its answer.
+    /// The operation and its result.
     pub action: Action,
 }
 
-/// What an operation does, and what it has answered. The state of the register is `None` before the first write.
+/// An operation and its result. The register holds `None` before the first write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// Sets the value, or deletes it.
@@ -35,7 +37,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The next state, or `None` if the answer does not fit this state.
+    /// Returns the next state, or `None` if the result is impossible in this state.
     #[expect(clippy::option_option, reason = "a register without a value is a state too")]
     fn apply(self, state: Option<u64>) -> Option<Option<u64>> {
         match self {
@@ -49,7 +51,7 @@ impl Action {
     }
 }
 
-/// Operations that have taken effect: all before `first`, and some later ones.
+/// The operations that have taken effect: all before `first`, plus `others`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct Done {
     first: usize,
@@ -69,7 +71,7 @@ impl Done {
     }
 }
 
-/// Whether there is an order of all operations that explains their answers. The register begins without a value.
+/// Whether some order of the operations explains their results. The register starts empty.
 pub fn is_linearizable(mut history: Vec<Operation>) -> bool {
     history.sort_by_key(|it| it.called);
     let known = history.iter().filter(|it| it.returned.is_some()).count();
@@ -173,7 +175,7 @@ mod tests {
         }
     }
 
-    /// Tries all orders, which only short histories allow.
+    /// Tries every order, which is feasible only for short histories.
     fn by_brute_force(history: &[Operation], done: u32, state: Option<u64>) -> bool {
         let open = || (0..history.len()).filter(|it| done & 1 << it == 0);
         if open().all(|it| history[it].returned.is_none()) {

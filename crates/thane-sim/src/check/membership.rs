@@ -8,8 +8,8 @@ use thane_core::{Cause, Event, LifeState, State, Status, Time};
 use super::{Checker, Observation};
 use crate::world::{Ending, ProcessId};
 
-/// **A node's own view of itself never fails while it runs.** Before a leave it is alive for both layers, in one; after
-/// its own leave it is left, and never failed.
+/// **A running node never considers itself failed.** Before a leave, it is alive in both the memberlist and the Serf
+/// layer. Afterwards it is left, and never failed.
 #[derive(Debug, Clone, Copy)]
 pub struct SelfNeverFails;
 
@@ -35,11 +35,11 @@ impl Checker for SelfNeverFails {
     }
 }
 
-/// **What a node knows of a member's incarnation never falls** while it remembers the member. The detector forgets a
-/// dead member after `gossip_to_the_dead_time`; what it hears after that begins anew.
+/// **A member's incarnation never decreases in a node's view** while the node remembers the member. The detector
+/// forgets a dead member after `gossip_to_the_dead_time`, and then accepts any incarnation.
 #[derive(Debug, Default)]
 pub struct IncarnationsRise {
-    /// The last incarnation and state that each process had of each member, and since when.
+    /// The last incarnation and state that each process had for each member, and when that state began.
     held: BTreeMap<(ProcessId, String), (u32, State, Time)>,
     remembered: Duration,
 }
@@ -60,7 +60,7 @@ impl Checker for IncarnationsRise {
                     let Some((held, state, since)) = self.held.insert((process, name), now) else { continue };
                     let forgettable = match state {
                         State::Forgotten => true,
-                        // A clock may go a tenth too fast.
+                        // A clock may run up to 10% fast.
                         State::Dead | State::Left => at.since(since) >= self.remembered * 10 / 11,
                         State::Alive | State::Suspect => false,
                     };
@@ -78,7 +78,7 @@ impl Checker for IncarnationsRise {
     }
 }
 
-/// **Lamport clocks never fall**: neither of the three, in one life of a process.
+/// **Lamport clocks never decrease.** This applies to all three clocks, for the lifetime of a process.
 #[derive(Debug, Default)]
 pub struct ClocksRise {
     held: BTreeMap<ProcessId, [u64; 3]>,
@@ -112,18 +112,20 @@ impl Checker for ClocksRise {
     }
 }
 
-/// **A member that left never comes back by hearsay.** Once a member has left gracefully and a node has heard its goodbye,
-/// that node does not call it joined again until the member itself has started anew. Whoever knows of the leave only by
-/// an intent cannot tell a stale refutation from a new one, and is not held to it. Nor is one that has heard a goodbye of a lower incarnation
-/// than an earlier life of the member had: what somebody far off still holds of that life looks like a new start.
+/// **Stale gossip never revives a member that left.** Once a node has received a member's graceful leave message, it
+/// does not report that member as joined until the member restarts.
+///
+/// There are two exceptions. A node that saw only the leave intent cannot distinguish a stale refutation from a new
+/// one. And if the leave message had a lower incarnation than a previous run of the member, a distant node's record of
+/// that run looks like a restart.
 #[derive(Debug, Default)]
 pub struct LeftStaysLeft {
     names: BTreeMap<u32, String>,
-    /// The highest incarnation that each name itself ever had, in any life.
+    /// The highest incarnation that each member has had, across all its runs.
     highest: BTreeMap<String, u32>,
-    /// Names whose last process left gracefully and was not started since.
+    /// Members whose last process left gracefully, and that have not restarted.
     gone: BTreeSet<String>,
-    /// When each process heard of a member's leave.
+    /// When each process learned of a member's leave.
     heard: BTreeMap<(ProcessId, String), Time>,
 }
 
@@ -139,7 +141,7 @@ impl Checker for LeftStaysLeft {
                 self.gone.remove(name);
                 self.heard.retain(|(_, left), _| left != name);
             }
-            // Most inputs change nothing here, so the name is copied only when there is something to keep.
+            // Most inputs change nothing here, so copy the name only if there is something to record.
             Observation::State { local, .. }
                 if self.highest.get(&*local.name).is_none_or(|highest| *highest < local.incarnation) =>
             {
@@ -178,8 +180,9 @@ impl Checker for LeftStaysLeft {
     }
 }
 
-/// **Nobody is given up**: a member that a node once held for alive or failed it goes on listing, or goes on looking for, until
-/// somebody says that it left. So no living member stays dead for good: whoever lost it tries to reach it as long as both live.
+/// **No member is abandoned.** Once a node has listed a member as alive or failed, it keeps listing it or trying to
+/// reach it until the member is reported as having left. A live member therefore never stays dead permanently: a node
+/// that lost it retries for as long as both are running.
 #[derive(Debug, Default)]
 pub struct NobodyIsGivenUp {
     /// The members that each process must go on listing or contacting.
@@ -253,11 +256,12 @@ impl Checker for NobodyIsGivenUp {
     }
 }
 
-/// For so long complaints about a member that answers only now and then count, by the steady rules and both profiles. So what they lead to in
-/// the first moments of peace is about the time before.
+/// How long complaints about an intermittently responsive member count, under the steady rules in both profiles.
+/// Accusations this soon after the faults end may still be caused by those faults.
 const COMPLAINTS_COUNT: Duration = Duration::from_secs(30);
 
-/// **Peace is quiet**: while there is no fault at all, nobody who runs is suspected or held to have failed.
+/// **There are no false accusations without faults**: while no fault is active, no running member is suspected or
+/// declared failed.
 #[derive(Debug, Default)]
 pub struct PeaceIsQuiet {
     calm_since: Option<Time>,
@@ -293,7 +297,7 @@ impl Checker for PeaceIsQuiet {
     }
 }
 
-/// **No core asks to be stopped**: every name in these worlds belongs to one host, so nobody ever claims another's.
+/// **No core requests a stop.** Every name in these worlds belongs to one host, so there are no name conflicts.
 #[derive(Debug, Clone, Copy)]
 pub struct NeverStopsItself;
 
@@ -330,8 +334,8 @@ mod tests {
         Member { incarnation, state, ..member }
     }
 
-    /// Whether the checker objects when host 0 reports a join of `n1`, whose processes had these incarnations and
-    /// whose last one has left.
+    /// Whether the checker fails when host 0 reports a join of `n1`, given the incarnations of `n1`'s processes, the
+    /// last of which has left.
     fn objects(lives: &[u32]) -> bool {
         let mut checker = LeftStaysLeft::default();
         let mut see = |process, seen| checker.see(Time::ZERO, process, &seen);
@@ -365,8 +369,8 @@ mod tests {
     }
 }
 
-/// **Clusters that nobody joined stay apart**, even if an address passes from a member of one to a member of the other. Names tell the
-/// clusters apart: `shop/1` and `blog/1`. A name without a slash belongs to none.
+/// **Separate clusters never merge without a join**, even if an address moves from a member of one to a member of the
+/// other. A name's prefix identifies its cluster, as in `shop/1` and `blog/1`. A name without a slash has no cluster.
 #[derive(Debug, Default)]
 pub struct ClustersStayApart {
     names: BTreeMap<u32, String>,

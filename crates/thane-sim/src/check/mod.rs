@@ -1,11 +1,11 @@
-//! The invariants, as checkers that look on.
+//! Invariant checkers.
 //!
-//! A [`Watch`] sits in a [`crate::World`] as its observer. It turns what it sees into [`Observation`]s, plain data, and
-//! shows each to every [`Checker`]; the first one that objects stops the world with a [`Violation`]. What must hold only
-//! once faults have stopped is in [`agreement`].
+//! A [`Watch`] is the observer of a [`crate::World`]. It converts everything that happens into [`Observation`]s, which
+//! are plain data, and passes each to every [`Checker`]. The first checker that fails stops the world with a
+//! [`Violation`]. Properties that hold only after faults have stopped are in [`agreement`].
 //!
-//! Between the world and the checkers a *tamper* may be put, which changes observations: the tests plant with it the bug
-//! that each checker must catch, and so prove that it would.
+//! A *tamper* function can modify observations before they reach the checkers. Tests use this to plant the bug that
+//! each checker is meant to catch, and so prove that the checker works.
 
 pub mod agreement;
 mod events;
@@ -53,97 +53,97 @@ pub enum Observation {
     Stopped(Ending),
     /// The application is about to send a user event.
     Sending {
-        /// Name.
+        /// The event's name.
         name: String,
-        /// Payload.
+        /// The event's payload.
         payload: Bytes,
     },
     /// The node delivered an event to its application.
     Told(Event),
-    /// The core asked for its process to be stopped.
+    /// The core requested that its process be stopped.
     AskedToStop(StopReason),
-    /// How it stands after an input.
+    /// The node's state after an input.
     State {
         /// The node's record of itself.
         local: Member,
-        /// Where it is between start and stop.
+        /// Its lifecycle state.
         life: LifeState,
         /// Its counters.
         stats: Stats,
     },
     /// The application has sent a query with this deadline.
     Asked {
-        /// The query's number.
+        /// The query's ID.
         query: QueryId,
         /// The deadline.
         until: Time,
     },
     /// A reply was delivered to the application.
     Replied {
-        /// To which question.
+        /// The query that the reply belongs to.
         query: QueryId,
         /// The reply.
         reply: QueryReply,
     },
-    /// The application is about to report that a member has left, perhaps its own.
+    /// The application is about to announce that a member has left. This may be the local member.
     Dismissing {
         /// The member's name.
         name: String,
     },
-    /// The names that it does not list and looks for: members that were forgotten as failed. Sampled, before its view.
+    /// The failed members that the node has reaped but still tries to reach. Sampled just before its view.
     Seeking(Vec<String>),
-    /// The node's member list, sampled, and taken again after each of its events.
+    /// The node's member list. Sampled periodically, and after each of its events.
     View(Vec<Member>),
-    /// How full its queues, tables and buffers are: sampled.
+    /// The occupancy of its queues, tables and buffers. Sampled periodically.
     Sizes(Vec<Occupancy>),
-    /// Of the whole world, not of a process: whether from now on nothing is wrong with network, machines and processes.
+    /// Whether the network, machines and processes are all free of faults from now on. Applies to the whole world.
     Calm(bool),
 }
 
-/// The configured limits that checkers hold a node to.
+/// The configured limits that the checkers enforce for a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Depth of each of Serf's queues.
     pub queue_depth: usize,
-    /// Least depth of each of Serf's queues when it depends on the members; 0 when it does not.
+    /// Minimum depth of each of Serf's queues if the depth scales with the number of members, and 0 otherwise.
     pub min_queue_depth: usize,
     /// The health score stays below this.
     pub health_score: u32,
-    /// A dead member is remembered by the detector at least this long.
+    /// Minimum time for which the detector remembers a dead member.
     pub remembered: Duration,
-    /// Whether members complain of each other ([`thane_core::Detector::unsteady`]).
+    /// Whether members gossip complaints about each other ([`thane_core::Detector::unsteady`]).
     pub complaints: bool,
 }
 
-/// A rule that every observation must keep.
+/// A rule that every observation must satisfy.
 pub trait Checker: fmt::Debug {
     /// The rule, as a sentence.
     fn rule(&self) -> &'static str;
 
-    /// Looks at one observation.
+    /// Checks one observation.
     ///
     /// # Errors
-    /// What breaks the rule.
+    /// Returns a description of the violation.
     fn see(&mut self, at: Time, process: ProcessId, seen: &Observation) -> Result<(), String>;
 
-    /// Announces up to this many forged messages from a peer that members accept. Returns whether the rule still
-    /// applies.
+    /// Notifies the checker that a peer may send up to this many forged messages that members will accept. Returns
+    /// whether the rule still applies.
     fn survives_forgery(&mut self, messages: usize) -> bool {
         let _ = messages;
         true
     }
 }
 
-/// A rule was broken.
+/// A violation of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// When, in virtual time.
     pub at: Time,
-    /// At which process.
+    /// The process at which it happened.
     pub process: ProcessId,
     /// The rule, as a sentence.
     pub rule: &'static str,
-    /// The rule that was broken, and how.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -153,12 +153,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Changes observations on their way to the checkers; false drops one.
+/// Modifies observations before they reach the checkers. Returning false drops the observation.
 pub type Tamper = Box<dyn FnMut(Time, ProcessId, &mut Observation) -> bool + Send>;
 
 /// Time between two samples of a node's whole view.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The last happenings that a failure report shows.
+/// Maximum number of recent events in a failure report.
 const HISTORY_MAX: usize = 60;
 
 /// The observer that runs all checkers. See the module's documentation.
@@ -171,11 +171,11 @@ pub struct Watch {
     tamper: Option<Tamper>,
     violation: Option<Violation>,
     history: VecDeque<String>,
-    /// When the whole view of each host's node is looked at next, and whether an event asks for it at once.
+    /// For each host, when its view is next sampled, and whether an event has requested an immediate sample.
     samples: Vec<(Time, bool)>,
-    /// Commands that ended, for who gave them.
+    /// Completed commands, kept until the caller takes them.
     finished: Vec<(ProcessId, thane_core::OpId, thane_core::Outcome)>,
-    /// Queries that were delivered, for who answers them.
+    /// Delivered queries, kept until the responder takes them.
     questions: Vec<(ProcessId, QueryEvent)>,
 }
 
@@ -215,12 +215,12 @@ impl Default for Watch {
 }
 
 impl Watch {
-    /// From now on something changes what the checkers see.
+    /// Installs a function that modifies all further observations.
     pub fn tamper(&mut self, tamper: Tamper) {
         self.tamper = Some(tamper);
     }
 
-    /// The first broken rule, if one was broken.
+    /// The first violation, if any.
     pub fn violation(&self) -> Option<&Violation> {
         self.violation.as_ref()
     }
@@ -230,7 +230,7 @@ impl Watch {
         self.history.iter().map(String::as_str)
     }
 
-    /// Which user event was delivered where.
+    /// The user events that each process has delivered.
     pub fn delivered(&self) -> &Delivered {
         &self.delivered
     }
@@ -240,7 +240,7 @@ impl Watch {
         &self.replies
     }
 
-    /// Takes the commands that have ended since the last call.
+    /// Takes the commands that have completed since the last call.
     pub fn take_finished(&mut self) -> Vec<(ProcessId, thane_core::OpId, thane_core::Outcome)> {
         std::mem::take(&mut self.finished)
     }
@@ -255,13 +255,13 @@ impl Watch {
         std::mem::take(&mut self.questions)
     }
 
-    /// Announces up to this many forged messages from a peer that members accept. Rules that need honest members no
-    /// longer apply.
+    /// Declares that a peer may send up to this many forged messages that members will accept. Disables the rules that
+    /// require honest members.
     pub fn expect_forgery(&mut self, messages: usize) {
         self.checkers.retain_mut(|checker| checker.survives_forgery(messages));
     }
 
-    /// Adds a line to the history: what the scenario did.
+    /// Adds a line to the history, to record an action of the scenario.
     pub fn note(&mut self, at: Time, line: &str) {
         if self.history.len() == HISTORY_MAX {
             self.history.pop_front();
@@ -269,7 +269,7 @@ impl Watch {
         self.history.push_back(format!("{at} {line}"));
     }
 
-    /// Shows one observation to all checkers.
+    /// Passes one observation to all checkers.
     pub fn see(&mut self, at: Time, process: ProcessId, mut seen: Observation) {
         if let Some(tamper) = self.tamper.as_mut()
             && !tamper(at, process, &mut seen)
@@ -293,7 +293,7 @@ impl Watch {
         }
     }
 
-    /// A view as the checkers would see it: with what the tamper does to it.
+    /// Applies the tamper function to a view, and returns the view as the checkers would see it.
     pub fn through_tamper(&mut self, at: Time, process: ProcessId, view: Vec<Member>) -> Vec<Member> {
         let mut seen = Observation::View(view);
         if let Some(tamper) = self.tamper.as_mut()

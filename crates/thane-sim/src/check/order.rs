@@ -1,30 +1,30 @@
-//! Total order: each message once, at one position, and no acknowledged message is lost.
+//! Checks total order: each message appears once, at the same position everywhere, and no acknowledged message is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A message that a client tried to publish. Payloads are unique. Times are on one clock.
+/// A message that a client tried to publish. Payloads are unique, and all times come from the same clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
     /// Its payload.
     pub text: String,
-    /// When it was given to the authority.
+    /// When it was submitted to the authority.
     pub since: u64,
     /// The time of the acknowledgement, and the sequence number in it. `None`: the outcome is unknown.
     pub acknowledged: Option<(u64, u64)>,
 }
 
-/// A message as a member has it.
+/// A message as delivered on a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heard {
     /// Its position in the order.
     pub number: u64,
-    /// When it was ordered, by the authority.
+    /// The timestamp that the authority assigned to it.
     pub time: u64,
     /// Its payload.
     pub text: String,
 }
 
-/// The most violations in a report. One fault breaks many rules.
+/// Maximum number of violations in a report. A single fault can cause many.
 const TOLD_MAX: usize = 20;
 
 /// Compares the members' copies of one topic with the messages that were published. Returns the violations as

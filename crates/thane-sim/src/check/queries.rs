@@ -34,11 +34,11 @@ impl Replies {
     }
 }
 
-/// A timer that runs this much late is not taken for one that was lost.
+/// How late a timer may fire before it is considered lost.
 const LATE: Duration = Duration::from_millis(100);
 
-/// **Queries end, and nobody is heard twice**: what comes back from a query is at most one acknowledgement and one answer a
-/// member, then the end, by its deadline (or as soon after as its node runs), then nothing.
+/// **Queries finish, and replies are not duplicated.** A query yields at most one acknowledgement and one response per
+/// member. It finishes by its deadline, or as soon afterwards as its node runs, and then yields nothing more.
 #[derive(Debug, Default)]
 pub struct QueriesEnd {
     asked: BTreeMap<(ProcessId, QueryId), Asked>,
@@ -72,7 +72,7 @@ impl Asked {
 }
 
 impl QueriesEnd {
-    /// Queries of this process that should be over by now.
+    /// Describes a query of this process that should have finished by now, if any.
     fn overdue(&mut self, at: Time, process: ProcessId) -> Option<String> {
         let first = (process, QueryId(0));
         let own = self.asked.range_mut(first..).take_while(|((asker, _), _)| *asker == process);
@@ -104,7 +104,7 @@ impl Checker for QueriesEnd {
                 self.asked.insert((process, *query), asked);
                 Ok(())
             }
-            // A query that no application here has sent belongs to somebody else.
+            // Ignore queries that the simulated application did not send.
             Observation::Replied { query, reply } => match self.asked.get_mut(&(process, *query)) {
                 Some(asked) => asked.replied(reply).map_err(|what| format!("query {}: {what}", query.0)),
                 None => Ok(()),

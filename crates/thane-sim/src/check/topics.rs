@@ -1,17 +1,17 @@
-//! The guarantees of topics: no duplicates, no message before its causes, and none missing that is retained.
+//! Checks the guarantees of topics: no duplicates, no message before its causes, and no retained message missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use thane_core::topics::settings::{Order, Words};
 use thane_core::topics::{Delivery, Sender};
 
-/// A message, as its sender numbered it.
+/// A message's sender and sequence number.
 pub type MessageId = (Sender, u64);
 
 /// A message that was published.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
-    /// Which.
+    /// Its ID.
     pub id: MessageId,
     /// Its payload.
     pub payload: Vec<u8>,
@@ -68,8 +68,8 @@ pub fn topic_kept_its_promises(
     wrong
 }
 
-/// Holds a topic that had messages against what members have of that name after others have made one of their own. The first argument is its settings and what
-/// was published; `have` is what each member lists and tells.
+/// Checks that a topic with messages survives when other members create a topic of the same name. The first argument is
+/// the original topic's settings and messages. `have` holds each member's settings and deliveries.
 pub fn topic_outlives_others_of_its_name(
     (settings, published): (&Words, &[Published]),
     have: &BTreeMap<String, (Words, Vec<Delivery>)>,
@@ -94,7 +94,7 @@ pub fn topic_outlives_others_of_its_name(
     wrong
 }
 
-/// The message before this one, of the same sender.
+/// The same sender's previous message, if any.
 fn earlier((sender, number): &MessageId) -> Vec<MessageId> {
     if *number > 1 { vec![(sender.clone(), number - 1)] } else { Vec::new() }
 }

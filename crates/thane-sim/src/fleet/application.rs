@@ -1,4 +1,4 @@
-//! The application on each member: it resolves seeds, calls other cells, and answers their calls.
+//! The application on each member. It resolves seeds, calls other cells, and serves their calls.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use thane_core::{Output, Time};
 use super::{Fleet, Promise, Violation, cell_name};
 use crate::world::HostId;
 
-/// Services. The body is the name of an event, or of a member.
+/// Service numbers. The body of a call is an event name or a member name, respectively.
 const EVENT: u8 = 1;
 const FIND: u8 = 2;
-/// As the library waits for new contacts of a cell.
+/// Matches how long the library waits for a cell's new contacts.
 const EVENT_RETRY: Duration = Duration::from_secs(30);
-/// By then each member has had a routine exchange of state, also in a cell of thousands.
+/// Long enough for every member to have had a periodic state exchange, even in a cell of thousands.
 const DELIVERY_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
@@ -23,30 +23,30 @@ pub(super) struct Ended {
     answer: Result<Bytes, CallError>,
 }
 
-/// An event on its way to all cells.
+/// An event that is being sent to all cells.
 #[derive(Debug)]
 pub struct Broadcast {
     name: String,
     begun: Time,
-    /// The id and the cell of each call.
+    /// The ID and target cell of each call.
     calls: Vec<(u64, String)>,
 }
 
-/// How far an event came.
+/// The outcome of a broadcast.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reach {
-    /// The time until each member had it, the shortest first.
+    /// The delivery delay for each member, in ascending order.
     pub delays: Vec<Duration>,
-    /// The cells that the sender names as missed.
+    /// The cells that the sender reports as missed.
     pub missed: Vec<String>,
 }
 
-/// The result of asking all cells for a member.
+/// The result of searching all cells for a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Search {
     /// The cells that list it.
     pub found_in: Vec<String>,
-    /// The time until the last cell had answered.
+    /// The time until the last cell responded.
     pub took: Duration,
 }
 
@@ -114,10 +114,11 @@ impl Fleet {
         Broadcast { calls: self.call_all(from, EVENT, &name, EVENT_RETRY), name, begun }
     }
 
-    /// Runs until an event has reached all members that have lived since it was sent, but for the cells that its sender names.
+    /// Runs until an event has reached every member that has been running since it was sent, except in the cells that
+    /// the sender reports as missed.
     ///
     /// # Errors
-    /// If it does not, or another promise is broken meanwhile.
+    /// If the event is not delivered in time, or another guarantee is violated first.
     pub fn deliver(&mut self, Broadcast { name, begun, calls }: Broadcast) -> Result<Reach, Violation> {
         self.wait_for_calls(&calls)?;
         let missed = calls.into_iter().filter(|(id, _)| self.calls[id].answer.is_err());
@@ -134,10 +135,10 @@ impl Fleet {
         Ok(Reach { delays, missed })
     }
 
-    /// Asks all cells for the member of this name.
+    /// Searches all cells for the member with this name.
     ///
     /// # Errors
-    /// If a promise is broken meanwhile.
+    /// If a guarantee is violated during the search.
     pub fn search(&mut self, from: HostId, member: &str) -> Result<Search, Violation> {
         let begun = self.world.now();
         let calls = self.call_all(from, FIND, member, Duration::ZERO);

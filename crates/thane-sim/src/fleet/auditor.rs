@@ -1,4 +1,4 @@
-//! The promises of cells. Those of safety are checked after each step, those of liveness when the fleet demands them.
+//! The guarantees of cells. Safety is checked after each step, and liveness when the fleet requests it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -13,33 +13,33 @@ use super::cell_name;
 use crate::network::HEADER_BYTES;
 use crate::world::{Carried, Ending, HostId, Observer, ProcessId};
 
-/// The headers of a segment of TCP, and the segments that open and close a connection.
+/// The header size of a TCP segment. The next constant covers the segments that open and close a connection.
 const SEGMENT_BYTES: usize = 52;
 const HANDSHAKE_BYTES: u64 = 7 * SEGMENT_BYTES as u64;
 
-/// What cells promise.
+/// A guarantee that cells provide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Promise {
-    /// No member lists one of another cell.
+    /// No member lists a member of another cell.
     StaysApart,
-    /// An event reaches every live member once, or its sender names the cell.
+    /// An event reaches every live member exactly once, unless the sender reports the member's cell as missed.
     DeliversOnce,
-    /// Trouble in a cell costs the others nothing but its summary: no packet leaves it.
+    /// A failure in one cell affects other cells only through its summary. No packet leaves a cell.
     ContainsTrouble,
-    /// Cells and their parts find each other again.
+    /// Separated cells, and separated parts of a cell, find each other again.
     FindsOthers,
-    /// Shared keys are the same everywhere ten seconds after a change.
+    /// Shared keys converge within ten seconds of a change.
     SharesKeys,
-    /// Work for other cells delays no probe in the own one.
+    /// Work for other cells never delays probes in the local cell.
     ProbesOnTime,
 }
 
-/// A broken promise.
+/// A violation of a guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which one.
+    /// The guarantee that was violated.
     pub promise: Promise,
-    /// When.
+    /// The time of the violation.
     pub at: Time,
     /// The evidence.
     pub what: String,
@@ -70,7 +70,7 @@ struct HostRecord {
     cell: usize,
     former_cell: Option<usize>,
     started: Time,
-    /// The longest time without a packet in which it probes on time.
+    /// Maximum gap between its packets if it is probing on time.
     silence_max: Duration,
     last_packet: Option<Time>,
 }
@@ -102,7 +102,7 @@ impl Auditor {
         record.former_cell = Some(std::mem::replace(&mut record.cell, to));
     }
 
-    /// From now on the members of this cell may suspect each other.
+    /// Allows the members of this cell to suspect each other from now on.
     pub(super) fn trouble(&mut self, cell: usize) {
         self.cells[cell].is_troubled = true;
     }
@@ -119,7 +119,7 @@ impl Auditor {
         self.violation.clone().map_or(Ok(()), Err)
     }
 
-    /// Whether a process that ran when an event was sent still lacks it.
+    /// Whether a process that was running when an event was sent has yet to deliver it.
     pub(super) fn is_owed(&self, host: HostId, event: &str, sent: Time) -> bool {
         self.hosts[host.index()].started < sent
             && self.deliveries.get(event).is_none_or(|times| times[host.index()].is_none())
@@ -133,7 +133,7 @@ impl Auditor {
         self.violation.get_or_insert(Violation { promise, at: self.now, what });
     }
 
-    /// Members without a tag are known by their names, `n` and the number of their host.
+    /// Members without a cell tag are identified by name: `n` followed by the host's index.
     fn belongs(&self, member: &Member, cell: usize) -> bool {
         match tags::raw_value(&member.meta, CELL_TAG) {
             Some(tag) => tag == self.cells[cell].tag.as_bytes(),
@@ -193,7 +193,7 @@ impl Observer for Auditor {
             Output::Send { .. } => {
                 let record = &mut self.hosts[process.host.index()];
                 let silence = at.since(record.last_packet.replace(at).unwrap_or(at));
-                // A restarted member refutes what is said of its former life, and then probes more slowly.
+                // A restarted member refutes claims about its previous run, and then probes more slowly.
                 if silence > record.silence_max && process.life == 1 && !self.cells[record.cell].is_troubled {
                     self.broken(Promise::ProbesOnTime, format!("{process} sent no packet for {silence:?}"));
                 }

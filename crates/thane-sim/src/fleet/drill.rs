@@ -1,4 +1,4 @@
-//! A fault befalls a fleet while an event is on its way. Afterwards the fleet must be whole, deliver, and share keys.
+//! Injects a fault while an event is in flight. Afterwards, the fleet must converge, deliver events and replicate keys.
 
 use std::time::Duration;
 
@@ -9,42 +9,42 @@ use super::{Fleet, Promise, Shape, Violation, cell_name, cell_numbered};
 use crate::network::LinkFault;
 use crate::world::{Crash, HostId};
 
-/// Parts of a fleet meet by chance, with one attempt a minute from each cell.
+/// Separated parts of a fleet find each other through random attempts, one per cell per minute.
 const WHOLE_WITHIN: Duration = Duration::from_secs(900);
 const MINUTE: Duration = Duration::from_secs(60);
-/// In a longer partition members probe rarely, or the run would take hours.
+/// Partitions longer than this use a slower probe interval, or the run would take hours.
 const LAN_PACE_MAX: Duration = Duration::from_secs(3600);
 const GATEWAYS: usize = 2;
 
-/// What befalls a fleet.
+/// A fault that affects a fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Fault {
-    /// 80 % of all members end at once.
+    /// 80% of all members crash simultaneously.
     MostEnd(Crash),
     /// The machines of all contacts of one cell go silent.
     ContactsEnd,
     /// The processes of some contacts hang. They still accept connections.
     ContactsHang,
-    /// A quarter of the cells end, and start again with empty disks.
+    /// A quarter of the cells crash, and restart with empty disks.
     CellsEnd,
-    /// The fleet is in two parts for so long.
+    /// The fleet is partitioned in two for this long.
     FleetDivided(Duration),
-    /// The halves of one cell reach all other cells, but not each other.
+    /// The two halves of one cell can reach all other cells, but not each other.
     CellDivided,
     /// All members start within a second, so each cell is founded several times.
     FoundedTwice,
-    /// Members restart in another cell without a leave, with their snapshots.
+    /// Members restart in another cell without leaving first, and keep their snapshots.
     MembersMove,
-    /// Addresses pass to new members of another cell.
+    /// Addresses are reassigned to new members of another cell.
     AddressesReused,
-    /// Members join those of other cells, while half of each cell has no tag, as Serf's members.
+    /// Members join members of other cells. Half of each cell has no cell tag, like Serf members.
     WrongJoins,
-    /// A member of another fleet has the seeds of this one, and a cell of the same name.
+    /// A member of another fleet uses this fleet's seeds, and has a cell with the same name.
     SeedOfOtherFleet,
-    /// A contact leaves, and starts again without a cell.
+    /// A contact leaves, and restarts without a cell.
     ContactDefects,
-    /// A firewall lets only gateways out, and one gateway ends.
+    /// A firewall allows only gateways to connect out, and one gateway crashes.
     GatewaysOnly,
 }
 
@@ -67,16 +67,16 @@ impl Fault {
         Self::ContactDefects,
     ];
 
-    /// Consecutive seeds go through all faults.
+    /// Maps a seed to a fault. Consecutive seeds cycle through all faults.
     pub fn of_seed(seed: u64) -> Self {
         Self::ALL[(seed % Self::ALL.len() as u64) as usize]
     }
 }
 
-/// Runs one fault on a fleet of at least two cells of three members. The seed draws its moment and its victims.
+/// Runs one fault on a fleet of at least two cells of three members. The seed determines its timing and its victims.
 ///
 /// # Errors
-/// The first promise that is broken.
+/// Returns the first violation of a guarantee.
 pub fn drill(seed: u64, shape: Shape, fault: Fault) -> Result<(), Violation> {
     let mut fleet = Fleet::new(seed, shape, |config, place| match (fault, &mut config.cell) {
         (Fault::GatewaysOnly, Some(cell)) => cell.is_gateway = place < GATEWAYS,
@@ -156,7 +156,7 @@ impl Fleet {
         self.reach().map(drop)
     }
 
-    /// Delivers an event from any member. Returns the cells that it missed.
+    /// Broadcasts an event from a random member, and returns the cells that it missed.
     fn reach(&mut self) -> Result<Vec<String>, Violation> {
         let sender = self.any_member();
         let event = self.broadcast(sender);
@@ -213,7 +213,7 @@ impl Fleet {
         self.start(host);
     }
 
-    /// Only a join between two members without a cell has no guard.
+    /// At least one side of each join has a cell, because a join between two members without a cell is unguarded.
     fn join_wrongly(&mut self) {
         for _ in 0..self.shape.cells * 2 {
             let mut pair = [self.any_member(), HostId::numbered(self.rng.below(self.world.hosts.len()))];

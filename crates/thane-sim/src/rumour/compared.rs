@@ -1,4 +1,4 @@
-//! All rules side by side, in the same cluster.
+//! Compares all stop rules on the same cluster.
 
 use std::time::Duration;
 
@@ -8,26 +8,26 @@ use thane_core::topics::stop::{RULES, Rule};
 use super::{Cluster, Figures, SERF, measure};
 use crate::papers::wrapped;
 
-/// The size of an offer or a question, which has only the message's id.
+/// The size of an offer or a request, which carries only the message's ID.
 const NAME_BYTES: f64 = 8.0;
 
-/// Which message is passed on where, and how often that is tried.
+/// The parameters of a comparison.
 #[derive(Debug, Clone)]
 pub struct Question {
     /// The cluster.
     pub cluster: Cluster,
-    /// The time between two rounds of a member.
+    /// The time between a member's gossip rounds.
     pub gossip_interval: Duration,
-    /// Bytes of the message.
+    /// The message size in bytes.
     pub bytes: usize,
     /// The seeds, one run each.
     pub seeds: Vec<u64>,
 }
 
 impl Question {
-    /// How long a processor is busy with it, roughly.
+    /// Estimates the CPU time that the comparison needs.
     pub fn work(&self) -> Duration {
-        // A member needs two microseconds for the gossip of all rules, and 10 ns for each period of comparing.
+        // Each member costs 2 µs for gossip under all rules, and 10 ns per anti-entropy period.
         let Cluster { members, loss } = self.cluster;
         let arrives: f64 = (1.0 - loss) * (1.0 - loss);
         let periods: f64 = ((members as f64).ln_1p() / arrives).min(1000.0);
@@ -36,16 +36,16 @@ impl Question {
     }
 }
 
-/// Serf's rule and those of topics, side by side.
+/// The results for Serf's rule and for each topic rule.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Compared {
     /// The number of members.
     pub nodes: usize,
-    /// The share of packets that are lost.
+    /// The packet loss rate.
     pub loss: f64,
-    /// Seconds between two rounds of a member.
+    /// The time between a member's gossip rounds, in seconds.
     pub gossip_interval: f64,
-    /// Bytes of the message.
+    /// The message size in bytes.
     pub bytes: usize,
     /// The number of runs with each rule.
     pub runs: usize,
@@ -53,19 +53,19 @@ pub struct Compared {
     pub rules: Vec<Costs>,
 }
 
-/// A rule, and what it means for the message that was asked about.
+/// The costs of one rule for the given message.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Costs {
     /// The costs that do not depend on the message.
     #[serde(flatten)]
     pub figures: Figures,
-    /// Bytes that a member sends until everybody has the message: copies, offers and questions.
+    /// Bytes sent per member until every member has the message, including copies, offers and requests.
     pub bytes_sent: f64,
-    /// Seconds until gossip reaches the last one that it reaches.
+    /// Seconds until the last delivery by gossip.
     pub last_after: f64,
 }
 
-/// Runs all rules with the same seeds. `done` gets the number of finished runs, and of all runs.
+/// Runs all rules with the same seeds. `done` receives the number of finished runs and the total.
 pub fn compare(question: &Question, threads: usize, done: impl Fn(usize, usize) + Sync) -> Compared {
     let rules: Vec<&dyn Rule> = [SERF].into_iter().chain(RULES).collect();
     let (runs, interval): (usize, f64) = (question.seeds.len(), question.gossip_interval.as_secs_f64());
@@ -90,7 +90,7 @@ pub fn compare(question: &Question, threads: usize, done: impl Fn(usize, usize) 
 }
 
 impl Costs {
-    /// Its values as text, in the order of [`Compared::COLUMNS`].
+    /// Formats the values in the order of [`Compared::COLUMNS`].
     pub fn cells(&self) -> [String; 6] {
         let Figures { rule, missed, copies, last_round, periods_min, periods_max, .. } = &self.figures;
         let periods: String = match (periods_min, periods_max) {
@@ -125,12 +125,12 @@ impl Compared {
         "periods: how often each member has to compare with another one until everybody has the message, in the best and the worst run.",
     ];
 
-    /// The percentage of packets that are lost, without the traces that binary fractions leave.
+    /// The packet loss as a percentage, rounded to remove floating-point noise.
     pub fn lost_percent(&self) -> f64 {
         (self.loss * 1e6).round() / 1e4
     }
 
-    /// As a table, with what must be known to read it.
+    /// Formats the results as a table with explanatory notes.
     pub fn text(&self) -> String {
         let rows: Vec<[String; 6]> = [Self::COLUMNS.map(str::to_owned)]
             .into_iter()
@@ -148,7 +148,7 @@ impl Compared {
     }
 }
 
-/// A share with two digits that count.
+/// Formats a fraction as a percentage with two significant digits.
 fn percent(share: f64) -> String {
     let percent: f64 = share * 100.0;
     if percent <= 0.0 {
@@ -199,7 +199,7 @@ mod tests {
         );
         // 8 copies in rounds of 3, and nothing else.
         assert!((compared.rules[0].bytes_sent - 9000.0).abs() < 1e-6, "{text}");
-        // Everybody but the sender gets it once; 18 offers and the questions have 8 bytes each.
+        // Every member except the sender receives one copy. The 18 offers and the requests are 8 bytes each.
         let copies: f64 = 29.0 / 30.0;
         assert!((compared.rules[4].bytes_sent - (copies * 1008.0 + 18.0 * 8.0)).abs() < 1e-6, "{text}");
         let serf: &Costs = &compared.rules[0];

@@ -7,30 +7,30 @@ use super::{Cluster, Round, Run, spread};
 use crate::estimate::Estimate;
 use crate::papers::for_each;
 
-/// A rule in a cluster, over many runs. What is sent is counted for each member.
+/// Statistics for one rule over many runs. Traffic is counted per member.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Figures {
     /// The rule.
     pub rule: &'static str,
-    /// The share of members that gossip does not reach.
+    /// The fraction of members that gossip does not reach.
     pub missed: Estimate,
-    /// How often the message is sent until everybody has it, by gossip and by comparing.
+    /// Copies sent by gossip and anti-entropy until every member has the message.
     pub copies: Estimate,
-    /// How often it is offered.
+    /// Offers sent.
     pub offers: Estimate,
-    /// How often it is asked for.
+    /// Requests sent.
     pub requests: Estimate,
-    /// The round in which gossip reaches the last one that it reaches.
+    /// The round of the last delivery by gossip.
     pub last_round: Estimate,
-    /// Periods of comparing until everybody has it, in the quickest run. `None` if no run came to an end.
+    /// Anti-entropy periods until every member has the message, in the fastest run. `None` if no run finished.
     pub periods_min: Option<u32>,
-    /// The same in the slowest run. `None` if one did not come to an end.
+    /// The number of periods in the slowest run. `None` if any run did not finish.
     pub periods_max: Option<u32>,
-    /// The share of members that have the message after each round of gossip, the first of which is the sender's own.
+    /// The fraction of members that have the message after each gossip round. The first entry counts only the sender.
     pub reached: Vec<f64>,
 }
 
-/// Runs a rule with each of these seeds on this many threads. `done` gets the number of finished runs.
+/// Runs a rule once per seed, on `threads` threads. `done` receives the number of finished runs.
 pub fn measure(
     rule: &dyn Rule,
     cluster: &Cluster,
@@ -58,7 +58,7 @@ pub fn measure(
     }
 }
 
-/// The mean share of members that have the message after each round.
+/// The mean fraction of members that have the message after each round.
 fn reached(runs: &[Run], members: f64) -> Vec<f64> {
     let rounds: usize = runs.iter().map(Run::last_round).max().unwrap_or(0);
     let mut has: f64 = runs.len() as f64;

@@ -1,13 +1,13 @@
-//! Serf's own gossip, to compare the rules of topics with.
+//! Serf's gossip rule, as a baseline for the topic rules.
 
 use thane_core::topics::stop::{Progress, Rule, Turn};
 
 /// The fanout of a round. (memberlist: `GossipNodes` of the LAN profile.)
 const TARGETS: u32 = 3;
-/// Copies for each digit of the number of members. (memberlist: `RetransmitMult`.)
+/// Copies per decimal digit of the cluster size. (memberlist: `RetransmitMult`.)
 const COPIES_MULT: u32 = 4;
 
-/// Serf's rule: so many copies, whatever others do. Topics do not have it.
+/// Serf's rule: send a fixed number of copies, regardless of what other members do. Topics do not offer this rule.
 pub const SERF: &dyn Rule = &Serf;
 
 #[derive(Debug)]
