@@ -7,52 +7,52 @@ use super::values::{share, time, time_over_zero};
 use crate::byzantine::Lie;
 use crate::span;
 
-/// A fault and its times, counted from when the cluster has formed.
+/// A fault and its timing. Times are measured from when the cluster has formed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fault {
     /// The kind of fault.
     pub kind: FaultKind,
-    /// The members that it hits.
+    /// The members that it affects.
     pub target: Target,
-    /// When.
+    /// When it starts.
     pub at: Duration,
-    /// For how long; for good if there is none.
+    /// How long it lasts, or `None` if it is permanent.
     pub lasting: Option<Duration>,
-    /// How often: again and again until the end, each time to others; for a rolling restart and for flapping, the time from one
-    /// turn to the next.
+    /// The interval at which it repeats until the run ends, with new targets each time. For a rolling restart or
+    /// flapping, this is the interval between steps instead.
     pub every: Option<Duration>,
 }
 
 /// The kinds of faults.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum FaultKind {
-    /// Processes end without a word; their hosts refuse connections. With a time they start again after it, knowing nothing.
+    /// Processes crash, and their hosts refuse connections. If the fault has a duration, they then restart.
     Crash,
     /// Whole machines go down, and connections to them time out.
     PowerLoss,
-    /// Members leave gracefully. With a time they come back after it.
+    /// Members leave gracefully. If the fault has a duration, they then rejoin.
     Leave,
-    /// Processes stand still: stopped, swapped out or starved.
+    /// Processes pause, as if stopped, swapped out or starved of CPU.
     Pause,
-    /// The members leave one after the other, and each comes back after the given time.
+    /// The members leave one at a time, and each rejoins after the given time.
     RollingRestart,
-    /// These members are cut off from all others. Both sides go on running.
+    /// These members are cut off from all others. Both sides keep running.
     Partition,
-    /// Each of these members is cut off from everybody and connected again, by turns.
+    /// Each of these members is repeatedly disconnected from all others and reconnected.
     Flapping,
-    /// Nothing that others send arrives at these members; what they send does.
+    /// These members can send, but receive nothing.
     Deaf,
-    /// Nothing that these members send arrives anywhere; what others send them does.
+    /// These members can receive, but nothing that they send arrives.
     Mute,
-    /// A share of what these members send and receive is lost.
+    /// This fraction of the packets to and from these members is lost.
     Loss(f64),
     /// Adds this latency to all their packets, in both directions.
     Delay(Duration),
     /// Makes these machines slow: each message and each timer takes the process this long.
     Slow(Duration),
-    /// Whatever these processes exchange with others waits, while their timers go on.
+    /// Blocks the network I/O of these processes, while their timers keep running.
     Block,
-    /// The disks of these members have no room left. They keep snapshots, or it would mean nothing.
+    /// The disks of these members are full. This only has an effect with snapshots enabled.
     DiskFull,
     /// Half of all writes to the disks of these members fail.
     DiskFailing,
@@ -60,18 +60,18 @@ pub enum FaultKind {
     Join,
     /// Adds byzantine peers: hosts that send malformed, replayed or forged messages.
     Byzantine {
-        /// The kinds of messages that they send, in equal shares.
+        /// The kinds of messages that they send, each with equal probability.
         lies: Lies,
-        /// Whether it has the cluster's key.
+        /// Whether they have the cluster's key.
         has_key: bool,
     },
 }
 
-/// Some kinds of lies, at least one.
+/// A non-empty set of kinds of byzantine messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lies([bool; 4]);
 
-/// Each kind of lie and its word.
+/// Each kind of byzantine message and its keyword.
 const LIES: [(Lie, &str); 4] = [
     (Lie::Malformed, "malformed"),
     (Lie::Replayed, "replayed"),
@@ -80,7 +80,7 @@ const LIES: [(Lie, &str); 4] = [
 ];
 
 impl Lies {
-    /// Reads `forged`, or several kinds: `forged+replayed`.
+    /// Parses one kind, such as `forged`, or several, such as `forged+replayed`.
     fn parse(text: &str) -> Result<Self, String> {
         let mut lies = Self([false; 4]);
         for word in text.split('+') {
@@ -96,7 +96,7 @@ impl Lies {
         Ok(lies)
     }
 
-    /// The kinds.
+    /// Iterates over the kinds in the set.
     pub fn kinds(self) -> impl Iterator<Item = Lie> {
         LIES.into_iter().zip(self.0).filter(|(_, told)| *told).map(|((lie, _), _)| lie)
     }
@@ -110,28 +110,28 @@ impl fmt::Display for Lies {
     }
 }
 
-/// The members that a fault hits.
+/// The members that a fault affects.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Target {
     /// This many random members.
     Count(usize),
-    /// This share of the cluster, rounded up, at random.
+    /// This fraction of the cluster, rounded up and chosen at random.
     Share(f64),
-    /// Exactly this member, by its number from 1: `node-3`.
+    /// One specific member, such as `node-3`. Numbers start at 1.
     Node(usize),
     /// All members.
     All,
 }
 
-/// The most byzantine peers in a run.
+/// Maximum number of byzantine peers in a run.
 const LIARS_MAX: usize = 101;
 
-/// How the words of a kind are to be used.
+/// The syntax of a fault kind.
 struct Words {
     word: &'static str,
-    /// Without an end it makes no sense.
+    /// Whether it requires `for`.
     needs_span: bool,
-    /// Without a beat it makes no sense.
+    /// Whether it requires `every`.
     needs_beat: bool,
 }
 
@@ -160,23 +160,23 @@ impl FaultKind {
         }
     }
 
-    /// Whether it brings hosts of its own, where others happen to some that are there.
+    /// Whether the fault adds hosts instead of affecting existing hosts.
     pub(super) fn brings_hosts(self) -> bool {
         matches!(self, Self::Join | Self::Byzantine { .. })
     }
 
-    /// Whether `every` sets the pace within the fault, and does not repeat it.
+    /// Whether `every` sets the pace within the fault instead of repeating it.
     pub(super) fn has_own_beat(self) -> bool {
         matches!(self, Self::RollingRestart | Self::Flapping | Self::Byzantine { .. })
     }
 
-    /// Whether it is about files, which members only have if they keep snapshots.
+    /// Whether the fault affects files, which members have only if snapshots are enabled.
     pub(super) fn is_of_disks(self) -> bool {
         matches!(self, Self::DiskFull | Self::DiskFailing)
     }
 }
 
-/// All kinds of faults: an example of each, with a line about its effect.
+/// An example of each kind of fault, with a one-line description.
 pub const FAULT_KINDS: &[(&str, &str)] = &[
     ("crash 10 at 10s", "Processes end without a word; with 'for TIME' they start again after it."),
     ("power-loss node-3 at 10s for 1m", "Machines go down, and nobody gets any answer from there."),
@@ -208,10 +208,11 @@ pub const FAULT_KINDS: &[(&str, &str)] = &[
 pub(super) const LIES_EVERY: Duration = Duration::from_millis(100);
 
 impl Fault {
-    /// Reads a fault: its kind and whom it hits, then `at TIME`, `for TIME` and `every TIME` in any order. Without `at` it happens at 10 s.
+    /// Parses a fault: its kind and target, followed by `at TIME`, `for TIME` and `every TIME` in any order. `at`
+    /// defaults to 10 s.
     ///
     /// # Errors
-    /// What is wrong, as a sentence.
+    /// Returns a sentence that describes the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = |what: String| {
             let examples: Vec<&str> = FAULT_KINDS.iter().map(|(example, _)| *example).collect();
@@ -304,7 +305,7 @@ impl Fault {
         Ok(())
     }
 
-    /// How long one time of it takes in a cluster of this size; `None` if it has no end.
+    /// The duration of one occurrence in a cluster of this size, or `None` if it is permanent.
     pub(super) fn over_after(&self, nodes: usize) -> Option<Duration> {
         match (self.kind, self.every) {
             (FaultKind::RollingRestart, Some(every)) => {
@@ -315,7 +316,7 @@ impl Fault {
         }
     }
 
-    /// The fault without its times.
+    /// Describes the fault without its timing.
     pub fn title(&self) -> String {
         let word = self.kind.words().word;
         match self.kind {
@@ -369,7 +370,7 @@ impl Target {
     pub fn count(&self, nodes: usize) -> usize {
         match self {
             Self::Count(count) => *count,
-            // Seven per cent of 100 are 7, whatever 0.07 is in binary.
+            // 7% of 100 must be 7, although 0.07 is not exact in binary.
             Self::Share(share) => (share * nodes as f64 - 1e-9).ceil() as usize,
             Self::Node(_) => 1,
             Self::All => nodes,
@@ -377,7 +378,7 @@ impl Target {
     }
 }
 
-/// A share as people write it.
+/// Formats a fraction as a percentage.
 fn percent(share: f64) -> String {
     format!("{}%", (share * 1e8).round() / 1e6)
 }

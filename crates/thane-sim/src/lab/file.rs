@@ -1,4 +1,4 @@
-//! A setup from a TOML file.
+//! Reads a setup from a TOML file.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +11,18 @@ use super::setup::{Setup, SetupError};
 const FILE_KEY: &str = "matrix";
 
 impl Setup {
-    /// The same with what a TOML file's text says: the keys as they are, or in tables named for their groups.
+    /// Applies the settings in a TOML document. Keys may be at the top level, or in tables named after their groups.
     ///
     /// # Errors
-    /// The first thing that cannot be, whatever else is said, with its line.
+    /// Returns the first setting that is invalid on its own, with its line number.
     pub fn with_toml(self, text: &str) -> Result<Self, SetupError> {
         self.with_toml_beside(text, &str::to_owned)
     }
 
-    /// As [`Setup::with_toml`], where `path` turns a file's name as the text has it into one that can be read from here.
+    /// Like [`Setup::with_toml`], but uses `path` to resolve the file names in the document.
     ///
     /// # Errors
-    /// The same.
+    /// Returns the first setting that is invalid on its own, with its line number.
     pub fn with_toml_beside(self, text: &str, path: &dyn Fn(&str) -> String) -> Result<Self, SetupError> {
         let line = |start: usize| text[..start].matches('\n').count() + 1;
         let table = DeTable::parse(text).map_err(|error| {
@@ -91,14 +91,13 @@ fn collect(table: &DeTable<'_>, group: Option<&str>, entries: &mut Vec<Entry>) {
     }
 }
 
-/// A value as it would stand behind a flag.
+/// Formats a value as it would be written after a flag.
 fn scalar(value: &DeValue<'_>) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),
         DeValue::Integer(number) => {
             let digits = number.as_str().replace('_', "");
-            // The parser drops the prefix of hexadecimal, octal and binary numbers. No setting needs a number that
-            // long.
+            // The parser drops the prefix of hexadecimal, octal and binary numbers. No setting needs more than 64 bits.
             if number.radix() == 10 {
                 Some(digits)
             } else {

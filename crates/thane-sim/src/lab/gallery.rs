@@ -1,22 +1,22 @@
-//! Setups with a name.
+//! Named, ready-made setups.
 
 /// A ready-made setup.
 #[derive(Debug, Clone, Copy)]
 pub struct Named {
     /// Its name.
     pub name: &'static str,
-    /// A line about what it shows.
+    /// A one-line description.
     pub about: &'static str,
-    /// The settings that it makes, by key.
+    /// Its settings, as keys and values.
     pub sets: &'static [(&'static str, &'static str)],
 }
 
-/// Setups that answer what people ask, sorted by name. Each can be changed in everything.
+/// Setups that address common questions, sorted by name. Every setting can be overridden.
 pub const GALLERY: &[Named] = &[
     Named {
         name: "bootstrap",
         about: "All processes start in the same second and join through one: how long until everybody knows everybody?",
-        // So that no time goes into packing the lists of a large cluster again and again.
+        // Avoid spending time on repeatedly compressing the member list of a large cluster.
         sets: &[("start", "together"), ("end", "agreed"), ("duration", "10m"), ("compression", "false")],
     },
     Named {
@@ -97,7 +97,7 @@ pub const GALLERY: &[Named] = &[
             ("nodes", "150"),
             ("matrix", "azure"),
             ("regions", "5"),
-            // Everybody has probed everybody, and coordinates have settled.
+            // By then, every member has probed every other member, and coordinates have settled.
             ("age", "7m"),
             ("events", "1"),
             ("fault", "crash 5 at 20s"),
@@ -122,7 +122,7 @@ pub const GALLERY: &[Named] = &[
     },
 ];
 
-/// The one of this name.
+/// Looks up a setup by name.
 pub(super) fn find(name: &str) -> Option<&'static Named> {
     GALLERY.iter().find(|named| named.name == name)
 }
@@ -141,7 +141,7 @@ mod tests {
             let setup = Setup::named(named.name).unwrap_or_else(|wrong| panic!("{}: {wrong}", named.name));
             assert_eq!(setup.arguments(), format!("-scenario {}", named.name));
             assert_eq!(setup.complete(), Ok(()), "{}", named.name);
-            // A file with the same keys is the same setup.
+            // A file with the same keys must produce the same setup.
             let mut file = String::from("faults = [");
             let faults = named.sets.iter().filter(|(key, _)| *key == "fault");
             faults.for_each(|(_, fault)| write!(file, "\"{fault}\", ").unwrap_or_default());

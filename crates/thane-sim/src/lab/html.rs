@@ -1,7 +1,7 @@
-//! A study, or two of them, as one page that needs no network: charts, tables, and the command that runs it again.
+//! Renders a study or a comparison as a self-contained HTML page, with charts, tables and the command to reproduce it.
 //!
-//! What is drawn is decided here, as plain data; a script in the page draws it at the width that there is, so that it can be read on
-//! a telephone as well.
+//! This module computes the chart data. A script in the page draws it at the available width, so the page is also
+//! readable on a phone.
 
 mod charts;
 mod lanes;
@@ -19,7 +19,7 @@ use super::statistics::Summary;
 use super::study::{Comparison, Study};
 use super::text::{findings, verdict};
 
-/// Rows of a table that is only there for looking things up.
+/// Maximum number of rows in a detail table.
 const ROWS_MAX: usize = 300;
 
 /// The data for the script in the page.
@@ -29,7 +29,7 @@ struct Drawings {
     lanes: Vec<Lanes>,
 }
 
-/// The page of one study. `command` runs it again.
+/// Renders the page for one study. `command` is the command that reproduces it.
 pub fn page(study: &Study, command: &str) -> String {
     let mut body = String::new();
     heading(&mut body, "What the cluster did", &[("", study)], command);
@@ -45,7 +45,7 @@ pub fn page(study: &Study, command: &str) -> String {
     whole("What the cluster did", &body, &drawings)
 }
 
-/// The page of a comparison. `command` runs it again.
+/// Renders the page for a comparison. `command` is the command that reproduces it.
 pub fn comparison_page(both: &Comparison, command: &str) -> String {
     let studies = [("A", &both.a), ("B", &both.b)];
     let mut body = String::new();
@@ -61,7 +61,7 @@ pub fn comparison_page(both: &Comparison, command: &str) -> String {
 }
 
 fn whole(title: &str, body: &str, drawings: &Drawings) -> String {
-    // Within a script element only this could end it.
+    // Escape `<`, the only character that could close the script element.
     let data = serde_json::to_string(drawings)
         .expect("invariant: numbers and words have a form in JSON")
         .replace('<', "\\u003c");
@@ -75,7 +75,7 @@ fn whole(title: &str, body: &str, drawings: &Drawings) -> String {
     )
 }
 
-/// Text as HTML takes it for nothing but text.
+/// Escapes text for HTML.
 fn plain(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
@@ -123,7 +123,7 @@ fn told(page: &mut String, studies: &[(&str, &Study)]) {
     push(page, "</ul>");
 }
 
-/// The numbers that people look for first.
+/// Renders the headline figures.
 fn tiles(page: &mut String, study: &Study) {
     const FIRST: [&str; 10] = [
         "start_complete_since_last",
@@ -151,7 +151,7 @@ fn tiles(page: &mut String, study: &Study) {
     push(page, "</div>");
 }
 
-/// The places where the script draws.
+/// Renders the placeholders that the script draws into.
 fn places(page: &mut String, drawings: &Drawings) {
     for chart in &drawings.charts {
         push(
@@ -179,7 +179,7 @@ fn places(page: &mut String, drawings: &Drawings) {
     push(page, "<noscript><p>The charts need JavaScript; all numbers are in the tables.</p></noscript>");
 }
 
-/// The timeline in words.
+/// Renders the timeline as a table.
 fn entries(lanes: &Lanes) -> String {
     let mut rows = String::new();
     for entry in lanes.entries.iter().take(ROWS_MAX) {
@@ -236,7 +236,7 @@ fn compared(page: &mut String, both: &Comparison) {
     push(page, "</table></div>\n</section>");
 }
 
-/// Rows of measures under the headings of their groups.
+/// Renders one row per metric, under the heading of its group.
 fn grouped(page: &mut String, columns: &str, cells: impl Fn(&Measure) -> Option<String>) {
     let mut group = "";
     for measure in MEASURES {
@@ -249,7 +249,7 @@ fn grouped(page: &mut String, columns: &str, cells: impl Fn(&Measure) -> Option<
     }
 }
 
-/// The tables of changes with their convergence times, and of crashes.
+/// Renders the tables of crashes, and of changes with their convergence times.
 fn tables(page: &mut String, studies: &[(&str, &Study)]) {
     for (name, study) in studies {
         let Some(report) = study.reports.first() else { continue };

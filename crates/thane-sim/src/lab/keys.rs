@@ -1,4 +1,4 @@
-//! Everything that can be set, by name.
+//! The keys that configure a setup.
 
 use std::time::Duration;
 
@@ -14,18 +14,18 @@ use crate::span;
 
 /// The prefix for settings of the second group of members, whose size is `other_share`.
 pub(super) const OTHER: &str = "other.";
-/// The key that may be given again and again, and what it may be called in a file.
+/// The repeatable `fault` key, and its alias in files.
 pub(super) const FAULTS: [&str; 2] = ["fault", "faults"];
 
-/// The most that a clock may go wrong.
+/// Maximum clock drift, as a fraction.
 const DRIFT_MAX: f64 = 0.5;
 
-/// Something that can be set.
+/// A configuration key.
 #[derive(Debug, Clone, Copy)]
 pub struct Key {
     /// Its name.
     pub name: &'static str,
-    /// The table of a file that it may stand in, and the heading under which it is explained.
+    /// The TOML table that it may appear in, which is also its heading in the help.
     pub group: &'static str,
     /// Its help text.
     pub help: &'static str,
@@ -41,7 +41,7 @@ enum Set {
 }
 
 impl Key {
-    /// Whether it is a setting of a member, as an agent has it.
+    /// Whether the key is a member setting that an agent also has.
     pub fn is_setting(&self) -> bool {
         matches!(self.set, Set::Config(_))
     }
@@ -72,7 +72,7 @@ const fn flag(
     Key { has_flag: true, ..key(group, name, help, set) }
 }
 
-/// A field of [`Config`] with a value of one of the kinds in [`super::values`].
+/// Defines the key for a field of [`Config`], with a parser from [`super::values`].
 macro_rules! setting {
     ($field:ident, $read:expr, $help:expr) => {
         Key {
@@ -88,10 +88,10 @@ macro_rules! setting {
     };
 }
 
-/// All keys but `scenario` and `fault`, in the order in which they are applied. A value may need another key that
-/// comes later, so [`Setup::complete`] validates the whole.
+/// All keys except `scenario` and `fault`, in the order in which they are applied. A value may depend on a later key,
+/// so [`Setup::complete`] validates the final result.
 pub const KEYS: &[Key] = &[
-    // First: it sets all settings.
+    // This must come first, because it resets all member settings.
     flag("cluster", "profile", "Serf's profile: lan, wan or local.", |setup, text| {
         let (name, addr) = (setup.config.name.clone(), setup.config.advertise);
         setup.config = match text {
@@ -279,7 +279,7 @@ pub const KEYS: &[Key] = &[
         "What each member's line out carries: 10MB/s, 500kB/s, 100Mbit/s.",
         |setup, text| {
             let bytes_per_second = bytes_per_second(text)?;
-            // A tenth of a second's worth, as a home router keeps; at least some packets.
+            // Queue 100 ms of traffic, like a home router, but at least a few packets.
             let queue_bytes = (bytes_per_second / 10).max(16 * 1500);
             setup.quality.bandwidth = Some(Bandwidth { bytes_per_second, queue_bytes });
             Ok(())
@@ -329,7 +329,7 @@ pub const KEYS: &[Key] = &[
         "regions",
         "The members stand in so many of the matrix's places, or in those of these names: Japan East+West Europe.",
         |setup, text| {
-            // Without a matrix, `complete` refuses it.
+            // `complete` rejects this key if there is no matrix.
             if let Topology::Matrix { rtt, .. } = &mut setup.topology {
                 *rtt = rtt.only(text)?;
             }
@@ -424,7 +424,7 @@ pub const KEYS: &[Key] = &[
     setting!(protocol, |text| whole(text, 2, 5), "Serf's protocol version."),
 ];
 
-/// The key of this name; with `other.` before it, a setting.
+/// Looks up a key by name. With the prefix `other.`, only member settings match.
 pub(super) fn find(name: &str) -> Result<&'static Key, SetupError> {
     let (wanted, only_settings) = match name.strip_prefix(OTHER) {
         Some(rest) => (rest, true),
@@ -438,7 +438,7 @@ pub(super) fn find(name: &str) -> Result<&'static Key, SetupError> {
     })
 }
 
-/// Whether a key may stand in the table of this name.
+/// Checks that a key may appear in the table with this name.
 pub(super) fn in_group(group: &str, name: &str) -> Result<(), SetupError> {
     let mut groups: Vec<&str> =
         KEYS.iter().map(|key| key.group).chain([OTHER.trim_end_matches('.')]).collect();
@@ -460,7 +460,7 @@ pub(super) fn in_group(group: &str, name: &str) -> Result<(), SetupError> {
     }
 }
 
-/// Whether this is one time, to which jitter can be added.
+/// Whether the text is a constant latency, to which jitter can be added.
 pub(super) fn is_single_latency(text: &str) -> bool {
     latency(text).is_ok_and(|it| matches!(it, Latency::Constant(_)))
 }
@@ -479,7 +479,7 @@ fn latency(text: &str) -> Result<Latency, String> {
             Ok(Latency::Lognormal { median: span::parse(median)?, sigma: number(sigma)? })
         }
         ["pareto", least, shape] => Ok(Latency::Pareto { least: span::parse(least)?, shape: number(shape)? }),
-        // Many write three dots. The third is not the point of a fraction.
+        // Three dots are a common spelling. Do not read the third as a decimal point.
         [single] => match single.split_once("...").or_else(|| single.split_once("..")) {
             Some((from, to)) => {
                 let (from, to) = (span::parse(from)?, span::parse(to)?);

@@ -8,15 +8,15 @@ use super::statistics::quantile;
 pub struct Measure {
     /// Its key in JSON.
     pub key: &'static str,
-    /// The heading it stands under.
+    /// The heading that it appears under.
     pub group: &'static str,
     /// Its title.
     pub title: &'static str,
     /// Its unit.
     pub unit: Unit,
-    /// Which of two values is the better one.
+    /// Whether lower or higher values are better.
     pub better: Better,
-    /// Its value in a run; `None` if there was nothing to measure.
+    /// Extracts its value from a run, or returns `None` if there was nothing to measure.
     pub of: fn(&Report) -> Option<f64>,
 }
 
@@ -25,26 +25,26 @@ pub struct Measure {
 pub enum Unit {
     /// Seconds of virtual time.
     Seconds,
-    /// A number of things.
+    /// A count.
     Count,
-    /// How often.
+    /// A number of times.
     Times,
-    /// A share of a whole, 0 to 1.
+    /// A fraction, from 0 to 1.
     Share,
-    /// Things a second.
+    /// A rate per second.
     PerSecond,
-    /// Bytes a second.
+    /// Bytes per second.
     BytesPerSecond,
 }
 
-/// Which of two values is the better one.
+/// Which direction is an improvement for a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Better {
-    /// The lower.
+    /// Lower is better.
     Lower,
-    /// The higher.
+    /// Higher is better.
     Higher,
-    /// Neither.
+    /// Neither is better.
     Neither,
 }
 
@@ -61,7 +61,7 @@ impl Unit {
         }
     }
 
-    /// A value for people: `840 ms`, `12.3 s`, `1.4 kB/s`.
+    /// Formats a value for display: `840 ms`, `12.3 s`, `1.4 kB/s`.
     pub fn show(self, value: f64) -> String {
         match self {
             Self::Seconds => seconds(value),
@@ -79,7 +79,7 @@ impl Unit {
     }
 }
 
-/// A span for people.
+/// Formats a duration for display.
 pub(super) fn seconds(value: f64) -> String {
     match value {
         0.0..0.9995 => format!("{:.0} ms", value * 1e3),
@@ -90,7 +90,7 @@ pub(super) fn seconds(value: f64) -> String {
     }
 }
 
-/// The middle one, the value of those that have one.
+/// The median of the values that are present.
 fn median(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
     at_quantile(values, 0.5)
 }
@@ -101,7 +101,7 @@ fn at_quantile(values: impl Iterator<Item = Option<f64>>, share: f64) -> Option<
     quantile(&there, share)
 }
 
-/// The same where no value means "never": those count as the slowest, and if it falls among them there is none.
+/// A quantile in which `None` means "never" and sorts last. Returns `None` if the quantile falls on such a value.
 fn at_quantile_or_never(times: impl Iterator<Item = Option<f64>>, share: f64) -> Option<f64> {
     at_quantile(times.map(|time| Some(time.unwrap_or(f64::INFINITY))), share).filter(|time| time.is_finite())
 }
@@ -110,7 +110,7 @@ fn of_crashes(report: &Report, of: fn(&Crash) -> Option<f64>) -> Option<f64> {
     at_quantile_or_never(report.crashes.iter().map(of), 0.5)
 }
 
-/// The time within which this share of all members knew of all crashes; those that never did count as the slowest.
+/// A quantile of the detection delays over all crashes and members. Members that never detected a crash sort last.
 fn of_all_who_should_know(report: &Report, share: f64) -> Option<f64> {
     let told = |crash: &Crash| crash.delays.iter().map(|delay| Some(f64::from(*delay))).collect::<Vec<_>>();
     let all = report
@@ -128,13 +128,13 @@ fn of_messages(report: &Report, of: fn(&Spread) -> Option<f64>) -> Option<f64> {
     at_quantile_or_never(report.messages.iter().map(of), 0.5)
 }
 
-/// Members that should have had one of these, and had not.
+/// The total number of missed deliveries.
 fn missing(spreads: &[Spread], run_seconds: f64) -> Option<f64> {
     let missed = spreads.iter().filter(|it| it.end(run_seconds) == SpreadEnd::Missed);
     if_any(!spreads.is_empty(), missed.map(|it| it.members.saturating_sub(it.reached) as u64).sum())
 }
 
-/// A value that only makes sense where there is something to count it in.
+/// Returns the count, or `None` if there was nothing to count.
 fn if_any(there: bool, value: u64) -> Option<f64> {
     there.then_some(value as f64)
 }

@@ -1,7 +1,8 @@
-//! What looks on and measures. It costs a bit for each pair of members and nothing that grows with time.
+//! The observer that measures a run. It uses one bit per pair of members, and its memory does not grow over time.
 //!
-//! It must not slow a run of 10,000 members down. So it counts as lists change, and no step scans anything; only a change of who is up
-//! looks at all lists. It cannot know whether the way between two hosts was open: `Play::judge` asks the network a moment later.
+//! It must not slow down a run of 10,000 members, so it updates its counts incrementally. It scans all member lists
+//! only when a member goes up or down. It cannot see whether two hosts were connected, so `Play::judge` checks the
+//! network shortly afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,18 +17,18 @@ use super::timeline::{EntryKind, Logs, in_words};
 use crate::check::{Observation, Watch};
 use crate::world::{Carried, Ending, HostId, Observer, ProcessId};
 
-/// Spreads are kept of this many user events, and outcomes of this many queries; of later ones nothing is.
+/// Maximum number of user events, topic messages and queries, each, that are tracked individually.
 pub(super) const MESSAGES_MAX: usize = 2000;
-/// Crashes are kept of this many members; later ones are only counted as faults.
+/// Maximum number of crashes that are tracked individually. Later crashes are only counted as faults.
 const CRASHES_MAX: usize = 5000;
 
-/// Names that are no member's, of which anything is kept.
+/// Maximum number of fictitious member names that are tracked.
 const FALSE_NAMES_MAX: usize = 500;
 
-/// A user event that has not reached a member within this time after it was sent has been missed, even if the member then goes.
+/// A user event that does not reach a member within this time counts as missed, even if the member stops later.
 pub(super) const EXCUSED: Duration = Duration::from_secs(60);
 
-/// The name of a user event: which of the run's it is.
+/// The name of the run's user event with this number.
 pub(super) fn event_name(number: usize) -> String {
     format!("lab-{number}")
 }
@@ -35,34 +36,34 @@ pub(super) fn event_name(number: usize) -> String {
 /// The true state of a member.
 #[derive(Debug, Default)]
 pub(super) struct Seat {
-    /// Whether its process runs and means to stay.
+    /// Whether its process is running and is not leaving.
     pub(super) is_up: bool,
-    /// When its process started last.
+    /// When its process last started.
     pub(super) up_since: Time,
     /// Whether it was ever down.
     pub(super) was_down: bool,
-    /// Until when it stands still, or stood last.
+    /// The end of its current or most recent pause.
     pub(super) paused_until: Option<Time>,
-    /// Until when a fault cut its ways to others, the last time.
+    /// The end of the most recent fault that cut its links.
     pub(super) cut_until: Option<Time>,
-    /// Until when a fault made its line worse, the last time.
+    /// The end of the most recent fault that degraded its links.
     pub(super) impaired_until: Option<Time>,
-    /// Faults of its own line.
+    /// The number of active faults that impair it.
     pub(super) impairments: u32,
-    /// Members in its list that are up.
+    /// The number of members in its list that are up.
     right: u32,
-    /// Members in its list that are not.
+    /// The number of members in its list that are down.
     wrong: u32,
-    /// In how many lists it is.
+    /// The number of lists that contain it.
     listed: u32,
-    /// The crash of it that is not over.
+    /// The index of its ongoing crash, if any.
     crash: Option<usize>,
     pub(super) packets: u64,
     pub(super) packet_bytes: u64,
     pub(super) stream_bytes: u64,
 }
 
-/// A crash and who noticed so far.
+/// A crash and its detection so far.
 #[derive(Debug)]
 pub(super) struct CrashRecord {
     pub(super) member: u32,
@@ -70,7 +71,7 @@ pub(super) struct CrashRecord {
     pub(super) silent: bool,
     pub(super) suspected: Option<Time>,
     pub(super) delays: Vec<f32>,
-    /// Set when the crash is over: how many did not know.
+    /// The number of members that never detected it. Set when the crash is over.
     pub(super) unaware: Option<usize>,
 }
 
@@ -84,7 +85,7 @@ pub(super) struct MessageRecord {
     reached: Box<[u64]>,
 }
 
-/// A query and what came back.
+/// A query and its replies.
 #[derive(Debug)]
 pub(super) struct QueryRecord {
     pub(super) at: Time,
@@ -93,7 +94,7 @@ pub(super) struct QueryRecord {
     pub(super) last: Option<f64>,
 }
 
-/// A change after which all views should become right.
+/// A change after which all views should converge.
 #[derive(Debug)]
 pub(super) struct AgreementRecord {
     pub(super) what: String,
@@ -101,20 +102,20 @@ pub(super) struct AgreementRecord {
     pub(super) agreed: Option<Time>,
 }
 
-/// How a cluster comes to be whose members start while it is looked on.
+/// The progress of a cluster that forms during the measured part of the run.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Beginning {
-    /// The first so many members make the cluster.
+    /// The number of initial members.
     founders: usize,
-    /// Of these, those that are still to start for the first time.
+    /// The number of initial members that have not started yet.
     left: usize,
     pub(super) last_start: Option<Time>,
-    /// When all lists were right for the first time after that.
+    /// When all lists were first correct after the last start.
     pub(super) complete: Option<Time>,
 }
 
-/// A running member was declared failed. Whether that was a false positive is judged later, with the state of the
-/// network.
+/// A running member that was declared failed. The state of the network later determines whether this was a false
+/// positive.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Doubtful {
     pub(super) at: Time,
@@ -126,7 +127,7 @@ pub(super) struct Doubtful {
 #[derive(Debug)]
 pub(super) struct Watched {
     pub(super) host: HostId,
-    /// What it has told since the spectator last looked.
+    /// Its events since the spectator's last scene.
     pub(super) happened: Vec<(Time, Happening)>,
 }
 
@@ -142,25 +143,25 @@ pub(super) struct Crossed {
 #[derive(Debug)]
 pub(super) struct Meter {
     words: usize,
-    /// The number of members, with those that join later.
+    /// The number of members, including those that join later.
     members: usize,
-    /// One for each member, and then one for each name that belongs to no member and so is never up.
+    /// One entry per member, followed by one per fictitious name. The latter are never up.
     pub(super) seats: Vec<Seat>,
-    /// Names that are no member's, which byzantine peers have made up or members have misread, and their places.
+    /// The indexes in `seats` of fictitious names, which byzantine peers invented or members misread.
     false_names: BTreeMap<String, u32>,
     pub(super) false_events: u64,
-    /// Members that stopped over their name.
+    /// The number of members that stopped because of a name conflict.
     pub(super) stopped: u64,
-    /// A bit for each member that each one lists as alive.
+    /// For each member, a bit set of the members that it lists as alive.
     lists: Vec<Box<[u64]>>,
     up: u32,
-    /// Members that are up and whose list is right.
+    /// The number of members that are up and have a correct list.
     exact: u32,
     right: u64,
     wrong: u64,
     pub(super) crashes: Vec<CrashRecord>,
     pub(super) events: Vec<MessageRecord>,
-    /// User events that were sent, with those of which nothing is kept.
+    /// The number of user events sent, including untracked events.
     sent: usize,
     /// Messages to a topic.
     pub(super) messages: Vec<MessageRecord>,
@@ -171,19 +172,19 @@ pub(super) struct Meter {
     pub(super) agreements: Vec<AgreementRecord>,
     open_agreements: usize,
     pub(super) doubtful: Vec<Doubtful>,
-    /// False positives that have not been taken back: observer, member and start.
+    /// Uncorrected false positives: when each began, by observer and member.
     pub(super) wronged: BTreeMap<(u32, u32), Time>,
     pub(super) wronged_members: BTreeSet<u32>,
-    /// Seconds until those who were wrong took it back.
+    /// The seconds until each false positive was corrected.
     pub(super) back_after: Vec<f32>,
     pub(super) right_alarms: u64,
     pub(super) suspicions_of_the_living: u64,
     pub(super) suspicions_of_the_dead: u64,
     pub(super) logs: Logs,
-    /// The rules of the protocol, if they are looked at.
+    /// The invariant checkers, if enabled.
     pub(super) rules: Option<Watch>,
     pub(super) watched: Option<Watched>,
-    /// The region of each host; empty where all stand in one.
+    /// The region of each host. Empty if there is only one region.
     regions: Vec<u32>,
     /// Traffic between regions.
     pub(super) between: Crossed,
@@ -194,7 +195,8 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// For the members of this setup; told in full of the one that it watches, or else of whom it turns out.
+    /// Creates a meter for this setup. It records a timeline for the watched member, or picks a member at the end if
+    /// none is watched.
     pub(super) fn new(setup: &Setup) -> Self {
         let members = setup.nodes + setup.joining();
         let watch = setup.watch.map(|number| number as u32 - 1);
@@ -240,7 +242,7 @@ impl Meter {
         }
     }
 
-    /// Forgets what was measured while the cluster formed. What the members believe stays.
+    /// Discards the measurements taken while the cluster formed, but keeps tracking the members' lists.
     pub(super) fn reset(&mut self) {
         for seat in &mut self.seats {
             (seat.packets, seat.packet_bytes, seat.stream_bytes) = (0, 0, 0);
@@ -254,7 +256,7 @@ impl Meter {
 
     // ---- events of the run ----
 
-    /// A process is about to end without a word.
+    /// Records that a process is about to crash.
     pub(super) fn crashing(&mut self, member: u32, at: Time, silent: bool) {
         if self.crashes.len() < CRASHES_MAX {
             self.seats[member as usize].crash = Some(self.crashes.len());
@@ -265,20 +267,20 @@ impl Meter {
         self.logs.add(at, member, member, EntryKind::Down, || "its process ended".to_owned());
     }
 
-    /// A member has begun to leave: from now on the others should not list it.
+    /// Records that a member has begun to leave. From now on, other members should not list it.
     pub(super) fn leaving(&mut self, member: u32, at: Time) {
         self.set_up(member, false, at);
     }
 
-    /// So many members, the first ones, will start, and are to be a cluster then.
+    /// Starts measuring the formation of a cluster from the first `members` members.
     pub(super) fn begins(&mut self, members: usize) {
         self.beginning =
             Some(Beginning { founders: members, left: members, last_start: None, complete: None });
     }
 
-    /// Something has changed: from now on it is measured how long it takes until all views are right.
+    /// Starts measuring how long all views take to converge after a change.
     pub(super) fn changed(&mut self, what: String, at: Time) {
-        // One open measurement of each kind is enough, since churn changes something all the time.
+        // Churn causes constant changes, so one open measurement of each kind is enough.
         if self.agreements.iter().rev().take(64).any(|it| it.agreed.is_none() && it.what == what) {
             return;
         }
@@ -286,7 +288,7 @@ impl Meter {
         self.open_agreements += 1;
     }
 
-    /// A user event is about to be sent. Gives its number, by which it is known.
+    /// Records that a user event is about to be sent, and returns its number.
     pub(super) fn sending(&mut self, at: Time) -> usize {
         let number = self.sent;
         self.sent += 1;
@@ -296,7 +298,7 @@ impl Meter {
         number
     }
 
-    /// A message to a topic is about to be sent. Gives its number, by which it is known.
+    /// Records that a topic message is about to be published, and returns its number.
     pub(super) fn publishing(&mut self, at: Time) -> usize {
         let number = self.messages_sent;
         self.messages_sent += 1;
@@ -311,7 +313,7 @@ impl Meter {
         MessageRecord { at, members, delays: Vec::new(), reached }
     }
 
-    /// A query was asked.
+    /// Records that a query was sent.
     pub(super) fn asked(&mut self, by: u32, query: QueryId, at: Time) {
         if self.queries.len() < MESSAGES_MAX {
             self.running_queries.insert((by, query), self.queries.len());
@@ -319,11 +321,11 @@ impl Meter {
         }
     }
 
-    /// A doubtful failure was wrong.
+    /// Records a failure declaration as a false positive.
     pub(super) fn was_wrong(&mut self, doubtful: Doubtful) {
         self.since.wrong_alarms += 1;
         self.wronged_members.insert(doubtful.about);
-        // The observer may have taken it back before this was judged.
+        // The observer may already have corrected it.
         if self.lists_it(doubtful.by, doubtful.about) {
             self.back_after.push(0.0);
         } else {
@@ -331,23 +333,23 @@ impl Meter {
         }
     }
 
-    /// Passes an observation to the rules that does not follow from outputs.
+    /// Passes the checkers an observation that cannot be derived from outputs.
     pub(super) fn show(&mut self, at: Time, process: Option<ProcessId>, seen: impl FnOnce() -> Observation) {
         if let (Some(rules), Some(process)) = (&mut self.rules, process) {
             rules.see(at, process, seen());
         }
     }
 
-    /// Announces up to this many forged messages from a peer that members accept.
+    /// Declares that a peer may send up to this many forged messages that members will accept.
     pub(super) fn expect_forgery(&mut self, messages: usize) {
         if let Some(rules) = &mut self.rules {
             rules.expect_forgery(messages);
         }
     }
 
-    // ---- what the run asks ----
+    // ---- getters ----
 
-    /// Whether the members stand in several regions.
+    /// Whether the members span several regions.
     pub(super) fn has_regions(&self) -> bool {
         !self.regions.is_empty()
     }
@@ -357,28 +359,28 @@ impl Meter {
         self.false_names.len()
     }
 
-    /// Whether every member that is up lists exactly those that are up.
+    /// Whether every member that is up lists exactly the members that are up.
     pub(super) fn agrees(&self) -> bool {
         self.exact == self.up
     }
 
-    /// Whether a member's list is right.
+    /// Whether a member's list is correct.
     fn is_exact(&self, member: usize) -> bool {
         let seat = &self.seats[member];
         seat.right == self.up && seat.wrong == 0
     }
 
-    /// Members that are up.
+    /// The number of members that are up.
     pub(super) fn up(&self) -> usize {
         self.up as usize
     }
 
-    /// Members that are up and whose list is not right.
+    /// The number of members that are up and have an incorrect list.
     pub(super) fn differing(&self) -> usize {
         (self.up - self.exact) as usize
     }
 
-    /// Whether all that changed has been agreed on, and the cluster came to be.
+    /// Whether the cluster has formed, and has converged after every change.
     pub(super) fn all_agreed(&self) -> bool {
         self.open_agreements == 0 && self.beginning.is_none_or(|it| it.complete.is_some())
     }
@@ -388,7 +390,7 @@ impl Meter {
         self.seats.iter().filter(|seat| seat.is_up).map(|seat| seat.right + seat.wrong)
     }
 
-    /// The number of running members that list one that is not running.
+    /// The number of running members that list `member`.
     pub(super) fn listed(&self, member: u32) -> usize {
         let lists = self.seats.iter().zip(0..).filter(|(seat, _)| seat.is_up);
         lists.filter(|(_, by)| self.lists_it(*by, member)).count()
@@ -434,7 +436,7 @@ impl Meter {
             .is_some_and(|list| list.get(word).is_some_and(|word| word >> bit & 1 == 1))
     }
 
-    /// `by` lists `about`, or does not any more.
+    /// Records whether `by` lists `about`.
     fn set_listed(&mut self, by: u32, about: u32, listed: bool) {
         if self.lists_it(by, about) == listed || about as usize / 64 >= self.words {
             return;
@@ -461,7 +463,7 @@ impl Meter {
         self.seats[member as usize].is_up && self.is_exact(member as usize)
     }
 
-    /// A member is up, or not any more: what was right in the lists is wrong now, and the other way round.
+    /// Marks a member as up or down, which inverts the correctness of its entry in every list.
     fn set_up(&mut self, member: u32, up: bool, now: Time) {
         let index = member as usize;
         if self.seats[index].is_up == up {
@@ -500,7 +502,7 @@ impl Meter {
         self.exact = self.seats.iter().filter(is_exact).count() as u32;
     }
 
-    /// A member stops. Messages that were sent shortly before are not expected to reach it.
+    /// Stops expecting recent messages to reach a member that is going down.
     fn excuse(&mut self, member: u32, now: Time) {
         let up_since = self.seats[member as usize].up_since;
         let (word, bit) = (member as usize / 64, member % 64);
@@ -514,7 +516,7 @@ impl Meter {
         }
     }
 
-    /// The process of a member is gone, and its list with it.
+    /// Clears the list of a member whose process has exited.
     fn clear_list(&mut self, member: u32) {
         for word in 0..self.words {
             let mut bits = std::mem::take(&mut self.lists[member as usize][word]);
@@ -530,12 +532,12 @@ impl Meter {
 
     // ---- events of the members ----
 
-    /// The member of this name.
+    /// Looks up a member's index by name.
     fn member(&self, name: &str) -> Option<u32> {
         index_of(name).filter(|index| *index < self.members).map(|index| index as u32)
     }
 
-    /// A member begins or stops to list a name that belongs to no member.
+    /// Records whether a member lists a fictitious name.
     fn listed_falsely(&mut self, by: u32, name: &str, listed: bool) {
         let number = match self.false_names.get(name) {
             Some(number) => *number,

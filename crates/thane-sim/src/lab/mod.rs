@@ -1,5 +1,5 @@
-//! What would my cluster do? A [`Setup`] says which cluster, on which network, with which faults; [`run`] runs it once
-//! and measures; [`Study`] puts the runs of several seeds together; [`text`] and [`html`] show them.
+//! What-if experiments for clusters. A [`Setup`] describes a cluster, its network and its faults. [`run`] simulates and
+//! measures it once, [`Study`] combines the runs for several seeds, and [`text`] and [`html`] present the results.
 //!
 //! ```
 //! use thane_sim::lab::{self, Setup};
@@ -11,7 +11,8 @@
 //! assert_eq!(report.alarms.wrong, 0);
 //! ```
 //!
-//! Nothing of the protocol is here: a setup becomes a [`crate::World`] of real cores, and what is measured is what they put out.
+//! This module contains no protocol logic. A setup becomes a [`crate::World`] of real cores, and the lab measures their
+//! outputs.
 
 mod fault;
 mod file;

@@ -1,4 +1,4 @@
-//! One run of a setup: the world, its agenda of faults and load, and the report.
+//! Runs a setup once: builds the world, schedules faults and load, and produces the report.
 
 mod begin;
 mod finish;
@@ -21,38 +21,39 @@ use crate::network::FaultId;
 use crate::rng::SimRng;
 use crate::world::{Crash, HostId, Observer as _, World};
 
-/// How long an application waits before it tries again to join.
+/// How long an application waits before it retries a join.
 const RETRY_JOIN: Duration = Duration::from_secs(5);
-/// How long after a member has come back, or a cut was over, the news of its end may still go round.
+/// How long reports of a member's failure may keep circulating after it has restarted or reconnected.
 const NEWS_LASTS: Duration = Duration::from_secs(60);
-/// How long after a pause, or a fault of its line, a member is not taken for well.
+/// How long a member still counts as impaired after a pause or a link fault.
 const TROUBLE_HANGS_OVER: Duration = Duration::from_secs(10);
-/// How often a run pauses to look at alarms, and at requests to stop.
+/// How often a run classifies alarms and checks for a request to stop.
 const SLICE: Duration = Duration::from_millis(100);
-/// Samples that are kept; if there are more, two become one.
+/// Maximum number of samples. Beyond this, adjacent samples are merged.
 const SAMPLES_MAX: usize = 600;
-/// The most faults in a report.
+/// Maximum number of faults in a report.
 const MARKS_MAX: usize = 500;
 
-/// How far a run is.
+/// The progress of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Progress {
     /// Whether the cluster is still forming, before its clock starts.
     pub is_forming: bool,
-    /// Virtual time since the clock started, or since forming began.
+    /// Virtual time since the clock started, or since formation began.
     pub now: Duration,
-    /// How long the run takes at most, forming not counted.
+    /// Maximum duration of the run, excluding formation.
     pub of: Duration,
-    /// Members that are up.
+    /// The number of members that are up.
     pub up: usize,
-    /// Members whose list is not right.
+    /// The number of members with an incorrect list.
     pub differing: usize,
 }
 
-/// Runs a setup once. `progress` is told how far it is, many times; if it gives false, the run ends with what was measured so far.
+/// Runs a setup once. `progress` is called frequently; if it returns false, the run stops and reports its measurements
+/// so far.
 ///
 /// # Errors
-/// When something is missing in the setup.
+/// If the setup is incomplete or inconsistent.
 pub fn run(
     setup: &Setup,
     seed: u64,
@@ -68,27 +69,27 @@ pub fn run(
 /// The topic of the run's messages.
 const TOPIC: &str = "lab";
 
-/// Something that will be done.
+/// A scheduled action.
 #[derive(Debug)]
 enum Step {
     /// A fault begins.
     Fault(usize),
-    /// A fault of some members or of their ways ends.
+    /// A fault of some members or their links ends.
     Mend {
         fault: usize,
         hosts: Vec<HostId>,
         link: Option<FaultId>,
     },
-    /// A process starts (again) and joins.
+    /// A process starts or restarts, and joins.
     Start {
         host: HostId,
         is_return: bool,
     },
-    /// A process that could not join tries again.
+    /// A process retries a failed join.
     Retry(HostId),
-    /// A fault that ends by itself is over.
+    /// A self-terminating fault ends.
     Over,
-    /// The next member of a rolling restart has its turn.
+    /// The next member in a rolling restart goes down.
     Turn {
         fault: usize,
         left: Vec<HostId>,
@@ -97,7 +98,7 @@ enum Step {
     Message,
     Tags,
     Query,
-    /// A member goes, gracefully or not.
+    /// A member leaves or crashes.
     Churn {
         graceful: bool,
     },
@@ -108,7 +109,7 @@ struct Play<'a> {
     spectator: Option<Spectator<'a>>,
     world: World<Meter>,
     rng: SimRng,
-    /// Where the clocks' errors come from.
+    /// The random stream for clock drift.
     clocks: SimRng,
     /// Planned steps, by time and then by the order of planning.
     agenda: BTreeMap<(Time, u64), Step>,
@@ -120,22 +121,22 @@ struct Play<'a> {
     alarms: Alarms,
     marks: Vec<FaultMark>,
     samples: Vec<Sample>,
-    /// Members that have joined since, beyond the first ones.
+    /// The number of members added after the initial members.
     joined: usize,
     /// The hosts of byzantine peers.
     liars: Vec<HostId>,
-    /// Virtual time from one sample to the next.
+    /// The virtual time between samples.
     pitch: Duration,
     next_sample: Time,
     next_second: Time,
-    /// Bytes sent up to the start of the present second.
+    /// Bytes sent before the current second.
     bytes_before: u64,
     peak_bytes: f64,
     sizes: std::collections::BTreeSet<u32>,
-    /// Whether something goes wrong for good, so that the run never settles.
+    /// Whether a fault is permanent, in which case the run never settles.
     for_good: bool,
     tags_set: u64,
-    /// Up members' seconds, for rates.
+    /// The total uptime of all members in seconds, for computing rates.
     member_seconds: f64,
     payload: Vec<u8>,
 }
@@ -181,12 +182,12 @@ impl Play<'_> {
         Progress { is_forming, now, of: self.setup.duration, up, differing }
     }
 
-    /// Whether nothing more will happen and all views are right.
+    /// Whether no more faults are scheduled and all views are correct.
     fn is_settled(&self) -> bool {
         let is_load = |step: &Step| {
             matches!(step, Step::Event | Step::Message | Step::Tags | Step::Query | Step::Retry(_))
         };
-        // The agenda may be long, and is looked at last.
+        // Check the agenda last, because it may be long.
         !self.for_good
             && self.world.observer().all_agreed()
             && self.world.observer().agrees()
@@ -224,7 +225,7 @@ impl Play<'_> {
         self.next_sample = now + self.pitch;
     }
 
-    /// Separates false positives from failures that were to be expected.
+    /// Separates false positives from expected failure declarations.
     fn judge(&mut self) {
         for doubtful in std::mem::take(&mut self.meter().doubtful) {
             let Doubtful { at, by, about } = doubtful;
@@ -251,7 +252,7 @@ impl Play<'_> {
         }
     }
 
-    // ---- doing ----
+    // ---- actions ----
 
     fn act(&mut self, step: Step) {
         let now = self.world.now();
@@ -274,7 +275,7 @@ impl Play<'_> {
                     self.join(host);
                 }
             }
-            // The planned step alone keeps the run from ending earlier.
+            // This step exists only to keep the run from ending early.
             Step::Over => {}
             Step::Turn { fault, left } => self.turn(fault, left),
             Step::Event => {
@@ -303,10 +304,10 @@ impl Play<'_> {
         }
     }
 
-    /// Updates the state of the members' links after the end of a fault of `hosts`.
+    /// Updates the members' link state when a fault on `hosts` ends.
     fn mended(&mut self, kind: FaultKind, hosts: &[HostId], now: Time) {
         if matches!(kind, FaultKind::Byzantine { .. }) {
-            // Nothing was wrong with the members or with their lines.
+            // The members and their links were not affected.
             return;
         }
         for host in hosts {
@@ -323,7 +324,7 @@ impl Play<'_> {
         }
     }
 
-    /// Plans what happens at this rate, a little irregularly.
+    /// Schedules the next occurrence of a step at this mean rate, with jitter.
     fn again(&mut self, rate: f64, step: Step) {
         if rate > 0.0 {
             let span = Duration::from_secs_f64((0.5 + self.rng.unit()) / rate);
@@ -332,7 +333,7 @@ impl Play<'_> {
         }
     }
 
-    /// Draws members that are up and not paused, in order of the draw.
+    /// Picks random members that are up and not paused, in the order drawn.
     fn pick(&mut self, target: &Target) -> Vec<HostId> {
         if let Target::Node(number) = target {
             let host = HostId(*number as u32 - 1);
@@ -375,7 +376,7 @@ impl Play<'_> {
         }
     }
 
-    /// Lets a process join through members that are up: the first while the cluster comes to be, otherwise up to three by chance.
+    /// Joins through members that are up: the first member during formation, and otherwise up to three random members.
     fn join(&mut self, host: HostId) {
         let now = self.world.now();
         let is_founder = self.setup.start != Start::Formed
@@ -394,20 +395,20 @@ impl Play<'_> {
         };
         if !through.is_empty() {
             let addrs: Vec<_> = through.iter().map(|other| self.world.addr(*other)).collect();
-            // A node that leaves or has stopped does not join, and that is right.
+            // A node that is leaving or has stopped correctly refuses to join.
             let _refused = self.world.command(host, |node, now| node.join(now, &addrs, Replay::Ignore));
         }
         self.plan(now + RETRY_JOIN, Step::Retry(host));
     }
 
-    /// A member goes away, and comes back after this time if there is one.
+    /// Makes a member leave or crash, and restarts it after `back` if that is given.
     fn take_away(&mut self, host: HostId, graceful: bool, crash: Crash, back: Option<Duration>) {
         let now = self.world.now();
         if graceful {
             let (process, name) = (self.world.process(host), self.world.name(host).to_owned());
             self.meter().show(now, process, || Observation::Dismissing { name });
             self.meter().leaving(host.0, now);
-            // A node that is leaving already goes on with that.
+            // A node that is already leaving just continues.
             let _refused = self.world.leave(host);
         } else {
             self.meter().crashing(host.0, now, crash == Crash::Machine);
@@ -426,7 +427,7 @@ impl Play<'_> {
             let process = self.world.process(host);
             let sent = (name.clone(), payload.clone());
             self.meter().show(now, process, || Observation::Sending { name: sent.0, payload: sent.1.into() });
-            // Above the size limit of this setup nothing is sent, and the report shows that the event reached nobody.
+            // An event over the size limit is not sent, and the report shows that it reached no member.
             let _refused = self.world.command(host, |node, now| node.user_event(now, &name, &payload, false));
         }
     }
@@ -443,7 +444,7 @@ impl Play<'_> {
         }
     }
 
-    /// Creates the topic at a member that does not know it yet, with the same definition as everywhere.
+    /// Creates the topic on a member that does not have it yet. Every member uses the same definition.
     fn define_topic(&mut self, host: HostId) {
         let settings = [("order", "none"), ("stop", self.setup.load.stop)];
         let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
@@ -451,8 +452,8 @@ impl Play<'_> {
     }
 
     fn ask_topics(&mut self, host: HostId, command: TopicCommand) {
-        // A member with too many undelivered messages sends nothing, and the report shows that the message reached
-        // nobody.
+        // A member with too many undelivered messages sends nothing, and the report shows that the message reached no
+        // member.
         let _answer = self.world.command(host, |node, now| node.command_topics(now, command));
     }
 
@@ -476,7 +477,7 @@ impl Play<'_> {
     }
 }
 
-/// Whether a member's own trouble may be why it is taken for failed, or takes others for it.
+/// Whether a member's own impairment could explain why it is declared failed, or declares others failed.
 fn is_impaired(seat: &Seat, at: Time) -> bool {
     let recently = |until: Option<Time>| until.is_some_and(|until| at.since(until) < TROUBLE_HANGS_OVER);
     seat.impairments > 0 || recently(seat.paused_until) || recently(seat.impaired_until)

@@ -6,12 +6,12 @@ use serde::Serialize;
 use super::meter::EXCUSED;
 use super::timeline::Timeline;
 
-/// Everything about one run.
+/// The results of one run.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
-    /// The seed that it came from.
+    /// The run's seed.
     pub seed: u64,
-    /// Members in the beginning.
+    /// The initial number of members.
     pub nodes: usize,
     /// Virtual seconds measured.
     pub seconds: f64,
@@ -19,9 +19,9 @@ pub struct Report {
     pub interrupted: bool,
     /// Virtual seconds that the cluster took to form before the clock started; `null` if it formed afterwards.
     pub formed_before: Option<f64>,
-    /// A hash of everything that every node did: the same seed and settings give the same.
+    /// A hash of all outputs of all nodes. The same seed and settings produce the same hash.
     pub trace: String,
-    /// Each crash and who noticed.
+    /// Each crash and its detection.
     pub crashes: Vec<Crash>,
     /// Members declared failed, and why.
     pub alarms: Alarms,
@@ -29,21 +29,21 @@ pub struct Report {
     pub events: Vec<Spread>,
     /// How each message to a topic spread.
     pub messages: Vec<Spread>,
-    /// User events and messages that were sent, and how often gossip missed a member; `null` if there were none.
+    /// The gossip cost and misses of topic messages; `null` if none were sent.
     pub gossip: Option<Gossip>,
     /// The results of queries.
     pub queries: Queries,
     /// Network traffic.
     pub traffic: Traffic,
-    /// How the cluster came to be; `null` if it had formed before the clock started.
+    /// The cluster's formation; `null` if it formed before the clock started.
     pub start: Option<Started>,
-    /// How long it took after each change until all views were right.
+    /// The convergence time after each change.
     pub agreements: Vec<Agreement>,
-    /// Different cluster sizes that members believed in, looked at once a second.
+    /// The number of distinct cluster sizes that members saw, sampled once per second.
     pub view_sizes: usize,
-    /// Members whose view was wrong in the end.
+    /// The number of members with an incorrect view at the end.
     pub views_wrong_at_end: usize,
-    /// How things went over time.
+    /// A time series of the cluster's state.
     pub samples: Vec<Sample>,
     /// The faults and their times.
     pub faults: Vec<FaultMark>,
@@ -51,7 +51,7 @@ pub struct Report {
     pub timeline: Option<Timeline>,
     /// The activity of byzantine peers, if there were any.
     pub lies: Option<Lied>,
-    /// The first rule of the protocol that was broken; the run ended there. `null` where none was, or rules were not looked at.
+    /// The first invariant violation, which ended the run; `null` if there was none or checking was disabled.
     pub broken_rule: Option<BrokenRule>,
 }
 
@@ -60,61 +60,61 @@ pub struct Report {
 pub struct Lied {
     /// Messages that they sent, in packets and over streams.
     pub sent: u64,
-    /// Packets and messages that members refused: what cannot be read, or makes no sense.
+    /// Packets and messages that members rejected as malformed or invalid.
     pub refused: u64,
-    /// Names that never were, and that some member listed.
+    /// Fictitious names that at least one member listed.
     pub false_names: usize,
     /// Forged user events that were delivered, counted once for each member.
     pub false_events: u64,
-    /// Members that stopped because most others gave their name to another address.
+    /// Members that stopped because a majority attributed their name to another address.
     pub stopped: u64,
 }
 
-/// A rule of the protocol that was broken.
+/// A violation of a protocol invariant.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct BrokenRule {
-    /// When.
+    /// The time of the violation.
     pub at: f64,
-    /// The member that broke it.
+    /// The member that violated it.
     pub member: String,
     /// The rule, as a sentence.
     pub rule: String,
-    /// The rule that was broken, and how.
+    /// A description of the violation.
     pub what: String,
 }
 
-/// A process that ended without a word, and who noticed when.
+/// A crash and its detection.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Crash {
-    /// Whose.
+    /// The member that crashed.
     pub member: String,
-    /// When.
+    /// The time of the crash.
     pub at: f64,
     /// Whether the whole machine went down, so that connections time out.
     pub silent: bool,
     /// Seconds until the first member suspected it.
     pub suspected: Option<f64>,
-    /// Seconds until the first member knew.
+    /// Seconds until the first member detected it.
     pub first: Option<f64>,
-    /// Seconds until half of those that should know did.
+    /// Seconds until half of the members that should detect it had done so.
     pub half: Option<f64>,
-    /// Seconds until the last one knew; `null` while some do not.
+    /// Seconds until the last member detected it; `null` if some never did.
     pub last: Option<f64>,
-    /// Members that got to know.
+    /// The number of members that detected it.
     pub aware: usize,
-    /// Members that did not, until it came back or the run ended.
+    /// The number of members that had not detected it when it restarted or the run ended.
     pub unaware: usize,
-    /// Seconds until each of the members knew, sorted.
+    /// Each member's detection delay in seconds, sorted.
     #[serde(skip)]
     pub delays: Vec<f32>,
 }
 
-/// How often members declared others failed, by what was true at that moment.
+/// Counts of failure declarations, classified by the true state at the time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Alarms {
     /// The member was down.
     pub right: u64,
-    /// The member had been down, and was back for less than a minute.
+    /// The member had restarted or reconnected less than a minute earlier.
     pub outdated: u64,
     /// The member's process was paused.
     pub paused: u64,
@@ -125,28 +125,28 @@ pub struct Alarms {
     pub impaired: u64,
     /// A false positive: the member was up, healthy and reachable.
     pub wrong: u64,
-    /// Of these, those by members that were well themselves.
+    /// The false positives declared by members that were healthy themselves.
     pub wrong_at_healthy: u64,
-    /// The number of members with a false positive.
+    /// The number of members that were the subject of a false positive.
     pub wronged_members: u64,
-    /// Milliseconds until those who were wrong took it back: half of them.
+    /// The median time to correct a false positive, in milliseconds.
     pub back_after_ms_median: Option<u64>,
-    /// The same of the slowest.
+    /// The maximum time to correct a false positive, in milliseconds.
     pub back_after_ms_max: Option<u64>,
-    /// Of the wrong ones, those not taken back until the end.
+    /// False positives that were still uncorrected at the end.
     pub not_back: u64,
-    /// How often members began to suspect others that were up.
+    /// The number of suspicions of members that were up.
     pub suspicions_of_the_living: u64,
-    /// How often members began to suspect others that were down.
+    /// The number of suspicions of members that were down.
     pub suspicions_of_the_dead: u64,
 }
 
 /// The cost of messages to a topic, and how many members gossip missed.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Gossip {
-    /// How often a member sent each message.
+    /// The mean number of copies of each message that a member sent.
     pub copies: f64,
-    /// Deliveries that came late, as members compared what they have.
+    /// Deliveries that gossip missed and anti-entropy repaired.
     pub caught_up: u64,
 }
 
@@ -155,17 +155,17 @@ pub struct Gossip {
 pub struct Spread {
     /// When it was sent.
     pub at: f64,
-    /// Members that were there.
+    /// The number of members that should have received it.
     pub members: usize,
-    /// Members that got it.
+    /// The number of members that received it.
     pub reached: usize,
-    /// Seconds until half of them had it.
+    /// Seconds until 50% of the members had it.
     pub half: Option<f64>,
-    /// Seconds until 99 of 100 had it.
+    /// Seconds until 99% of the members had it.
     pub nearly_all: Option<f64>,
-    /// Seconds until the last one had it; `null` if some never did.
+    /// Seconds until all members had it; `null` if some never received it.
     pub all: Option<f64>,
-    /// Seconds until each had it, sorted.
+    /// Each member's delivery delay in seconds, sorted.
     #[serde(skip)]
     pub delays: Vec<f32>,
 }
@@ -175,9 +175,9 @@ pub struct Spread {
 pub enum SpreadEnd {
     /// It reached all members that were present.
     Reached,
-    /// Some had had time enough, and had it not.
+    /// Some members did not receive it, despite having had enough time.
     Missed,
-    /// Some had it not, and it had been sent only just before.
+    /// Some members have not received it, but it was sent shortly before the end.
     UnderWay,
 }
 
@@ -197,24 +197,24 @@ impl Spread {
 /// The results of queries.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Queries {
-    /// Asked.
+    /// The number of queries sent.
     pub asked: usize,
-    /// Acknowledgements that should have come.
+    /// The number of acknowledgements expected.
     pub acks_expected: u64,
     /// Acknowledgements that arrived in time.
     pub acks: u64,
-    /// Seconds until the last one that came: half of the queries were faster.
+    /// The median, over all queries, of the seconds until the last acknowledgement arrived.
     pub last_ack_median: Option<f64>,
 }
 
-/// Network traffic: payloads, without the headers of UDP, TCP and IP.
+/// Network traffic. Byte counts exclude UDP, TCP and IP headers.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Traffic {
-    /// UDP packets that a member sent in a second, on average.
+    /// Mean UDP packets sent per member per second.
     pub packets: f64,
-    /// Their bytes.
+    /// Mean UDP bytes sent per member per second.
     pub packet_bytes: f64,
-    /// Bytes that a member wrote to TCP streams in a second, on average.
+    /// Mean TCP bytes sent per member per second.
     pub stream_bytes: f64,
     /// The highest rate of any member, in bytes per second.
     pub busiest_bytes: f64,
@@ -229,57 +229,57 @@ pub struct Traffic {
 pub struct Between {
     /// UDP packets.
     pub packets: f64,
-    /// Their bytes.
+    /// Bytes over UDP.
     pub packet_bytes: f64,
     /// Bytes over TCP.
     pub stream_bytes: f64,
 }
 
-/// How a cluster came to be whose first process started with the clock.
+/// The formation of a cluster whose first process started at time zero.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Started {
-    /// When the last process started; `null` if the run ended before.
+    /// When the last process started; `null` if the run ended first.
     pub last: Option<f64>,
     /// When each member's list first held exactly the running members, after all had started; `null` if never.
     pub complete: Option<f64>,
 }
 
-/// A change, and how long until all views were right.
+/// A change and its convergence time.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Agreement {
     /// The change.
     pub what: String,
-    /// When.
+    /// The time of the change.
     pub at: f64,
-    /// Seconds until every member's list was right; `null` if it never was again.
+    /// Seconds until every member's list was correct; `null` if that never happened.
     pub after: Option<f64>,
 }
 
-/// The cluster at one moment; counts are of the time since the sample before.
+/// The cluster's state at one moment. Counts cover the time since the previous sample.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Sample {
-    /// When.
+    /// The time of the sample.
     pub at: f64,
-    /// Members that are up.
+    /// The number of members that are up.
     pub up: usize,
-    /// Members whose list is not that of the members that are up.
+    /// The number of members whose list differs from the set of members that are up.
     pub differing: usize,
-    /// Wrong entries in all lists together.
+    /// The total number of incorrect entries in all lists.
     pub wrong_entries: u64,
     /// UDP packets sent.
     pub packets: u64,
-    /// Their bytes.
+    /// UDP bytes sent.
     pub packet_bytes: u64,
     /// Bytes written to TCP streams.
     pub stream_bytes: u64,
-    /// Members declared failed that were up, well and reachable.
+    /// Failure declarations about members that were up, healthy and reachable.
     pub wrong_alarms: u64,
-    /// Suspicions begun.
+    /// New suspicions.
     pub suspicions: u64,
 }
 
 impl Sample {
-    /// Takes the sample that follows this one into it.
+    /// Merges the following sample into this sample.
     pub(super) fn absorb(&mut self, next: &Self) {
         let (packets, packet_bytes) = (self.packets + next.packets, self.packet_bytes + next.packet_bytes);
         *self = Self {
@@ -296,13 +296,13 @@ impl Sample {
     }
 }
 
-/// A fault, as it is drawn into charts.
+/// A fault, as marked on charts.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct FaultMark {
-    /// The event.
+    /// A description of the fault.
     pub what: String,
-    /// From when.
+    /// Its start time.
     pub from: f64,
-    /// Until when; the same moment if it was over at once or never is.
+    /// Its end time. Equal to `from` if the fault is instantaneous or permanent.
     pub until: f64,
 }

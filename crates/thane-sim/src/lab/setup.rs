@@ -1,4 +1,4 @@
-//! A setup: which cluster, on which network, under which load, with which faults, for how long.
+//! The description of a simulation: its cluster, network, load, faults and duration.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,114 +15,114 @@ use crate::byzantine::can_forge;
 use crate::network::{Matrix, Quality, Topology};
 use crate::span;
 
-/// The largest cluster that fits into the memory of common machines.
+/// Maximum cluster size, chosen to fit in the memory of a typical machine.
 pub const NODES_MAX: usize = 50_000;
-/// A cluster that runs longer than this in virtual time is a slip.
+/// Maximum virtual duration of a run. Anything longer is probably a typo.
 pub(super) const DURATION_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
 
-/// When the cluster starts, seen from when the clock starts.
+/// How the cluster starts, relative to the start of the clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// Before: everybody knows everybody when the clock starts, and the network was in order until then.
+    /// The cluster has already formed, on a healthy network, when the clock starts.
     Formed,
-    /// With it: all processes start in the same second and join through the first one.
+    /// All processes start in the first second, and join through the first member.
     Together,
-    /// From then on, one every so often, through the first one.
+    /// Processes start one at a time at this interval, and join through the first member.
     OneByOne(Duration),
 }
 
 /// When a run ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// When its time is up.
+    /// When its duration has elapsed.
     Time,
-    /// As soon as the last fault is over and all views are right, and at the latest when its time is up.
+    /// As soon as the last fault is over and all views are correct, or when its duration has elapsed.
     Agreed,
 }
 
-/// The load of the applications: rates per second for the whole cluster.
+/// The application load. Rates are per second, for the whole cluster.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Load {
-    /// User events sent, by members drawn by chance.
+    /// User events, sent by random members.
     pub events: f64,
-    /// Bytes of payload that each has.
+    /// The payload size of each event.
     pub event_bytes: usize,
-    /// Messages to a topic, by members drawn by chance.
+    /// Topic messages, published by random members.
     pub messages: f64,
-    /// Bytes that each has.
+    /// The size of each message.
     pub message_bytes: usize,
-    /// The rule that ends their gossip.
+    /// The rule that stops the gossip of topic messages.
     pub stop: &'static str,
     /// Tag updates.
     pub tags: f64,
     /// Queries to all members, which they acknowledge.
     pub queries: f64,
-    /// Members that crash or leave, by turns, and come back.
+    /// Members that go down and come back. Crashes and leaves alternate.
     pub churn: f64,
-    /// How long each of those is away.
+    /// How long each of those members stays down.
     pub away: Duration,
 }
 
-/// Some of the members run with other settings.
+/// A second group of members, with different settings.
 #[derive(Debug, Clone)]
 pub struct Other {
-    /// Which share of the members, 0 to 1. They are spread evenly; the first member is never one of them.
+    /// The fraction of members in the group, from 0 to 1. They are spread evenly, and never include the first member.
     pub share: f64,
     /// Their settings.
     pub config: Config,
 }
 
-/// A cluster, its network, its load and its faults. Made of keys and values ([`KEYS`]), from flags, a TOML file or a name of the
-/// gallery; two setups of the same keys and values are the same, whatever the order in which they were given.
+/// A cluster with its network, load and faults. It is built from keys and values ([`KEYS`]), which come from flags, a
+/// TOML file or a gallery scenario. The order in which keys are given does not matter.
 #[derive(Debug, Clone)]
 pub struct Setup {
-    /// How a file is read that a value names. This crate itself reads none.
+    /// Reads a file that a value refers to. This crate does no file I/O itself.
     pub(super) read: ReadFile,
-    /// The matrices that were read, by what names them: everything is applied anew with each key that follows.
+    /// A cache of the matrices read so far, by name. Every new key causes all keys to be applied again.
     pub(super) matrices: BTreeMap<String, Matrix>,
-    /// The name of the gallery that it began with.
+    /// The gallery scenario that the setup is based on.
     scenario: Option<&'static str>,
     /// All settings that differ from the gallery's, in a fixed order.
     given: BTreeMap<String, String>,
-    /// The faults that were given; those of the gallery only until others are.
+    /// The explicitly given faults. If there are any, they replace the scenario's faults.
     given_faults: Vec<String>,
 
     /// The number of members.
     pub nodes: usize,
-    /// The settings of all members. Name and address are each member's own.
+    /// The settings for all members, apart from each member's name and address.
     pub config: Config,
-    /// The members with other settings.
+    /// The group of members with different settings.
     pub other: Option<Other>,
-    /// The network once the clock runs.
+    /// The network quality after the clock starts.
     pub quality: Quality,
     /// How far apart the hosts are.
     pub topology: Topology,
-    /// How the cluster comes to be.
+    /// How the cluster forms.
     pub start: Start,
-    /// How long a formed cluster has been there when the clock starts.
+    /// How long an already formed cluster has been running when the clock starts.
     pub age: Duration,
-    /// Whether members keep a snapshot, with which they start again.
+    /// Whether members keep a snapshot and restart from it.
     pub snapshots: bool,
     /// Whether the protocol's invariants are checked at each step.
     pub rules: bool,
-    /// How far their clocks go wrong at most, as a share of the time: 0.01 is a second in a hundred.
+    /// Maximum clock drift, as a fraction: 0.01 is one second in a hundred.
     pub clock_drift: f64,
     /// The faults.
     pub faults: Vec<Fault>,
     /// The load of the applications.
     pub load: Load,
-    /// How long it runs.
+    /// The duration of the run.
     pub duration: Duration,
-    /// Whether it may end earlier.
+    /// Whether the run may end early.
     pub end: End,
-    /// The member whose suspicions are recorded in detail, by its number from 1.
+    /// The member for which a timeline of suspicions is recorded. Numbers start at 1.
     pub watch: Option<usize>,
 }
 
-/// Reads a file's text, or returns the reason why it can't.
+/// Reads a file as text, or returns an error message.
 pub type ReadFile = fn(&str) -> Result<String, String>;
 
-/// An invalid setup: the place, the problem and what would be valid, as a sentence.
+/// An invalid setup. The message gives the location, the problem and what would be valid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetupError(pub(super) String);
 
@@ -175,15 +175,15 @@ impl Default for Setup {
 }
 
 impl Setup {
-    /// The defaults, and whatever names a file may read one.
+    /// Creates the default setup, using `read` for any files that settings refer to.
     pub fn reading(read: ReadFile) -> Self {
         Self { read, ..Self::default() }
     }
 
-    /// One of the gallery.
+    /// Loads a scenario from the gallery.
     ///
     /// # Errors
-    /// When there is none of that name.
+    /// If no scenario has that name.
     pub fn named(name: &str) -> Result<Self, SetupError> {
         let found = gallery::find(name).ok_or_else(|| {
             let names: Vec<&str> = gallery::GALLERY.iter().map(|named| named.name).collect();
@@ -192,10 +192,11 @@ impl Setup {
         Self { scenario: Some(found.name), ..Self::default() }.resolved()
     }
 
-    /// Reads a list of keys and values, the first of which may be a name of the gallery: `crash, nodes=50, fault=crash 2 at 5s`.
+    /// Parses a list of keys and values, optionally preceded by a scenario name:
+    /// `crash, nodes=50, fault=crash 2 at 5s`.
     ///
     /// # Errors
-    /// The first thing that cannot be.
+    /// Returns the first invalid setting.
     pub fn parse(text: &str) -> Result<Self, SetupError> {
         let mut setup = Self::default();
         for (index, item) in text.split(',').map(str::trim).enumerate() {
@@ -212,11 +213,11 @@ impl Setup {
         Ok(setup)
     }
 
-    /// The same with one thing set. `fault` adds a fault to those that were added before; the first takes the place of the gallery's.
-    /// Whether the whole can be is only known once all is said: see [`Setup::complete`].
+    /// Sets one key. `fault` is cumulative, and its first use replaces the scenario's faults. Once all keys are set,
+    /// call [`Setup::complete`] to validate the combination.
     ///
     /// # Errors
-    /// When there is no such key, or when the value is not of its kind.
+    /// If the key does not exist, or the value is invalid for it.
     pub fn with(mut self, key: &str, value: &str) -> Result<Self, SetupError> {
         if key == "scenario" {
             let given = std::mem::take(&mut self.given);
@@ -240,10 +241,10 @@ impl Setup {
         self.resolved()
     }
 
-    /// Whether all that was said can be together, and nothing is missing. Ask when all is said.
+    /// Checks that the settings are complete and consistent. Call this after setting all keys.
     ///
     /// # Errors
-    /// The first thing that cannot be.
+    /// Returns the first problem found.
     pub fn complete(&self) -> Result<(), SetupError> {
         let wrong = |what: &str| Err(SetupError(what.to_owned()));
         let theirs = self.given.keys().find(|name| name.starts_with(OTHER));
@@ -284,7 +285,7 @@ impl Setup {
         self.faults.iter().try_for_each(|fault| self.check_fault(fault))
     }
 
-    /// The value of a key, from the gallery or set since.
+    /// The value of a key: the explicit value if there is one, and otherwise the scenario's.
     fn value(&self, name: &str) -> Option<&str> {
         // A matrix replaces the scenario's zones.
         let is_replaced = matches!(name, "zones" | "zone_latency") && self.given.contains_key("matrix");
@@ -299,7 +300,7 @@ impl Setup {
         self.value(name).is_some()
     }
 
-    /// Applies what was given in the order of [`KEYS`], so that it does not matter in which order it was.
+    /// Applies all settings in the order of [`KEYS`], so that the order in which they were given does not matter.
     fn resolved(mut self) -> Result<Self, SetupError> {
         let base = self.scenario.and_then(gallery::find);
         let sets = base.into_iter().flat_map(|named| named.sets);
@@ -330,7 +331,7 @@ impl Setup {
         Ok(if setup.says("duration") { setup } else { setup.with_duration() })
     }
 
-    /// The configuration of the second group: the common one, with the group's own settings applied.
+    /// Builds the second group's configuration by applying its overrides to the common configuration.
     fn other_config(&self, mut theirs: Self, share: &str) -> Result<Other, SetupError> {
         for key in KEYS.iter().filter(|key| key.is_setting()) {
             if let Some(value) = self.value(&format!("{OTHER}{}", key.name)) {
@@ -342,7 +343,8 @@ impl Setup {
         Ok(Other { share, config: theirs.config })
     }
 
-    /// Long enough to see what the last fault does: as long as a suspicion may last in such a cluster, and a little.
+    /// Sets a default duration that shows the effect of the last fault: a little more than the longest suspicion after
+    /// it.
     fn with_duration(mut self) -> Self {
         let over =
             self.faults.iter().map(|fault| fault.at + fault.over_after(self.nodes).unwrap_or_default());
@@ -418,7 +420,7 @@ impl Setup {
         liars.map(|fault| fault.target.count(self.nodes)).sum()
     }
 
-    /// Whether there will be byzantine peers whose lies members believe.
+    /// Whether the setup has byzantine peers whose forgeries members will accept.
     pub(super) fn is_forged(&self) -> bool {
         let encrypted = !self.config.keyring.is_empty();
         self.faults.iter().any(|fault| match fault.kind {
@@ -427,7 +429,7 @@ impl Setup {
         })
     }
 
-    /// The number of members that join after the first ones.
+    /// The number of members that join after the initial members.
     pub(super) fn joining(&self) -> usize {
         let joins = self.faults.iter().filter(|fault| fault.kind == FaultKind::Join);
         joins
@@ -444,10 +446,10 @@ impl Setup {
             .fold(0, usize::saturating_add)
     }
 
-    /// The settings of a member, by its index from 0, at its address.
+    /// The configuration of the member with this zero-based index and this address.
     pub(super) fn config_of(&self, index: usize, addr: SocketAddr) -> Config {
         let is_other = self.other.as_ref().filter(|other| {
-            // Evenly: the whole number of others up to here grows at this member.
+            // Spread the group evenly: a member belongs to it if the rounded-down group size increases at its index.
             let up_to = |count: usize| (other.share * count as f64 + 1e-9).floor();
             index > 0 && up_to(index + 1) > up_to(index)
         });
@@ -455,7 +457,7 @@ impl Setup {
         Config { name: name_of(index), advertise: addr, bind_port: addr.port(), ..config.clone() }
     }
 
-    /// The name of the gallery that it began with.
+    /// The name of the gallery scenario that the setup is based on.
     pub fn scenario(&self) -> Option<&'static str> {
         self.scenario
     }
@@ -466,14 +468,14 @@ impl Setup {
         keys.chain(self.given_faults.iter().map(|fault| ("fault", fault.as_str())))
     }
 
-    /// In one line: what was set, for headings.
+    /// A one-line summary of the explicit settings, for headings.
     pub fn title(&self) -> String {
         let given = self.given().map(|(key, value)| format!("{key}={value}"));
         let parts: Vec<String> = self.scenario.map(str::to_owned).into_iter().chain(given).collect();
         if parts.is_empty() { "the defaults".to_owned() } else { parts.join(", ") }
     }
 
-    /// The same as arguments of `thane sim`, from which a shell makes this setup again.
+    /// The shell-quoted `thane sim` arguments that reproduce this setup.
     pub fn arguments(&self) -> String {
         let quoted = |text: &str| {
             let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.=%/:".contains(it);
@@ -498,13 +500,13 @@ pub(super) fn name_of(index: usize) -> String {
     format!("node-{}", index + 1)
 }
 
-/// The index of the member of this name.
+/// The index of the member with this name.
 pub(super) fn index_of(name: &str) -> Option<usize> {
     name.strip_prefix("node-")?.parse::<usize>().ok()?.checked_sub(1)
 }
 
 impl Key {
-    /// Sets it.
+    /// Applies a value to the setup, and adds the key's name to any error.
     fn apply(&self, setup: &mut Setup, value: &str) -> Result<(), SetupError> {
         self.set(setup, value).map_err(|wrong| SetupError(format!("{}: {wrong}", self.name)))
     }

@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use super::setup::{Setup, Start};
 
-/// Bytes for each pair of members, where lists are shared as in a cluster that has formed.
+/// Bytes per pair of members if lists are shared, as in a cluster that starts already formed.
 const PAIR_BYTES: f64 = 72.0;
-/// The same if all members were announced one by one.
+/// Bytes per pair of members if the members announced themselves one by one.
 const PAIR_BYTES_STARTED: f64 = 119.0;
-/// Bytes of a member beside its list.
+/// Bytes per member, excluding its list.
 const MEMBER_BYTES: f64 = 18_000.0;
 /// Lists grow in steps, and briefly need more than they hold.
 const PEAK: f64 = 1.1;
 /// Additional bytes for a pair in which one member has probed the other.
 const PROBED_PAIR_BYTES: f64 = 300.0;
 
-/// Seconds of a fast processor for one probe, with all that belongs to it.
+/// CPU seconds on a fast machine for one probe, including all related work.
 const PROBE_SECONDS: f64 = 5e-6;
-/// The same for a packet of gossip.
+/// CPU seconds for one gossip packet.
 const GOSSIP_SECONDS: f64 = 1e-5;
 
 impl Setup {
@@ -26,7 +26,7 @@ impl Setup {
         self.memory_of(self.nodes + self.joining()) as u64
     }
 
-    /// The most members with which a run would need no more memory than this.
+    /// Maximum number of members for which a run fits in this much memory.
     pub fn nodes_within(&self, bytes: u64) -> usize {
         let (mut fits, mut too_many) = (0, self.nodes + self.joining() + 1);
         while too_many - fits > 1 {
@@ -45,10 +45,10 @@ impl Setup {
         PEAK * (pairs * pair_bytes + nodes * MEMBER_BYTES + (nodes * probes).min(pairs) * PROBED_PAIR_BYTES)
     }
 
-    /// How long one run keeps a processor busy at least, as a rule of thumb.
+    /// A rough lower bound on the CPU time of one run.
     pub fn work(&self) -> Duration {
         let (nodes, seconds) = (self.nodes as f64, (self.age + self.duration).as_secs_f64());
-        // An interval of zero switches off what it is for.
+        // An interval of zero disables the activity.
         let rate = |every: Duration| if every.is_zero() { 0.0 } else { 1.0 / every.as_secs_f64() };
         let probes = rate(self.config.probe_interval) * PROBE_SECONDS;
         // Each member retransmits a message this often, and packets are filled with whatever else is queued.

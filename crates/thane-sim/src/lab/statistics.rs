@@ -1,24 +1,24 @@
-//! Quantiles and spreads.
+//! Quantiles and summary statistics.
 
 use serde::Serialize;
 
-/// The statistics of a few numbers: those of all seeds, or of the crashes of one run.
+/// Summary statistics of a small sample, such as one value per seed or per crash.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Summary {
     /// The number of samples.
     pub count: usize,
-    /// The least.
+    /// The minimum.
     pub min: f64,
-    /// The one in the middle.
+    /// The median.
     pub median: f64,
-    /// The sum divided by the count.
+    /// The arithmetic mean.
     pub mean: f64,
-    /// The greatest.
+    /// The maximum.
     pub max: f64,
 }
 
 impl Summary {
-    /// Of these; `None` if there are none.
+    /// Summarizes the values, or returns `None` if there are none.
     pub fn of(values: &[f64]) -> Option<Self> {
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -28,7 +28,7 @@ impl Summary {
     }
 }
 
-/// The least of these sorted numbers that this share of them (0 to 1) does not exceed; `None` if there are none.
+/// The nearest-rank quantile (0 to 1) of a sorted slice, or `None` if the slice is empty.
 pub fn quantile<N: Copy>(sorted: &[N], share: f64) -> Option<N> {
     let rank = (share * sorted.len() as f64).ceil() as usize;
     sorted.get(rank.clamp(1, sorted.len().max(1)) - 1).copied()

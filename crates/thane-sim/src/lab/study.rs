@@ -1,4 +1,4 @@
-//! The runs of several seeds together, and two settings beside each other.
+//! Runs over several seeds, and comparisons of two setups.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use super::report::Report;
 use super::setup::{Setup, SetupError};
 use super::statistics::Summary;
 
-/// A setup and what its runs have shown, in order of the seeds.
+/// A setup and its results, in seed order.
 #[derive(Debug, Clone)]
 pub struct Study {
     /// The setup.
@@ -21,20 +21,21 @@ pub struct Study {
     pub reports: Vec<Report>,
 }
 
-/// Two setups and what their runs have shown, over the same seeds.
+/// Two setups and their results for the same seeds.
 #[derive(Debug, Clone)]
 pub struct Comparison {
-    /// The one.
+    /// The first study.
     pub a: Study,
-    /// The other.
+    /// The second study.
     pub b: Study,
 }
 
-/// Runs a setup once for each seed, on this many threads. Each run is the same on any number of them. `progress` is told of the
-/// seed, by its place, and of how far its run is; if it gives false, all end with what was measured so far.
+/// Runs a setup once per seed, on `threads` threads. The number of threads does not affect the results. `progress`
+/// receives a seed's index and the progress of its run. If it returns false, all runs stop and report their
+/// measurements so far.
 ///
 /// # Errors
-/// The first run's that could not be.
+/// Returns the error of the first run that failed.
 pub fn study(
     setup: &Setup,
     seeds: &[u64],
@@ -79,12 +80,12 @@ impl Study {
         self.reports.len() < runs || self.reports.iter().any(|report| report.interrupted)
     }
 
-    /// A measure over all runs; `None` if no run has it.
+    /// Summarizes a metric over all runs, or returns `None` if no run has a value.
     pub fn summary(&self, measure: &Measure) -> Option<Summary> {
         Summary::of(&self.values(measure))
     }
 
-    /// A measure's value in each run that has it.
+    /// A metric's value in each run that has one.
     pub fn values(&self, measure: &Measure) -> Vec<f64> {
         self.reports.iter().filter_map(measure.of).collect()
     }
@@ -128,9 +129,9 @@ impl Comparison {
 
 #[derive(Serialize)]
 struct StudyDocument<'a> {
-    /// The setup in a line.
+    /// A one-line summary of the setup.
     setup: String,
-    /// The command that does the same again.
+    /// The command that reproduces the study.
     command: String,
     seeds: Vec<u64>,
     measures: Vec<MeasureDocument>,
@@ -142,7 +143,7 @@ struct MeasureDocument {
     key: &'static str,
     title: &'static str,
     unit: &'static str,
-    /// Over the seeds.
+    /// The median over all seeds.
     median: f64,
     min: f64,
     max: f64,
@@ -170,7 +171,7 @@ impl<'a> StudyDocument<'a> {
 #[derive(Serialize)]
 struct ComparisonDocument<'a> {
     command: String,
-    /// Each measure's medians, and what B has more than A.
+    /// Each metric's medians, and the difference between B and A.
     rows: Vec<RowDocument>,
     a: StudyDocument<'a>,
     b: StudyDocument<'a>,

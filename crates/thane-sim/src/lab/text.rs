@@ -1,4 +1,4 @@
-//! A study as text for a terminal.
+//! Renders a study as text for a terminal.
 
 use super::measures::{Better, MEASURES, Measure, seconds};
 use super::report::{Lied, Report, SpreadEnd, Started};
@@ -82,7 +82,7 @@ fn of_events(ends: &[SpreadEnd]) -> Option<String> {
     })
 }
 
-/// How the cluster came to be.
+/// The sentence about the cluster's formation.
 fn of_starts(study: &Study) -> Option<String> {
     let starts: Vec<_> = study.reports.iter().filter_map(|report| report.start).collect();
     let slowest = |of: fn(&Started) -> Option<f64>| {
@@ -142,7 +142,7 @@ fn counted(number: u64, one: &str, more: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { more })
 }
 
-/// The measures of a study as a table.
+/// Formats the metrics of a study as a table.
 pub fn table(study: &Study) -> String {
     let several = study.reports.len() > 1;
     let mut lines = Vec::new();
@@ -162,14 +162,14 @@ pub fn table(study: &Study) -> String {
     lines.join("\n")
 }
 
-/// The width of the column of titles.
+/// The width of the title column.
 const WIDTH: usize = 40;
 
 fn there(study: &Study) -> Vec<(&'static Measure, Summary)> {
     MEASURES.iter().filter_map(|measure| Some((measure, study.summary(measure)?))).collect()
 }
 
-/// A measure's group, if the line before was of another one.
+/// Adds the heading of a metric's group, unless it has been added already.
 fn heading(lines: &mut Vec<String>, measure: &Measure, is_first: bool, columns: &dyn Fn() -> String) {
     let position = MEASURES.iter().position(|it| it.key == measure.key).unwrap_or(0);
     let is_said = MEASURES[..position]
@@ -184,7 +184,7 @@ fn heading(lines: &mut Vec<String>, measure: &Measure, is_first: bool, columns: 
     lines.push(format!("{:<width$}{}", measure.group, columns(), width = WIDTH + 2).trim_end().to_owned());
 }
 
-/// Two studies as a table: each measure's medians over the seeds, and what B is beside A.
+/// Formats two studies as a table of each metric's median over all seeds, and of how B compares with A.
 pub fn comparison(both: &Comparison) -> String {
     let mut lines = Vec::new();
     for measure in MEASURES {
@@ -202,8 +202,8 @@ pub fn comparison(both: &Comparison) -> String {
     lines.join("\n")
 }
 
-/// How B is beside A: by how much, and whether that is better for certain, which it is when all runs have the measure and none of one
-/// is as good as any of the other.
+/// Describes how B differs from A. One of them is called better only if every run has the metric, and all its runs beat
+/// all runs of the other.
 pub(super) fn verdict(measure: &Measure, both: &Comparison) -> String {
     let (Some(a), Some(b)) = (both.a.summary(measure), both.b.summary(measure)) else { return String::new() };
     if a.median.to_bits() == b.median.to_bits() {

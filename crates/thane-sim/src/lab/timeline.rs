@@ -1,4 +1,4 @@
-//! The suspicions of a member as they went: who accused it, who believed that, who confirmed, when it answered.
+//! The timeline of suspicions about a member: accusations, confirmations and refutations.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use thane_core::{Cause, Node, Time};
 
 use super::setup::name_of;
 
-/// Suspicions are kept of this many members.
+/// Maximum number of members whose suspicions are recorded.
 const MEMBERS_MAX: usize = 48;
-/// By this many members each, those that notice first.
+/// Maximum number of observers per member. The first to notice are kept.
 const OBSERVERS_MAX: usize = 120;
-/// And no more entries than this of each member.
+/// Maximum number of entries per member.
 const ENTRIES_MAX: usize = 4000;
 
 /// The history of one member, as others saw it.
@@ -19,22 +19,22 @@ const ENTRIES_MAX: usize = 4000;
 pub struct Timeline {
     /// The member.
     pub member: String,
-    /// The entries, in order of time.
+    /// The entries, in chronological order.
     pub entries: Vec<Entry>,
-    /// Whether there was more than is kept.
+    /// Whether entries were dropped because of a limit.
     pub is_cut: bool,
 }
 
 /// An observation by one member.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Entry {
-    /// When, in seconds.
+    /// The time, in seconds.
     pub at: f64,
     /// The observer. It may be the member itself.
     pub seen_by: String,
     /// The kind of observation.
     pub kind: EntryKind,
-    /// The reason in words: the accuser, and the probes that were tried.
+    /// A description of the reason: the accuser, and the probes that were tried.
     pub why: String,
 }
 
@@ -48,9 +48,9 @@ pub enum EntryKind {
     Up,
     /// The observer began to suspect it.
     Suspected,
-    /// Another accuser came to a suspicion that was there.
+    /// Another accuser confirmed an existing suspicion.
     Confirmed,
-    /// A suspicion was given up: it had answered.
+    /// The member refuted the suspicion.
     Refuted,
     /// The observer declared it failed.
     Failed,
@@ -73,10 +73,10 @@ impl EntryKind {
     }
 }
 
-/// Recorded during a run.
+/// The timelines recorded during a run.
 #[derive(Debug, Default)]
 pub(super) struct Logs {
-    /// The only member to keep anything of, if one was chosen.
+    /// If set, only this member's timeline is recorded.
     only: Option<u32>,
     by_member: BTreeMap<u32, Log>,
     /// The open suspicions of each member, with the number of accusers that it knows of.
@@ -96,7 +96,7 @@ impl Logs {
         Self { only, ..Self::default() }
     }
 
-    /// Keeps what happened to `about`, as `by` saw it. `why` is asked only if it is kept.
+    /// Records `by`'s observation of `about`. `why` is called only if the entry is kept.
     pub(super) fn add(
         &mut self,
         at: Time,
@@ -131,7 +131,7 @@ impl Logs {
         }
     }
 
-    /// Whether anything is kept that `by` saw of `about`.
+    /// Whether `by` is a recorded observer of `about`.
     pub(super) fn knows(&self, by: u32, about: u32) -> bool {
         self.by_member.get(&about).is_some_and(|log| log.observers.contains(&by))
     }
@@ -158,12 +158,12 @@ impl Logs {
         }
     }
 
-    /// Forgets all.
+    /// Discards all entries.
     pub(super) fn clear(&mut self) {
         *self = Self::new(self.only);
     }
 
-    /// The timeline of one member: of the first that `prefer` likes, else of the one with most entries.
+    /// Returns the timeline of the first member that matches `prefer`, or else of the member with the most entries.
     pub(super) fn into_timeline(mut self, prefer: impl Fn(u32) -> bool, since: Time) -> Option<Timeline> {
         let liked = self.by_member.keys().copied().find(|member| prefer(*member));
         let most = self.by_member.iter().max_by_key(|(_, log)| log.entries.len()).map(|(member, _)| *member);
@@ -179,7 +179,7 @@ impl Logs {
     }
 }
 
-/// A cause in words.
+/// Describes a cause as text.
 pub(super) fn in_words(cause: &Cause) -> String {
     match cause {
         Cause::ProbeFailed(failure) => {

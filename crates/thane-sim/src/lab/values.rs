@@ -1,4 +1,4 @@
-//! Values as people write them: shares, counts, rates, sizes.
+//! Parsers for human-readable values: fractions, counts, rates and sizes.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use crate::span;
 
-/// A span of time.
+/// Parses a duration.
 pub(super) fn time(text: &str) -> Result<Duration, String> {
     span::parse(text)
 }
 
-/// A span of time over zero.
+/// Parses a nonzero duration.
 pub(super) fn time_over_zero(text: &str) -> Result<Duration, String> {
     let span = time(text)?;
     if span.is_zero() { Err(format!("{text:?} is no time at all; it must be longer")) } else { Ok(span) }
 }
 
-/// A share of a whole: `0.05` or `5%`.
+/// Parses a fraction: `0.05` or `5%`.
 pub(super) fn share(text: &str) -> Result<f64, String> {
     let (number, scale) = match text.trim().strip_suffix('%') {
         Some(percent) => (percent, 0.01),
@@ -29,10 +29,10 @@ pub(super) fn share(text: &str) -> Result<f64, String> {
     if (0.0..=1.0).contains(&share) { Ok(share) } else { Err(wrong()) }
 }
 
-/// The highest rate a second.
+/// Maximum rate per second.
 const RATE_MAX: f64 = 1000.0;
 
-/// A rate a second: a number from 0 to 1000.
+/// Parses a rate per second, from 0 to 1000.
 pub(super) fn rate(text: &str) -> Result<f64, String> {
     match text.trim().parse::<f64>() {
         Ok(rate) if (0.0..=RATE_MAX).contains(&rate) => Ok(rate),
@@ -40,7 +40,7 @@ pub(super) fn rate(text: &str) -> Result<f64, String> {
     }
 }
 
-/// A whole number from `low` to `high`.
+/// Parses an integer from `low` to `high`.
 pub(super) fn whole<N>(text: &str, low: N, high: N) -> Result<N, String>
 where
     N: FromStr + PartialOrd + Display + Copy,
@@ -51,7 +51,7 @@ where
     }
 }
 
-/// `true` or `false`.
+/// Parses a boolean.
 pub(super) fn switch(text: &str) -> Result<bool, String> {
     match text.trim() {
         "true" | "yes" | "on" => Ok(true),
@@ -60,7 +60,7 @@ pub(super) fn switch(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Bytes a second: `10MB/s`, `500kB/s`, `1200B/s`; also in bits: `100Mbit/s`.
+/// Parses a bandwidth in bytes (`10MB/s`, `500kB/s`, `1200B/s`) or bits (`100Mbit/s`), and returns bytes per second.
 pub(super) fn bytes_per_second(text: &str) -> Result<u64, String> {
     const UNITS: [(&str, f64); 8] = [
         ("GB", 1e9),

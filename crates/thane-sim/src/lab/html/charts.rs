@@ -1,4 +1,4 @@
-//! The charts: what is on them, as numbers.
+//! The data for the charts.
 
 use serde::Serialize;
 
@@ -6,9 +6,9 @@ use crate::lab::report::{Report, Sample, Spread};
 use crate::lab::statistics::quantile;
 use crate::lab::study::Study;
 
-/// Points of a curve; more would not be seen.
+/// Maximum number of points on a curve. More would not be visible.
 const POINTS_MAX: usize = 240;
-/// Faults that are shaded on a chart.
+/// Maximum number of faults shaded on a chart.
 const MARKS_MAX: usize = 60;
 
 /// A chart.
@@ -38,12 +38,12 @@ pub(super) struct Axis {
 #[derive(Debug, Serialize)]
 pub(super) struct Series {
     pub(super) name: String,
-    /// Which of the colours.
+    /// The index of its color.
     pub(super) colour: usize,
-    /// `line`, `step` or `bars`; a band goes along with a line.
+    /// `line`, `step` or `bars`. A line may also have a band.
     pub(super) kind: &'static str,
     pub(super) points: Vec<[f64; 2]>,
-    /// Least and most, for each point.
+    /// The lower and upper bound for each point.
     pub(super) band: Vec<[f64; 2]>,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn charts(studies: &[(&str, &Study)]) -> Vec<Chart> {
         .collect()
 }
 
-/// `A: what`, or just what.
+/// Prefixes a label with the study's name, if it has one: `A: label`.
 fn named(study: &str, what: &str) -> String {
     match (study, what) {
         ("", _) => what.to_owned(),
@@ -72,7 +72,7 @@ fn named(study: &str, what: &str) -> String {
     }
 }
 
-/// Every n-th of many, and the last.
+/// Downsamples to every nth point, always keeping the last.
 fn thinned<T: Copy>(points: &[T]) -> Vec<T> {
     let step = points.len().div_ceil(POINTS_MAX).max(1);
     let mut thin: Vec<T> = points.iter().step_by(step).copied().collect();
@@ -142,7 +142,7 @@ fn spreading(studies: &[(&str, &Study)]) -> Chart {
                 event.delays.get(needed.max(1) - 1).copied()
             };
             let mut times: Vec<f32> = events.iter().filter_map(reached).collect();
-            // Once half of the events have not come that far there is no middle one.
+            // There is no median if fewer than half of the events got this far.
             if times.is_empty() || times.len() * 2 < events.len() {
                 break;
             }
@@ -167,7 +167,7 @@ fn spreading(studies: &[(&str, &Study)]) -> Chart {
     }
 }
 
-/// A chart over the time of the first run of each study.
+/// Builds a time-series chart from the first run of each study.
 fn over_time(
     studies: &[(&str, &Study)],
     id: &'static str,
@@ -267,12 +267,12 @@ fn traffic(studies: &[(&str, &Study)]) -> Chart {
     )
 }
 
-/// Samples put together so that no more points are left than can be seen.
+/// Merges samples until there are no more than can be displayed.
 fn binned(samples: &[Sample]) -> Vec<Sample> {
     merged(samples, POINTS_MAX)
 }
 
-/// The same for what is counted in stretches of time: those should be wide enough to compare.
+/// Merges samples into wider bins, so that per-interval counts are large enough to compare.
 fn coarse(samples: &[Sample]) -> Vec<Sample> {
     merged(samples, 60)
 }

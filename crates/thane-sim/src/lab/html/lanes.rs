@@ -1,4 +1,4 @@
-//! The timeline of one member's suspicions, as lanes: one for each member that took part.
+//! Draws the timeline of suspicions about a member, with one lane per observer.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use serde::Serialize;
 use crate::lab::report::Report;
 use crate::lab::timeline::{Entry, EntryKind};
 
-/// Lanes that are drawn.
+/// Maximum number of lanes drawn.
 const LANES_MAX: usize = 36;
-/// Bars and dots of one lane.
+/// Maximum number of bars and dots per lane.
 const MARKS_MAX: usize = 200;
 
 /// The data of the timeline.
@@ -23,7 +23,7 @@ pub(super) struct Lanes {
     until: f64,
     #[serde(rename = "lanes")]
     each: Vec<Lane>,
-    /// Members that took part and have no lane.
+    /// The number of observers that did not get a lane.
     more: usize,
 }
 
@@ -34,7 +34,7 @@ struct Lane {
     dots: Vec<Dot>,
 }
 
-/// A stretch of time in which the member was in one state for the one whose lane it is.
+/// A period during which the lane's observer saw the member in one state.
 #[derive(Debug, Serialize)]
 struct Bar {
     from: f64,
@@ -44,7 +44,7 @@ struct Bar {
     why: String,
 }
 
-/// A moment.
+/// A point event.
 #[derive(Debug, Serialize)]
 struct Dot {
     at: f64,
@@ -53,7 +53,7 @@ struct Dot {
 }
 
 impl Lanes {
-    /// The same for one of two studies.
+    /// Prefixes the title with the name of a study in a comparison.
     pub(super) fn titled(self, study: &str) -> Self {
         Self { title: format!("{study}: {}", self.title), ..self }
     }

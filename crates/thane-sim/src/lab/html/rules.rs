@@ -1,10 +1,10 @@
-//! The page that compares the rules which end gossip of a message.
+//! The page that compares gossip stop rules.
 
 use super::charts::{Axis, Chart, Series};
 use super::{Drawings, places, plain, push, whole};
 use crate::rumour::{Compared, Costs};
 
-/// The page of a comparison of rules. `command` runs it again.
+/// Renders the page for a comparison of rules. `command` is the command that reproduces it.
 pub fn rules_page(compared: &Compared, command: &str) -> String {
     const TITLE: &str = "When gossip of a message ends";
     let mut body: String = String::new();

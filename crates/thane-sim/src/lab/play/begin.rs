@@ -1,4 +1,4 @@
-//! How a run begins, and how faults do.
+//! Starts a run and its faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::network::{Effect, FaultId, Hosts, Latency, LinkFault, Loss, Quality};
 use crate::rng::SimRng;
 use crate::world::{Crash, HostId, Observer as _, World};
 
-/// How long the gossip may take at most to come to rest before the clock starts.
+/// Maximum time to wait for gossip to settle before the clock starts.
 const FORMING_MAX: Duration = Duration::from_secs(60);
 
 impl<'a> Play<'a> {
@@ -60,7 +60,7 @@ impl<'a> Play<'a> {
         play
     }
 
-    /// Adds the next host, with what it keeps and the clock that it has.
+    /// Adds the next host, with its disk and its clock.
     fn add_host(&mut self) -> HostId {
         let index = self.world.hosts().count();
         let config = self.setup.config_of(index, self.world.next_addr());
@@ -79,7 +79,7 @@ impl<'a> Play<'a> {
         host
     }
 
-    /// Brings the cluster to the moment when the clock starts, and plans what comes then.
+    /// Runs the cluster up to the start of the clock, and schedules the steps after that.
     pub(super) fn form(&mut self, progress: &mut dyn FnMut(&Progress) -> bool) {
         if self.setup.start != Start::Formed {
             let members = self.setup.nodes;
@@ -111,7 +111,7 @@ impl<'a> Play<'a> {
         self.again(load.churn, Step::Churn { graceful: false });
     }
 
-    /// Forms the cluster in a network that is in order, and starts the clock.
+    /// Forms the cluster on a healthy network, then starts the clock.
     fn form_before(&mut self, progress: &mut dyn FnMut(&Progress) -> bool) {
         let latency = self.setup.quality.latency;
         self.world.network_mut().quality = Quality { latency, ..Quality::good() };
@@ -120,7 +120,7 @@ impl<'a> Play<'a> {
         if self.setup.load.messages > 0.0 {
             self.define_topic(HostId(0));
         }
-        // Everybody still passes on what everybody knows; that is not what is measured.
+        // Let the initial gossip die down, so that it is not measured.
         let mut go_on = progress(&self.how_far(true));
         while go_on && !self.world.observer().halted() && self.world.now() < Time::ZERO + FORMING_MAX {
             self.world.run_for(Duration::from_secs(1));
@@ -204,13 +204,13 @@ impl<'a> Play<'a> {
     /// Adds the hosts of byzantine peers.
     fn let_lie(&mut self, number: usize, lies: Lies, has_key: bool) {
         let fault = &self.setup.faults[number];
-        // Members have the numbers of their hosts, so those that are still to join have theirs first.
+        // A member's number is its host's index, so first add the hosts of the members that will join later.
         while self.world.hosts().count() < self.setup.nodes + self.setup.joining() {
             self.add_host();
         }
         let pace = fault.every.unwrap_or(LIES_EVERY);
         let span = fault.lasting.unwrap_or(self.setup.duration).as_secs_f64();
-        // So many that their end is that of the fault.
+        // Enough messages to last until the fault ends.
         let messages = (2.0 * span / pace.as_secs_f64()).ceil() as u32 + 1;
         let what = Byzantine { pace, messages, has_key, lies: lies.kinds().collect() };
         let mut hosts = Vec::new();
@@ -228,7 +228,7 @@ impl<'a> Play<'a> {
         self.mend_later(number, hosts, None);
     }
 
-    /// A fault of the ways from and to these hosts.
+    /// Starts a fault on the links to and from these hosts.
     fn impair(&mut self, number: usize, hosts: Vec<HostId>) {
         let fault = &self.setup.faults[number];
         let these = Hosts::Only(hosts.clone());
@@ -258,7 +258,7 @@ impl<'a> Play<'a> {
         self.mend_later(number, impaired, Some(link));
     }
 
-    /// A fault of these machines.
+    /// Starts a fault on these machines.
     fn burden(&mut self, number: usize, hosts: Vec<HostId>) {
         let fault = &self.setup.faults[number];
         let span = fault.lasting.unwrap_or(self.setup.duration);
@@ -271,7 +271,7 @@ impl<'a> Play<'a> {
                 _ => {}
             }
         }
-        // A fault of a disk does not show on the network.
+        // A disk fault is not visible on the network.
         let impaired = if fault.kind.is_of_disks() { Vec::new() } else { hosts };
         for host in &impaired {
             self.meter().seats[host.index()].impairments += 1;
@@ -289,7 +289,7 @@ impl<'a> Play<'a> {
         }
     }
 
-    /// The next one of a rolling restart: the last in the list.
+    /// Restarts the next member of a rolling restart, which is the last in `left`.
     pub(super) fn turn(&mut self, number: usize, mut left: Vec<HostId>) {
         let fault = &self.setup.faults[number];
         let now = self.world.now();

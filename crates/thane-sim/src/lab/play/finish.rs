@@ -46,7 +46,8 @@ impl Play<'_> {
         let views_wrong_at_end = meter.differing();
         let wronged = std::mem::take(&mut meter.wronged_members);
         let crashed: Vec<u32> = meter.crashes.iter().map(|crash| crash.member).collect();
-        // A member that was wrongly declared failed is what people want to know about; else one that crashed.
+        // Prefer a member that was wrongly declared failed, since that is most interesting, and otherwise one that
+        // crashed.
         let prefer =
             |member: u32| wronged.contains(&member) || (wronged.is_empty() && crashed.contains(&member));
         let timeline = std::mem::take(&mut meter.logs).into_timeline(prefer, zero);
@@ -76,7 +77,7 @@ impl Play<'_> {
         }
     }
 
-    /// Of the members that are up in the end.
+    /// Computes gossip statistics from the members that are running at the end.
     fn gossip(&self) -> Option<Gossip> {
         let sent = self.world.observer().messages_sent;
         let counters: Vec<Counters> =
@@ -136,7 +137,7 @@ impl Play<'_> {
         let meter = self.world.observer();
         let seats = &meter.seats;
         let total = |of: fn(&crate::lab::meter::Seat) -> u64| seats.iter().map(of).sum::<u64>() as f64;
-        // Of members that are up: who is down sends nothing, and should not make the others look frugal.
+        // Divide by uptime, so that members that are down do not lower the average.
         let per_member =
             |total: f64| if self.member_seconds > 0.0 { total / self.member_seconds } else { 0.0 };
         let busiest = seats.iter().map(|seat| seat.packet_bytes + seat.stream_bytes).max().unwrap_or(0);
@@ -162,7 +163,7 @@ fn crashes(meter: &mut Meter, zero: Time) -> Vec<Crash> {
         delays.sort_by(f32::total_cmp);
         let unaware = unaware.unwrap_or_else(|| meter.listed(member));
         let aware = delays.len();
-        // The half of those that should know, whether they do or not.
+        // Half of all members that should detect the crash, including those that never did.
         let half = (aware + unaware).div_ceil(2).checked_sub(1).and_then(|index| delays.get(index));
         let last = if unaware == 0 { delays.last() } else { None };
         Crash {

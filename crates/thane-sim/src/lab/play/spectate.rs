@@ -1,4 +1,4 @@
-//! A run as one of its members sees it, while it happens.
+//! A live view of a run from one member's perspective.
 
 use std::fmt;
 
@@ -10,22 +10,22 @@ use crate::lab::meter::Watched;
 use crate::lab::setup::{Setup, SetupError};
 use crate::world::HostId;
 
-/// What a member knows at a moment of a run.
+/// A member's state at one moment of a run.
 #[derive(Debug)]
 pub struct Scene<'a> {
     /// Virtual time since the start of the world.
     pub now: Time,
     /// The member.
     pub node: &'a Node,
-    /// What has happened there since the last scene, the oldest first.
+    /// The member's events since the last scene, oldest first.
     pub happened: Vec<(Time, Happening)>,
-    /// The faults that have begun in the run since then.
+    /// The faults that have started since the last scene.
     pub faults: Vec<String>,
     /// Whether the run ends here.
     pub is_last: bool,
 }
 
-/// Somebody who watches. It gives false to end the run.
+/// A callback that watches a run. It returns false to end the run.
 pub(super) struct Spectator<'a> {
     look: Box<dyn FnMut(Scene<'_>) -> bool + 'a>,
     faults: usize,
@@ -37,11 +37,11 @@ impl fmt::Debug for Spectator<'_> {
     }
 }
 
-/// Runs a setup once. `look` gets a scene every 100 ms of virtual time, as the member sees it that the setup watches, or else the first one.
-/// While that is down, it is the next one.
+/// Runs a setup once, and passes a scene to `look` every 100 ms of virtual time. The scene is from the watched member,
+/// or from the first member by default. While that member is down or paused, the first available member is used.
 ///
 /// # Errors
-/// When something is missing in the setup.
+/// If the setup is incomplete or inconsistent.
 pub fn watch<'a>(
     setup: &'a Setup,
     seed: u64,
@@ -56,7 +56,7 @@ pub fn watch<'a>(
 }
 
 impl Play<'_> {
-    /// Shows the present scene, if somebody watches. Returns whether the run goes on.
+    /// Shows the current scene to the spectator, if any. Returns whether the run should continue.
     pub(super) fn show(&mut self) -> bool {
         let Some(spectator) = &mut self.spectator else { return true };
         let wanted = self.setup.watch.map_or(HostId(0), |number| HostId(number as u32 - 1));
