@@ -120,8 +120,7 @@ pub struct Alarms {
     pub paused: u64,
     /// There was no path between the two members.
     pub cut_off: u64,
-    /// A fault lost or delayed the observer's own packets, or its process had been paused within the last ten
-    /// seconds.
+    /// A fault was impairing the member, or it had been impaired or paused within the last ten seconds.
     pub impaired: u64,
     /// A false positive: the member was up, healthy and reachable.
     pub wrong: u64,

@@ -1,4 +1,4 @@
-//! Faults of some of the ways between hosts, for some time.
+//! Temporary faults on the links between some hosts.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use super::quality::Bandwidth;
 use crate::span;
 use crate::world::HostId;
 
-/// A fault of the network between some hosts: from whom, to whom, and what happens to what is sent there.
+/// A network fault, defined by its senders, its receivers and its effect on their traffic.
 ///
-/// A one-way fault names only `from` and `to`; a fault of one host's line out has `to = Hosts::All`; a partition is a
-/// [`Effect::Cut`] between two sides, both ways; if some hosts are on neither side, they bridge it.
+/// A one-way fault sets only `from` and `to`. A fault of one host's uplink has `to = Hosts::All`. A partition is an
+/// [`Effect::Cut`] in both directions between two sides, and any hosts on neither side bridge it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkFault {
@@ -28,21 +28,21 @@ pub struct LinkFault {
     pub both_ways: bool,
     /// The effect.
     pub effect: Effect,
-    /// Whether it comes and goes.
+    /// If set, the fault turns on and off repeatedly.
     #[serde(default)]
     pub flapping: Option<Flapping>,
 }
 
-/// Some hosts.
+/// A set of hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Hosts {
     /// All hosts.
     #[default]
     All,
-    /// These hosts, by the order in which they were added, from 0.
+    /// Only these hosts.
     Only(Vec<HostId>),
-    /// All hosts but these.
+    /// All hosts except these.
     AllBut(Vec<HostId>),
 }
 
@@ -50,30 +50,30 @@ pub enum Hosts {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Effect {
-    /// None arrives. Streams need both directions.
+    /// Drops all packets. Streams fail if either direction is cut.
     Cut,
-    /// Some are lost besides those that the network loses everywhere.
+    /// Adds packet loss, on top of the network's overall loss.
     Loss(Loss),
     /// Adds latency.
     Delay(Latency),
-    /// Share of packets that arrive twice, 0 to 1.
+    /// The fraction of packets that are duplicated, from 0 to 1.
     Duplication(f64),
     /// Delays some packets, so that later ones overtake them.
     Reordering {
-        /// Share of packets, 0 to 1.
+        /// The fraction of packets that are delayed, from 0 to 1.
         share: f64,
-        /// The longest time.
+        /// Maximum delay.
         #[serde(with = "span")]
         delay: Duration,
     },
-    /// Larger IP packets than this many bytes are lost.
+    /// Drops IP packets larger than this many bytes.
     Mtu(usize),
-    /// A narrow line. Each sender that the fault names has one of its own; if it names no senders but receivers, each of these. Of a
-    /// fault that concerns both ways each of them has a second one, for the other direction.
+    /// A bandwidth limit. Each sender named by the fault has a separate queue; if the fault names only receivers, each
+    /// receiver does. A two-way fault gives each of these hosts a second queue for the opposite direction.
     Bandwidth(Bandwidth),
 }
 
-/// Whose line something goes through, and in which direction.
+/// One direction of a host's bandwidth-limited link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Line {
     /// From this host.
@@ -82,24 +82,24 @@ pub(super) enum Line {
     In(HostId),
 }
 
-/// A fault that comes and goes; it begins with being there.
+/// The cycle of a fault that turns on and off. It starts in the on phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Flapping {
-    /// How long it is there each time.
+    /// The duration of each on phase.
     #[serde(with = "span")]
     pub on: Duration,
-    /// How long it is not.
+    /// The duration of each off phase.
     #[serde(with = "span")]
     pub off: Duration,
 }
 
-/// A fault that was made, to end it.
+/// The ID of an injected fault, used to end it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FaultId(pub(crate) u64);
 
 impl Hosts {
-    /// Whether this host is one of them.
+    /// Whether the set contains this host.
     pub fn has(&self, host: HostId) -> bool {
         match self {
             Self::All => true,
@@ -117,7 +117,7 @@ impl Hosts {
         }
     }
 
-    /// The same without those that `map` drops. `None` when none is left.
+    /// Renumbers the hosts with `map`, removing those that it drops. Returns `None` if the set becomes empty.
     fn with_hosts(&self, map: impl Fn(HostId) -> Option<HostId>) -> Option<Self> {
         let moved = |some: &[HostId]| some.iter().filter_map(|host| map(*host)).collect::<Vec<_>>();
         match self {
@@ -134,36 +134,36 @@ impl LinkFault {
         self.from.named().iter_mut().chain(self.to.named()).collect()
     }
 
-    /// The same between other hosts. `None` when one side has none left.
+    /// Renumbers the fault's hosts with `map`. Returns `None` if either side becomes empty.
     pub(crate) fn with_hosts(&self, map: impl Fn(HostId) -> Option<HostId>) -> Option<Self> {
         let (from, to) = (self.from.with_hosts(&map)?, self.to.with_hosts(&map)?);
         Some(Self { from, to, ..self.clone() })
     }
 
-    /// A fault of packets from the first hosts to the second.
+    /// Creates a one-way fault for packets from `from` to `to`.
     pub fn between(from: Hosts, to: Hosts, effect: Effect) -> Self {
         Self { from, to, both_ways: false, effect, flapping: None }
     }
 
-    /// No host of one side reaches one of the other, and the other way round. Hosts on neither side reach both.
+    /// Creates a two-way cut between two sides. Hosts on neither side can reach both.
     pub fn partition(side: Vec<HostId>, other: Vec<HostId>) -> Self {
         Self { both_ways: true, ..Self::between(Hosts::Only(side), Hosts::Only(other), Effect::Cut) }
     }
 
-    /// The same, coming and going.
+    /// Makes the fault turn on and off repeatedly.
     #[must_use]
     pub fn flapping(self, on: Duration, off: Duration) -> Self {
         Self { flapping: Some(Flapping { on, off }), ..self }
     }
 
-    /// The line that what `from` sends to `to` goes through, where it concerns that: that of whom the fault names.
+    /// The link that affected traffic from `from` to `to` passes through. It belongs to the host that the fault names.
     pub(super) fn line(&self, from: HostId, to: HostId) -> Line {
         let is_forward = self.from.has(from) && self.to.has(to);
         let names_receivers = self.from == Hosts::All && self.to != Hosts::All;
         if is_forward == names_receivers { Line::In(to) } else { Line::Out(from) }
     }
 
-    /// Whether it concerns what `from` sends to `to`.
+    /// Whether the fault applies to traffic from `from` to `to`.
     pub fn concerns(&self, from: HostId, to: HostId) -> bool {
         from != to
             && ((self.from.has(from) && self.to.has(to))

@@ -1,4 +1,4 @@
-//! How long packets take.
+//! Packet latency distributions.
 
 use std::time::Duration;
 
@@ -7,25 +7,25 @@ use serde::{Deserialize, Serialize};
 use crate::rng::SimRng;
 use crate::span;
 
-/// No packet takes longer, however heavy the tail that it is drawn from.
+/// Maximum latency of a packet, however heavy the distribution's tail.
 pub const LATENCY_MAX: Duration = Duration::from_secs(60);
 
-/// How long a packet takes in one direction: each packet draws anew, so that any spread lets packets overtake each other.
+/// The distribution of one-way latency. Each packet is sampled independently, so any variance can reorder packets.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Latency {
-    /// Always the same.
+    /// A constant latency.
     Constant(#[serde(with = "span")] Duration),
-    /// Each time between the two equally likely.
+    /// A uniform distribution.
     Uniform {
-        /// Shortest.
+        /// The minimum.
         #[serde(with = "span")]
         from: Duration,
-        /// Longest.
+        /// The maximum.
         #[serde(with = "span")]
         to: Duration,
     },
-    /// The bell curve. What it would put below zero takes no time at all.
+    /// A normal distribution. Negative samples are clamped to zero.
     Normal {
         /// Mean.
         #[serde(with = "span")]
@@ -34,26 +34,26 @@ pub enum Latency {
         #[serde(with = "span")]
         deviation: Duration,
     },
-    /// Skewed, as queues in routers make it: `median × e^(sigma × normal)`.
+    /// A log-normal distribution, as caused by queuing in routers: `median × e^(sigma × normal)`.
     Lognormal {
-        /// Half of the packets are faster.
+        /// The median.
         #[serde(with = "span")]
         median: Duration,
         /// Standard deviation of the logarithm. 0.5 puts the 99th percentile at 3.2 times the median.
         sigma: f64,
     },
-    /// A heavy tail: the share of packets that take longer than `t` is `(least / t)^shape`.
+    /// A heavy-tailed distribution: the fraction of packets that take longer than `t` is `(least / t)^shape`.
     Pareto {
-        /// Shortest.
+        /// The minimum.
         #[serde(with = "span")]
         least: Duration,
-        /// Over 0; the smaller, the heavier. With 1 or less the mean is bounded by nothing but [`LATENCY_MAX`].
+        /// Must be positive; smaller values give a heavier tail. At 1 or less, only [`LATENCY_MAX`] bounds the mean.
         shape: f64,
     },
 }
 
 impl Latency {
-    /// No time at all.
+    /// Zero latency.
     pub const ZERO: Self = Self::Constant(Duration::ZERO);
 
     /// Draws the latency of one packet.
@@ -68,7 +68,7 @@ impl Latency {
                 bounded(median.as_secs_f64() * crate::portable::exp(sigma * rng.normal()))
             }
             Self::Pareto { least, shape } => {
-                // 1 - unit() is over 0, so that its logarithm exists.
+                // 1 - unit() is positive, so its logarithm is defined.
                 let ln = crate::portable::ln(1.0 - rng.unit());
                 bounded(least.as_secs_f64() * crate::portable::exp(-ln / shape.max(0.01)))
             }
@@ -86,7 +86,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Many draws in order, in milliseconds.
+    /// A large sorted sample, in milliseconds.
     fn draws(latency: Latency) -> Vec<f64> {
         let mut rng = SimRng::new(5, "test", 0);
         let mut all: Vec<f64> = (0..20_000).map(|_| latency.draw(&mut rng).as_secs_f64() * 1e3).collect();
@@ -98,7 +98,7 @@ mod tests {
         (is / should - 1.0).abs() < 0.05
     }
 
-    /// The quantiles that each distribution has in books.
+    /// Checks each distribution against its textbook quantiles.
     #[test]
     fn each_distribution_has_its_quantiles() {
         let cases = [
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn tails_are_as_heavy_as_asked_but_bounded_and_nothing_is_negative() {
         let tail = draws(Latency::Pareto { least: 10 * MS, shape: 0.5 });
-        // The share over a second is (0.01)^0.5 = 10 %.
+        // The fraction above one second is (0.01)^0.5 = 10%.
         let slow = tail.iter().filter(|ms| **ms > 1000.0).count() as f64 / tail.len() as f64;
         assert!(close(slow, 0.1), "{slow} took over a second");
         assert!(tail.last().is_some_and(|ms| *ms <= 60_000.0));

@@ -1,4 +1,4 @@
-//! Which packets are lost by chance.
+//! Models of random packet loss.
 
 use std::time::Duration;
 
@@ -9,31 +9,31 @@ use crate::portable::exp;
 use crate::rng::SimRng;
 use crate::span;
 
-/// Which packets are lost by chance. In TOML and JSON either a share (`0.05`) or the fields of [`Bursts`].
+/// A model of random packet loss. In TOML and JSON, it is either a fraction (`0.05`) or the fields of [`Bursts`].
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Loss {
-    /// Each packet with the same probability, 0 to 1.
+    /// Each packet is lost independently with this probability, from 0 to 1.
     Uniform(f64),
-    /// In bursts.
+    /// Packets are lost in bursts.
     Bursts(Bursts),
 }
 
-/// Loss in bursts, by the model of Gilbert and Elliott: each direction between two hosts is good or bad, and turns from
-/// one to the other after a time that is drawn from an exponential distribution.
+/// The Gilbert-Elliott model of burst loss. Each direction of a link is in a good or a bad state, and switches state
+/// after an exponentially distributed time.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bursts {
-    /// Mean time that it stays good.
+    /// Mean time in the good state.
     #[serde(with = "span")]
     pub every: Duration,
-    /// Mean time that it stays bad.
+    /// Mean time in the bad state.
     #[serde(with = "span")]
     pub lasting: Duration,
-    /// Share of packets that are lost while it is bad, 0 to 1.
+    /// The loss rate in the bad state, from 0 to 1.
     #[serde(default = "one")]
     pub within: f64,
-    /// Share of packets that are lost while it is good, 0 to 1.
+    /// The loss rate in the good state, from 0 to 1.
     #[serde(default)]
     pub between: f64,
 }
@@ -43,10 +43,10 @@ fn one() -> f64 {
 }
 
 impl Loss {
-    /// Nothing is lost.
+    /// No loss.
     pub const NONE: Self = Self::Uniform(0.0);
 
-    /// Whether anything is ever lost.
+    /// Whether this model never loses a packet.
     pub fn is_none(&self) -> bool {
         match self {
             Self::Uniform(share) => *share <= 0.0,
@@ -54,7 +54,7 @@ impl Loss {
         }
     }
 
-    /// The share of packets that are lost in the long run.
+    /// The long-run loss rate.
     pub fn mean(&self) -> f64 {
         match self {
             Self::Uniform(share) => share.clamp(0.0, 1.0),
@@ -73,15 +73,15 @@ impl From<f64> for Loss {
 }
 
 impl Bursts {
-    /// The share of time that it is bad.
+    /// The fraction of time spent in the bad state.
     fn bad_share(&self) -> f64 {
         let (good, bad) = (self.every.as_secs_f64(), self.lasting.as_secs_f64());
         if good + bad > 0.0 { bad / (good + bad) } else { 0.0 }
     }
 }
 
-/// Whether one direction is bad, and when that was last looked at. Between two looks nobody needs to know, so no event
-/// is spent on it: the chance of being bad now follows from then.
+/// The state of one direction when it was last sampled. State changes need no scheduled events, because the probability
+/// of the current state can be computed from the last sample.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Weather {
     at: Time,
@@ -89,7 +89,7 @@ pub(super) struct Weather {
 }
 
 impl Weather {
-    /// Whether it is bad now, in the state that `before` it left.
+    /// Samples the state at `now`, given the previous sample.
     pub(super) fn at(bursts: &Bursts, before: Option<Self>, now: Time, rng: &mut SimRng) -> Self {
         let share = bursts.bad_share();
         let chance = match before {
@@ -102,7 +102,8 @@ impl Weather {
                 share + (f64::from(u8::from(bad)) - share) * remembered
             }
         };
-        // A look into the past (a piece of a stream that is sent again is judged ahead of time) does not turn time back.
+        // Stream retransmissions are sampled ahead of time, so `now` may be before the last sample. Never move
+        // backward.
         let at = before.map_or(now, |it| it.at.max(now));
         Self { at, bad: rng.chance(chance) }
     }

@@ -15,24 +15,24 @@ use self::number::{Decimal, decimal_of, milliseconds};
 use self::shape::Shape;
 use self::table::Table;
 
-/// More places than this are refused: the matrix is kept as a whole.
+/// Maximum number of places, since the whole matrix is kept in memory.
 const PLACES_MAX: usize = 20_000;
-/// Round-trip times over this are refused, in milliseconds: no network is that slow, so the unit is wrong.
+/// Maximum round-trip time in milliseconds. No network is this slow, so a larger value must be in the wrong unit.
 const RTT_MS_MAX: f64 = 600_000.0;
 
-/// Round-trip times between places. In TOML and JSON it is written as its CSV text, or as the name of a built-in one.
+/// Round-trip times between places. It is serialized as CSV text, or as the name of a built-in matrix.
 #[derive(Clone)]
 pub struct Matrix {
-    /// Under which it is built in.
+    /// Its name, if it is built in.
     name: Option<&'static str>,
     places: usize,
     /// The names of the places; empty if the table has none.
     names: Arc<[String]>,
-    /// Round-trip times in milliseconds, row by row; none is missing.
+    /// Round-trip times in milliseconds, in row-major order, with all gaps filled.
     rtts: Arc<[f32]>,
 }
 
-/// Matrices are the same if their times are: names only help to choose among them.
+/// Place names are ignored, because they only serve to select places.
 impl PartialEq for Matrix {
     fn eq(&self, other: &Self) -> bool {
         (self.name, self.places, &self.rtts) == (other.name, other.places, &other.rtts)
@@ -46,8 +46,8 @@ impl fmt::Debug for Matrix {
 }
 
 impl Matrix {
-    /// 50 regions of a cloud around the world: median round-trip times, from 1 to 400 ms. (Microsoft's published table for Azure;
-    /// see the crate's `data/README.md`.)
+    /// Median round-trip times between 50 cloud regions worldwide, ranging from 1 to 400 ms. The source is Microsoft's
+    /// published table for Azure; see the crate's `data/README.md`.
     pub fn azure() -> Self {
         match Self::from_csv(include_str!("../../data/azure-rtt.csv")) {
             Ok(matrix) => Self { name: Some("azure"), ..matrix },
@@ -55,19 +55,21 @@ impl Matrix {
         }
     }
 
-    /// The built-in matrix of this name, if there is one.
+    /// Looks up a built-in matrix by name.
     pub fn built_in(name: &str) -> Option<Self> {
         (name == "azure").then(Self::azure)
     }
 
-    /// Reads CSV: one row for each place, with the round-trip times to all places in milliseconds. Cells are separated by commas,
-    /// semicolons, tabs or blanks; a time may have its unit. The first row and the first column may be names. With both, a column
-    /// belongs to the place whose row bears its name, and columns of other names are left out. A time that is missing (blank, a
-    /// dash, `nan`, or 0 off the diagonal) is taken from the opposite direction, or else is the median of all. Titles above the
-    /// table and lines that begin with `#` are passed over.
+    /// Parses CSV with one row per place, giving its round-trip times to all places in milliseconds. Cells are
+    /// separated by commas, semicolons, tabs or spaces, and a time may include a unit. Titles above the table and lines
+    /// that begin with `#` are skipped.
+    ///
+    /// The first row and the first column may contain names. If both do, columns are matched to rows by name, and
+    /// unmatched columns are ignored. A missing time (blank, a dash, `nan`, or 0 off the diagonal) is taken from the
+    /// opposite direction, or else set to the overall median.
     ///
     /// # Errors
-    /// What is wrong, with the line and the column, as a sentence.
+    /// Returns a sentence that describes the problem, with its line and column.
     pub fn from_csv(text: &str) -> Result<Self, String> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut wrong = None;
@@ -110,7 +112,7 @@ impl Matrix {
         Ok(Self { name: None, places, names, rtts: cells.into() })
     }
 
-    /// Reads what [`Matrix::to_csv`] writes, as it is. `None` if it is anything else.
+    /// Parses the exact output of [`Matrix::to_csv`], without heuristics. Returns `None` for any other format.
     fn from_own_text(text: &str) -> Option<Self> {
         let places = text.lines().count();
         if !(2..=PLACES_MAX).contains(&places) {
@@ -138,10 +140,10 @@ impl Matrix {
         self.places
     }
 
-    /// Only some of its places: so many, taken evenly from its rows, or those of these names, with `+` between them.
+    /// Selects a subset of the places. `which` is either a count of evenly spaced rows, or names separated by `+`.
     ///
     /// # Errors
-    /// What is wrong, as a sentence.
+    /// Returns a sentence that describes the problem.
     pub fn only(&self, which: &str) -> Result<Self, String> {
         let chosen: Vec<usize> = match which.parse::<usize>() {
             Ok(count) if (2..=self.places).contains(&count) => {
@@ -184,7 +186,7 @@ impl Matrix {
         })
     }
 
-    /// The round-trip time between two places; numbers past the last begin anew, so that any number of hosts finds a place.
+    /// The round-trip time between two places. Indexes wrap around, so any number of hosts can be placed.
     pub fn rtt(&self, from: usize, to: usize) -> Duration {
         let ms = self.rtts[from % self.places * self.places + to % self.places];
         Duration::from_nanos((f64::from(ms) * 1e6).round() as u64)
@@ -206,7 +208,7 @@ impl Matrix {
     }
 }
 
-/// Refuses a row that has lost its end. In a triangle each row has one time more than the one before, up to the diagonal.
+/// Rejects truncated rows. A triangular matrix, in which each row ends at the diagonal, is allowed.
 fn check_lengths(table: &Table<'_>, shape: &Shape) -> Result<(), String> {
     let (first, places) = (shape.first_row, shape.columns.len());
     let last = shape.columns.iter().flatten().max().map_or(0, |last| last + 1);
@@ -230,7 +232,7 @@ fn check_lengths(table: &Table<'_>, shape: &Shape) -> Result<(), String> {
     ))
 }
 
-/// How the fractions of all times are written.
+/// Determines the decimal separator that the table uses.
 fn decimal(table: &Table<'_>, shape: &Shape) -> Result<Decimal, String> {
     let rows = shape.first_row..shape.first_row + shape.columns.len();
     let times = || {
@@ -246,7 +248,7 @@ fn decimal(table: &Table<'_>, shape: &Shape) -> Result<Decimal, String> {
     })
 }
 
-/// Refuses numbers without names that are measurements of something else, one a line, rather than times between places.
+/// Rejects an unlabeled table that looks like a list of other measurements rather than times between places.
 fn check_diagonal(cells: &[f32], places: usize) -> Result<(), String> {
     let is_far = |place: &usize| {
         let row = &cells[place * places..(place + 1) * places];
@@ -259,9 +261,9 @@ fn check_diagonal(cells: &[f32], places: usize) -> Result<(), String> {
     Err("most places are further from themselves than from another; is it a matrix, with 0 or nothing on its diagonal?".into())
 }
 
-/// One cell; NaN if it has no value.
+/// Parses one cell. Returns NaN if it has no value.
 fn rtt(cell: &str, on_diagonal: bool, decimal: Decimal) -> Result<f32, String> {
-    // From a place to itself any mark will do.
+    // Any placeholder is allowed on the diagonal.
     if number::is_missing(cell) || (on_diagonal && !cell.contains(char::is_numeric)) {
         return Ok(f32::NAN);
     }
@@ -275,7 +277,7 @@ fn rtt(cell: &str, on_diagonal: bool, decimal: Decimal) -> Result<f32, String> {
     }
 }
 
-/// Puts something in the place of what is missing.
+/// Fills in the missing times.
 fn fill(cells: &mut [f32], places: usize) -> Result<(), String> {
     let mut known: Vec<f32> = (0..cells.len())
         .filter(|index| index / places != index % places && cells[*index].is_finite())

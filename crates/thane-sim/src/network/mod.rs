@@ -1,7 +1,8 @@
-//! The network between hosts: how long packets take, which are lost, doubled or overtaken, and who can reach whom.
+//! The network between hosts: latency, loss, duplication, reordering and reachability.
 //!
-//! Three things make it up. [`Quality`] holds for every packet; [`Topology`] says how far apart hosts are; a
-//! [`LinkFault`] changes what some hosts send to some others, until it ends. All are plain data, read from TOML and JSON.
+//! It has three components. [`Quality`] applies to every packet, [`Topology`] defines the distances between hosts, and
+//! a [`LinkFault`] temporarily affects the traffic between some hosts. All three are plain data that can be read from
+//! TOML and JSON.
 
 mod fault;
 mod latency;
@@ -29,30 +30,30 @@ use crate::world::HostId;
 /// IP and UDP headers, in bytes.
 pub(crate) const HEADER_BYTES: usize = 28;
 
-/// The state of the network: its quality, how far apart hosts are, and what is wrong between some of them.
+/// The state of the network: its quality, its topology and its link faults.
 #[derive(Debug, Clone)]
 pub struct Network {
-    /// How good it is.
+    /// The properties that apply to every packet.
     pub quality: Quality,
-    /// How far apart hosts are.
+    /// The distances between hosts.
     pub topology: Topology,
     /// The site of each host of a fleet. Empty in other worlds.
     pub(crate) sites: Vec<u32>,
     /// Hosts that reach only their own site.
     pub(crate) firewalled: BTreeSet<HostId>,
-    /// The side of the partition each host is on; hosts on different sides cannot talk. Missing hosts are on side 0.
+    /// Each host's side of a partition. Hosts on different sides cannot communicate. The default side is 0.
     sides: Vec<u32>,
     /// Pairs (from, to) that are cut in this one direction.
     cuts: BTreeSet<(HostId, HostId)>,
     faults: Vec<ActiveFault>,
     next_fault: u64,
-    /// Where loss comes in bursts: the state of each direction.
+    /// The burst-loss state of each direction.
     weather: BTreeMap<(Source, HostId, HostId), Weather>,
-    /// Where lines are narrow: when each has sent all that waits.
+    /// When each bandwidth-limited link will have drained its queue.
     lines: BTreeMap<(Source, Line), Time>,
 }
 
-/// A fault that is there now, or that flaps and is not.
+/// A fault that has not ended. A flapping fault may be in its off phase.
 #[derive(Debug, Clone)]
 struct ActiveFault {
     id: FaultId,
@@ -68,18 +69,18 @@ enum Source {
     Fault(FaultId),
 }
 
-/// How a packet fares.
+/// The outcome of sending a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It arrives after this time, and a duplicate after the second one.
+    /// It arrives after the delay `after`. A duplicate, if any, arrives after the delay `again`.
     Arrives { after: Duration, again: Option<Duration>, held_back: bool },
-    /// Bad luck. `burst` when the way was in a burst of loss.
+    /// It is lost at random. `burst` is set if the link was in a loss burst.
     Lost { burst: bool },
-    /// No way there at the moment.
+    /// The receiver is currently unreachable.
     Cut,
-    /// Larger than the way allows.
+    /// It exceeds the path's MTU.
     Oversized,
-    /// Too much waits for a narrow line already.
+    /// The queue of a bandwidth-limited link is full.
     Overflow,
 }
 
@@ -100,7 +101,7 @@ impl Network {
         }
     }
 
-    // ---- what is wrong with it ----
+    // ---- faults ----
 
     /// Cuts these hosts off from all others, in both directions.
     pub fn isolate(&mut self, hosts: &[HostId]) {
@@ -114,12 +115,12 @@ impl Network {
         }
     }
 
-    /// Cuts one direction only: what `from` sends does not reach `to`.
+    /// Cuts one direction only, so that packets from `from` do not reach `to`.
     pub fn cut_one_way(&mut self, from: HostId, to: HostId) {
         self.cuts.insert((from, to));
     }
 
-    /// Ends every partition, one-way cut and fault between hosts. Quality and topology stay.
+    /// Ends all partitions, one-way cuts and link faults. Quality and topology are unchanged.
     pub fn heal(&mut self) {
         self.sides.clear();
         self.cuts.clear();
@@ -128,7 +129,7 @@ impl Network {
         self.lines.clear();
     }
 
-    /// The faults between hosts that are there now.
+    /// The link faults that are currently in effect.
     pub fn faults(&self) -> impl Iterator<Item = &LinkFault> {
         self.faults.iter().filter(|active| active.on).map(|active| &active.fault)
     }
@@ -140,14 +141,14 @@ impl Network {
         id
     }
 
-    /// Ends a fault. False if it had ended already.
+    /// Ends a fault. Returns false if it had already ended.
     pub(crate) fn remove(&mut self, id: FaultId) -> bool {
         let before = self.faults.len();
         self.faults.retain(|active| active.id != id);
         self.faults.len() < before
     }
 
-    /// Turns a flapping fault on or off. Gives whether it is on now, and how long it stays so; `None` when it has ended.
+    /// Toggles a flapping fault. Returns its new state and how long that lasts, or `None` if the fault has ended.
     pub(crate) fn flap(&mut self, id: FaultId) -> Option<(bool, Duration)> {
         let active = self.faults.iter_mut().find(|active| active.id == id)?;
         let flapping = active.fault.flapping?;
@@ -157,7 +158,7 @@ impl Network {
 
     // ---- routing ----
 
-    /// Whether a packet sent now has a way there. A host always reaches itself.
+    /// Whether `to` is currently reachable from `from`. A host always reaches itself.
     pub fn reaches(&self, from: HostId, to: HostId) -> bool {
         let is_cut = |fault: &LinkFault| matches!(fault.effect, Effect::Cut) && fault.concerns(from, to);
         from == to
@@ -167,7 +168,7 @@ impl Network {
                 && !self.faults().any(is_cut))
     }
 
-    /// Whether there is a way there and back, as a stream needs.
+    /// Whether the hosts can reach each other in both directions, as a stream requires.
     pub fn connects(&self, a: HostId, b: HostId) -> bool {
         self.reaches(a, b) && self.reaches(b, a)
     }
@@ -192,7 +193,7 @@ impl Network {
         self.sides.get(host.index()).copied().unwrap_or(0)
     }
 
-    /// The faults of this path, without cuts.
+    /// The active faults on this path.
     fn effects(&self, from: HostId, to: HostId) -> impl Iterator<Item = (FaultId, &LinkFault)> {
         self.faults
             .iter()
@@ -200,9 +201,9 @@ impl Network {
             .map(|active| (active.id, &active.fault))
     }
 
-    // ---- how packets and streams fare ----
+    // ---- delivery of packets and streams ----
 
-    /// How long one packet takes, when it does not wait for a line.
+    /// Samples the latency of one packet, excluding queuing delay.
     pub(crate) fn delay(&self, rng: &mut SimRng, from: HostId, to: HostId) -> Duration {
         let mut delay = self.quality.latency.draw(rng);
         if from == to {
@@ -217,7 +218,7 @@ impl Network {
         delay.min(LATENCY_MAX)
     }
 
-    /// Whether chance takes what is sent now, and whether in a burst.
+    /// Samples random loss. Returns `Some` if the packet is lost, with whether that happened in a burst.
     pub(crate) fn loses(&mut self, rng: &mut SimRng, now: Time, from: HostId, to: HostId) -> Option<bool> {
         if from == to {
             return None;
@@ -262,7 +263,7 @@ impl Network {
         }
     }
 
-    /// How long this many bytes take to get through the narrow lines on the way; `None` when they find no room in a queue.
+    /// The time that this many bytes spend on the path's bandwidth-limited links, or `None` if a queue is full.
     fn through_lines(
         &mut self,
         now: Time,
@@ -343,8 +344,8 @@ impl Network {
         Fate::Arrives { after, again, held_back }
     }
 
-    /// How long a piece of a stream takes: what the network loses is sent again after 0.2 s, 0.4 s, 0.8 s and so on, and
-    /// what does not fit a line waits.
+    /// Samples the latency of a stream segment. A lost segment is retransmitted after 0.2 s, 0.4 s, 0.8 s and so on. A
+    /// segment waits for a full link instead of being dropped.
     pub(crate) fn stream_delay(
         &mut self,
         rng: &mut SimRng,

@@ -8,46 +8,47 @@ use super::latency::Latency;
 use super::loss::Loss;
 use crate::span;
 
-/// How good the network is. Change it at any time through [`crate::World::network_mut`]. Fields that TOML or JSON leave out are
-/// those of [`Quality::good`].
+/// The overall quality of the network. You can change it at any time through [`crate::World::network_mut`]. Fields
+/// omitted from TOML or JSON default to [`Quality::good`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Quality {
-    /// How long a packet takes, on top of what the [`super::Topology`] adds for how far apart two hosts are.
+    /// The base latency, to which the [`super::Topology`] adds a delay for the distance between two hosts.
     pub latency: Latency,
-    /// Which packets are lost. Streams survive it: what is lost is sent again, later.
+    /// The packet loss model. Streams recover from loss by retransmitting.
     pub loss: Loss,
-    /// Share of packets that arrive twice, 0 to 1.
+    /// The fraction of packets that are duplicated, from 0 to 1.
     pub duplication: f64,
-    /// The share of packets that are delayed, 0 to 1, so that later ones overtake them.
+    /// The fraction of packets that are delayed so that later packets overtake them, from 0 to 1.
     pub reordering: f64,
-    /// The longest such delay.
+    /// Maximum delay of a reordered packet.
     #[serde(with = "span")]
     pub reordering_delay: Duration,
-    /// The largest IP packet, in bytes; larger ones are lost, as with "do not fragment" and no word back. Streams fit themselves
-    /// into it.
+    /// Maximum IP packet size in bytes. Larger packets are silently dropped, as with "do not fragment" and no ICMP
+    /// response. Streams are unaffected.
     pub mtu: Option<usize>,
     /// The bandwidth of each host's uplink.
     pub bandwidth: Option<Bandwidth>,
-    /// Share of writes to a stream during which the stream breaks, 0 to 1.
+    /// The probability that a stream breaks during a write, from 0 to 1.
     pub stream_breaks: f64,
-    /// Share of a stream's deliveries that bring only a part of the bytes, cut anywhere, 0 to 1.
+    /// The probability that a stream delivery is split at a random byte, from 0 to 1.
     pub stream_splits: f64,
 }
 
-/// A link with a queue. A packet takes its length divided by the rate, after all that were sent before it. If the
-/// queue is full, it is dropped.
+/// A rate-limited link with a FIFO queue. A packet's transmission time is its size divided by the rate. Packets are
+/// dropped while the queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bandwidth {
-    /// Rate in bytes a second, IP and UDP headers (28 bytes a packet) included.
+    /// The rate in bytes per second, including IP and UDP headers (28 bytes per packet).
     pub bytes_per_second: u64,
     /// The size of the queue.
     pub queue_bytes: u64,
 }
 
 impl Quality {
-    /// A local network in good order: 0.2 to 0.5 ms, nothing lost. Streams still arrive in pieces, as they may.
+    /// A healthy LAN, with 0.2 to 0.5 ms of latency and no loss. Streams still arrive in chunks, as they can in
+    /// practice.
     pub fn good() -> Self {
         Self {
             latency: Latency::Uniform { from: Duration::from_micros(200), to: Duration::from_micros(500) },

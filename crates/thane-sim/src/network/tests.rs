@@ -115,7 +115,7 @@ fn loss_in_bursts_is_lost_together_in_each_direction_for_itself() {
     let runs = all.windows(2).filter(|pair| !is_lost(&pair[0]) && is_lost(&pair[1])).count();
     let length = lost(&all) * 200_000.0 / runs as f64;
     assert!((9.0..12.0).contains(&length), "100 ms are ten packets, not {length}");
-    // Were both directions one, both would be lost at the same times.
+    // If both directions shared one state, their losses would coincide.
     let mut rng = rng();
     let (mut here, mut both, mut now) = (0, 0, Time::ZERO + 3_000_000 * MS);
     for _ in 0..100_000 {
@@ -147,7 +147,7 @@ fn a_packet_larger_than_the_mtu_is_lost_and_its_size_counts_the_headers() {
 fn a_narrow_line_sends_one_after_the_other_and_drops_what_its_queue_does_not_hold() {
     let mut quality = Quality::good();
     quality.latency = Latency::Constant(5 * MS);
-    // A packet of 972 and 28 bytes takes 10 ms, and five of them may wait.
+    // A 972-byte packet with 28 bytes of headers takes 10 ms, and the queue holds five of them.
     quality.bandwidth = Some(Bandwidth { bytes_per_second: 100_000, queue_bytes: 5000 });
     let mut network = Network::new(quality);
     let mut rng = rng();
@@ -247,7 +247,7 @@ fn again<T: serde::Serialize + serde::de::DeserializeOwned + PartialEq + std::fm
     assert_eq!(serde_json::from_str::<T>(&text).expect("read again"), *it, "{text}");
 }
 
-/// What a scenario's file says is what the network does.
+/// The network must behave as a scenario file specifies.
 #[test]
 fn every_type_is_read_from_text_and_written_so_that_it_is_read_again() {
     let quality: Quality = serde_json::from_str(

@@ -1,4 +1,4 @@
-//! How far apart hosts are.
+//! Distances between hosts.
 
 use std::time::Duration;
 
@@ -10,27 +10,27 @@ use super::matrix::Matrix;
 use crate::rng::SimRng;
 use crate::world::HostId;
 
-/// How far apart hosts are: what is added to [`super::Quality::latency`] for a packet from one host to another.
+/// The distances between hosts, which determine the delay that is added to [`super::Quality::latency`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Topology {
-    /// All hosts in one place, without further latency.
+    /// All hosts are in one place, with no added latency.
     #[default]
     Flat,
-    /// In zones.
+    /// Hosts are grouped into zones.
     Zones(Zones),
-    /// At measured places: the first host at the first place, and so on; after the last place the first again. Half of
-    /// the round-trip time is added in each direction.
+    /// Hosts are assigned round-robin to places with measured round-trip times. Each direction adds half of the
+    /// round-trip time.
     Matrix {
-        /// The times.
+        /// The round-trip times.
         rtt: Matrix,
-        /// Up to this share is added to each packet's time, each share equally likely.
+        /// Uniform jitter: each packet's delay increases by up to this fraction.
         #[serde(default)]
         spread: f64,
     },
 }
 
-/// Hosts in zones, such as data centres. Within a zone, the network's own latency applies.
+/// Hosts in zones, such as data centers. Within a zone, only the network's base latency applies.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Zones {
@@ -39,7 +39,7 @@ pub struct Zones {
     /// Links between particular zones.
     #[serde(default)]
     pub links: Vec<ZoneLink>,
-    /// The one-way latency between all other zones. None by default.
+    /// The one-way latency between zones that have no explicit link. Zero by default.
     #[serde(default = "zero")]
     pub latency: Latency,
 }
@@ -54,8 +54,8 @@ fn zero() -> Latency {
 pub struct Zone {
     /// Its name.
     pub name: String,
-    /// The number of consecutive hosts in it before the next zone's turn. After the last zone it is the first one's
-    /// turn again, so 1 in each zone distributes hosts evenly.
+    /// The number of consecutive hosts assigned to this zone before moving to the next. Assignment wraps around after
+    /// the last zone, so a value of 1 for every zone distributes hosts evenly.
     #[serde(default = "one")]
     pub hosts: usize,
 }
@@ -68,9 +68,9 @@ fn one() -> usize {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ZoneLink {
-    /// From this zone, by its name.
+    /// The name of the source zone.
     pub from: String,
-    /// To this one.
+    /// The name of the destination zone.
     pub to: String,
     /// Whether it applies to this direction only.
     #[serde(default)]
@@ -87,7 +87,7 @@ fn none() -> Loss {
 }
 
 impl Zones {
-    /// Evenly filled zones of these names, this far apart.
+    /// Creates evenly filled zones with these names, and this latency between them.
     pub fn even(names: &[&str], latency: Latency) -> Self {
         let zones = names.iter().map(|name| Zone { name: (*name).to_owned(), hosts: 1 }).collect();
         Self { zones, links: Vec::new(), latency }
@@ -96,7 +96,7 @@ impl Zones {
     /// The zone of a host.
     ///
     /// # Panics
-    /// When there are no zones, or none takes any hosts.
+    /// If there are no zones, or no zone takes any hosts.
     pub fn zone_of(&self, host: HostId) -> &Zone {
         let total: usize = self.zones.iter().map(|zone| zone.hosts).sum();
         assert!(total > 0, "zones that take no hosts");
@@ -110,8 +110,7 @@ impl Zones {
         unreachable!("invariant: the place is within the sum");
     }
 
-    /// The link between the zones of two hosts with its index, if one is defined. A later definition overrides an
-    /// earlier one.
+    /// The link between two hosts' zones and its index, if one is defined. Later definitions take precedence.
     fn link(&self, from: HostId, to: HostId) -> Option<(usize, &ZoneLink)> {
         let (from, to) = (&self.zone_of(from).name, &self.zone_of(to).name);
         let fits = |it: &ZoneLink| {
@@ -122,7 +121,7 @@ impl Zones {
 }
 
 impl Topology {
-    /// The number of the region in which a host stands: its zone, or its place in the matrix. `None` where all are side by side.
+    /// The index of a host's region, which is its zone or its place in the matrix. `None` in a flat topology.
     pub fn region_of(&self, host: HostId) -> Option<usize> {
         match self {
             Self::Flat => None,

@@ -1,4 +1,4 @@
-//! The less simple steps of a plan: faults of machines and links, files, byzantine peers, queries and keys.
+//! The more complex plan steps: machine and link faults, disks, byzantine peers, queries and keys.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use crate::byzantine::Byzantine;
 use crate::check::Observation;
 use crate::world::{Crash, HostId, ProcessId};
 
-/// How long a process may try to rejoin by its snapshot before an operator gives it an address.
+/// How long a process may try to rejoin from its snapshot before an operator gives it an address.
 const REJOIN_TIME: Duration = Duration::from_secs(5);
-/// How long a query of a faulty time takes answers.
+/// The timeout for queries that are sent while faults are active.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// An operator's change of keys under way: a new one in, the old one out.
+/// A key rotation in progress.
 #[derive(Debug, Clone)]
 pub(super) struct Rotation {
     by: ProcessId,
@@ -36,7 +36,7 @@ enum Step {
 const LATE_KEYS: Duration = Duration::from_secs(10);
 
 impl Run<'_> {
-    /// Does what needs more than a line.
+    /// Executes the actions that need more than one line of code.
     pub(super) fn act_on_more(&mut self, action: &Action) {
         match action {
             Action::Topology(topology) => self.world.network_mut().topology = topology.clone(),
@@ -92,7 +92,7 @@ impl Run<'_> {
         if let (Some(Ok(query)), Some(process)) = (asked, self.world.process(host)) {
             self.asked += 1;
             let now = self.world.now();
-            // A machine that is slow or whose clock goes wrong is late; it must end all the same.
+            // Allow extra time for a slow machine or a skewed clock, but the query must still finish.
             let until = now + QUERY_TIMEOUT * 2;
             self.world.observer_mut().see(now, process, Observation::Asked { query, until });
         }
@@ -111,7 +111,7 @@ impl Run<'_> {
         }
     }
 
-    /// Goes on with the change of keys when the last step was done by all; gives it up when it was not.
+    /// Advances the key rotation if all members completed the last step, and abandons it otherwise.
     pub(super) fn go_on_with_keys(&mut self) {
         let Some(rotation) = self.rotation.clone() else { return };
         if self.world.process(rotation.by.host) != Some(rotation.by) {
@@ -131,7 +131,7 @@ impl Run<'_> {
                 Some((Step::Use, KeyCommand::Use(new.clone())))
             }
             Step::Use => {
-                // The step before has installed it.
+                // The previous step installed the key.
                 _ = ring.use_key(&new);
                 Some((Step::Remove, KeyCommand::Remove(old.clone())))
             }
@@ -157,8 +157,8 @@ impl Run<'_> {
         while self.rotation.is_some() {
             self.run_to(self.world.now() + Duration::from_millis(250))?;
         }
-        // A restarted process may lack a key that another one uses, or hear of an earlier rotation now. So this goes
-        // on until all can read each other.
+        // A restarted process may be missing a key that a peer uses, or may receive an earlier rotation late. Repeat
+        // until all processes can decrypt each other's messages.
         while let Some(host) = self.locked_out() {
             self.operator_restarts += 1;
             self.act(&Action::Crash(host, Crash::Process));
@@ -170,7 +170,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// A host whose process lacks the operator's key, or encrypts with one that another process lacks.
+    /// Finds a process that is missing the operator's key, or that encrypts with a key that another process is missing.
     fn locked_out(&self) -> Option<HostId> {
         let wanted = self.keys.primary()?;
         let running = self.running();

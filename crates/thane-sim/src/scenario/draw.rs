@@ -1,4 +1,4 @@
-//! Drawing a scenario from a seed.
+//! Generates a scenario from a seed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,13 +19,13 @@ const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
 
 impl Scenario {
-    /// The standard mix: 3 to 32 hosts, half of the time small clusters; each kind of fault is on in some seeds and off in
-    /// others, so that they are met alone and together.
+    /// Generates the standard mix: 3 to 32 hosts, with a bias toward small clusters. Each kind of fault is enabled for
+    /// only some seeds, so faults are tested both alone and in combination.
     pub fn draw(seed: u64) -> Self {
         Self::draw_sized(seed, None)
     }
 
-    /// The same mix for a cluster of so many hosts.
+    /// Generates the standard mix for a given number of hosts.
     pub fn draw_for(seed: u64, hosts: usize) -> Self {
         Self::draw_sized(seed, Some(hosts))
     }
@@ -43,7 +43,7 @@ impl Scenario {
     }
 }
 
-/// In one seed of four, many of those who come back after a crash do so at another address, as containers do that are made anew.
+/// For one seed in four, many crashed members restart at a new address, like re-created containers.
 fn draw_moves(plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
     if !rng.chance(0.25) {
         return plan;
@@ -65,7 +65,7 @@ fn draw_moves(plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
     moving
 }
 
-/// In one seed of three, members publish to a topic.
+/// For one seed in three, members publish to a topic.
 fn draw_messages(parameters: &Parameters, mut plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
     if !rng.chance(1.0 / 3.0) {
         return plan;
@@ -80,7 +80,7 @@ fn draw_messages(parameters: &Parameters, mut plan: Vec<Planned>, rng: &mut SimR
     plan
 }
 
-/// Mostly the rules that are on by default.
+/// Picks the detector rules, favoring the default.
 fn draw_rules(rng: &mut SimRng) -> Rules {
     match rng.below(10) {
         0 => Rules::Serf,
@@ -93,7 +93,7 @@ fn draw_rules(rng: &mut SimRng) -> Rules {
 
 fn draw_parameters(seed: u64, rules: Rules, rng: &mut SimRng) -> Parameters {
     let hosts = if rng.chance(0.6) { rng.between(3, 8) } else { rng.between(9, 32) };
-    // Half of the clusters form in peace.
+    // Half of the clusters form before the faults begin.
     let faults_from = if rng.chance(0.5) { Time::ZERO } else { Time::ZERO + SECOND * 30 };
     let faults_until = faults_from + rng.span(SECOND * 20, SECOND * 90);
     let quality = draw_quality(rng);
@@ -148,7 +148,7 @@ fn draw_quality(rng: &mut SimRng) -> Quality {
 
 fn draw_bandwidth(rng: &mut SimRng) -> Bandwidth {
     Bandwidth {
-        // From a dozen small packets a second to what no cluster of this size fills.
+        // From a dozen small packets per second up to more than a cluster of this size can use.
         bytes_per_second: rng.between(1_000, 20_000) as u64,
         queue_bytes: rng.between(600, 6_000) as u64,
     }
@@ -183,15 +183,15 @@ fn draw_plan(parameters: &Parameters, rng: &mut SimRng) -> Vec<Planned> {
     for planned in draw_workload(parameters, &hosts, rng) {
         add(planned.at, planned.action);
     }
-    // Stable, so that what was drawn first comes first at one and the same moment.
+    // Use a stable sort, so that simultaneous steps keep the order in which they were generated.
     plan.sort_by_key(|planned| planned.at);
     plan
 }
 
-/// Where hosts are, which clocks they have, and whether they keep files.
+/// Generates the topology, and the hosts' clocks and disks.
 fn draw_surroundings(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) -> Vec<Action> {
     let mut actions = Vec::new();
-    // The local profile's time-outs are for one machine.
+    // The local profile's timeouts assume a single machine.
     if parameters.profile == Profile::Lan && rng.chance(0.25) {
         actions.push(Action::Topology(if rng.chance(0.3) {
             Topology::Matrix { rtt: Matrix::azure(), spread: rng.unit() * 0.1 }
@@ -247,7 +247,7 @@ fn draw_byzantine(rng: &mut SimRng) -> Byzantine {
     }
 }
 
-/// The load: steps that are no faults.
+/// Generates the workload: the steps that are not faults.
 fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) -> Vec<Planned> {
     let (from, until) = (parameters.faults_from, parameters.faults_until);
     let span = until.since(from);
@@ -267,7 +267,7 @@ fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) ->
             add(from + rng.span(Duration::ZERO, span), Action::RotateKeys(one_of(hosts, rng)));
         }
     }
-    // As many of them as there is time for, one after another.
+    // A rolling restart of as many members as time allows.
     if rng.chance(0.15) {
         let leaves = rng.chance(0.5);
         let pause = rng.span(SECOND * 2, SECOND * 10);
@@ -283,7 +283,7 @@ fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) ->
             at = again + rng.span(Duration::ZERO, SECOND * 5);
         }
     }
-    // Members come and go all the time.
+    // Constant churn.
     if rng.chance(0.1) {
         for _ in 0..parameters.hosts * 2 {
             let (at, host) = (from + rng.span(Duration::ZERO, span), one_of(hosts, rng));
@@ -300,7 +300,7 @@ fn one_of(hosts: &[HostId], rng: &mut SimRng) -> HostId {
     hosts[rng.below(hosts.len())]
 }
 
-/// A kind of fault. Each is on in some seeds and off in others.
+/// A kind of fault. Each is enabled for only some seeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Crash,
@@ -333,7 +333,7 @@ impl Kind {
         Self::ForceLeave,
     ];
 
-    /// At least one.
+    /// Picks a random non-empty subset.
     fn draw_some(rng: &mut SimRng) -> Vec<Self> {
         let mut some: Vec<Self> = Self::ALL.into_iter().filter(|_| rng.chance(0.4)).collect();
         if some.is_empty() {
@@ -343,7 +343,7 @@ impl Kind {
     }
 }
 
-/// A fault, and the step that ends it.
+/// Generates a fault, and the step that ends it.
 fn draw_fault(kind: Kind, hosts: &[HostId], rng: &mut SimRng, at: Time, until: Time) -> Vec<Planned> {
     let host = one_of(hosts, rng);
     let later = (at + rng.span(MS * 100, SECOND * 60)).min(until);
@@ -351,7 +351,7 @@ fn draw_fault(kind: Kind, hosts: &[HostId], rng: &mut SimRng, at: Time, until: T
     let planned = |at: Time, action| Planned { at, action };
     let again = |rng: &mut SimRng| if rng.chance(0.5) { Action::Start(host) } else { Action::Restart(host) };
     match kind {
-        // Three of four come back.
+        // Three out of four crashed members come back.
         Kind::Crash => {
             let crash = if rng.chance(0.5) { Crash::Process } else { Crash::Machine };
             let mut both = vec![planned(at, Action::Crash(host, crash))];
@@ -369,7 +369,7 @@ fn draw_fault(kind: Kind, hosts: &[HostId], rng: &mut SimRng, at: Time, until: T
             vec![planned(at, Action::Block(host, span))]
         }
         Kind::Slow => {
-            // From hardly noticeable to hopeless.
+            // From barely noticeable to unusable.
             let each = MS * (1 << rng.below(9));
             vec![planned(at, Action::Slow(host, each, later.since(at)))]
         }
@@ -379,7 +379,7 @@ fn draw_fault(kind: Kind, hosts: &[HostId], rng: &mut SimRng, at: Time, until: T
         }
         Kind::Partition => {
             let side = draw_side(hosts, host, rng);
-            // Some last until all faults stop, so that both sides have given each other up.
+            // Some partitions last until all faults stop, so that each side declares the other failed.
             let end = if rng.chance(0.5) { until } else { later };
             vec![planned(at, Action::Partition(side)), planned(end, Action::Heal)]
         }
@@ -405,7 +405,7 @@ fn draw_fault(kind: Kind, hosts: &[HostId], rng: &mut SimRng, at: Time, until: T
     }
 }
 
-/// This host alone, or half of the cluster.
+/// Picks one side of a partition: this host alone, or about half of the cluster.
 fn draw_side(hosts: &[HostId], host: HostId, rng: &mut SimRng) -> Vec<HostId> {
     let side: Vec<HostId> = hosts.iter().copied().filter(|_| rng.chance(0.5)).collect();
     if rng.chance(0.3) || side.is_empty() { vec![host] } else { side }
@@ -439,7 +439,7 @@ fn draw_link_fault(kind: Kind, hosts: &[HostId], host: HostId, rng: &mut SimRng)
                 4 => Effect::Mtu(rng.between(576, 1420)),
                 _ => Effect::Bandwidth(draw_bandwidth(rng)),
             };
-            // Of a host's line, or of a pair.
+            // The fault affects either the host's whole uplink or a single pair.
             let other = if rng.chance(0.5) { Hosts::All } else { Hosts::Only(vec![one_of(hosts, rng)]) };
             LinkFault::between(Hosts::Only(vec![host]), other, effect)
         }

@@ -1,4 +1,4 @@
-//! Scenarios as text: what a failure prints, and what replays it.
+//! The JSON form of scenarios, which a failure prints so that it can be replayed.
 
 use serde::{Deserialize, Serialize};
 use thane_core::{Prune, Replay};
@@ -6,10 +6,10 @@ use thane_core::{Prune, Replay};
 use super::{Action, Scenario};
 use crate::world::HostId;
 
-/// Most hosts that a plan from a file may have: more fit no machine.
+/// Maximum number of hosts in a plan file. More would not fit in any machine's memory.
 const HOSTS_MAX: usize = 100_000;
 
-/// Why a text is no plan.
+/// The reason why a plan is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlanError(String);
 
@@ -22,19 +22,19 @@ impl std::fmt::Display for PlanError {
 impl std::error::Error for PlanError {}
 
 impl Scenario {
-    /// The whole scenario in one line of JSON. Spans are written as `1500ms`, times as the span since the start, and
-    /// both may be numbers of seconds; hosts are numbered from 0.
+    /// Serializes the scenario as one line of JSON. Durations are written like `1500ms`, and times as the duration
+    /// since the start; on input, both may also be numbers of seconds. Hosts are numbered from 0.
     ///
     /// # Panics
-    /// Never: every field has a form in JSON.
+    /// Never, because every field can be represented in JSON.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("invariant: numbers, words and lists all have a form in JSON")
     }
 
-    /// Reads what [`Scenario::to_json`] wrote, in one line or many, perhaps changed by hand.
+    /// Parses the output of [`Scenario::to_json`], which may have been reformatted or edited.
     ///
     /// # Errors
-    /// What is not JSON, has other fields, names a host that the plan does not have, or is not in order of time.
+    /// If the text is not valid JSON, has unknown fields, refers to a nonexistent host, or has steps out of order.
     pub fn from_json(text: &str) -> Result<Self, PlanError> {
         let scenario: Self = serde_json::from_str(text).map_err(|error| PlanError(error.to_string()))?;
         let hosts = scenario.parameters.hosts;
@@ -57,7 +57,7 @@ impl Scenario {
 }
 
 impl Action {
-    /// The hosts that it is about.
+    /// The hosts that the action refers to.
     pub fn hosts(&self) -> Vec<HostId> {
         self.clone().hosts_mut().into_iter().map(|host| *host).collect()
     }
@@ -88,7 +88,7 @@ impl Action {
         }
     }
 
-    /// The same about other hosts. `None` when one that it cannot do without is gone.
+    /// Renumbers the action's hosts with `map`. Returns `None` if `map` drops a host that the action requires.
     pub(crate) fn with_hosts(&self, map: impl Fn(HostId) -> Option<HostId>) -> Option<Self> {
         if let Self::Partition(side) = self {
             let side: Vec<HostId> = side.iter().filter_map(|host| map(*host)).collect();
@@ -105,7 +105,7 @@ impl Action {
     }
 }
 
-/// A [`thane_core::Time`] as the span since the start.
+/// Serializes a [`thane_core::Time`] as the duration since the start.
 pub(super) mod moment {
     use serde::{Deserializer, Serializer};
     use thane_core::Time;
@@ -122,7 +122,7 @@ pub(super) mod moment {
     }
 }
 
-/// How [`Replay`] is written.
+/// The serialized form of [`Replay`].
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Replay", rename_all = "snake_case")]
 pub(super) enum ReplayWord {
@@ -130,7 +130,7 @@ pub(super) enum ReplayWord {
     Ignore,
 }
 
-/// How [`Prune`] is written.
+/// The serialized form of [`Prune`].
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Prune", rename_all = "snake_case")]
 pub(super) enum PruneWord {

@@ -1,4 +1,4 @@
-//! A mix of faults drawn from a seed, and the run of it under all checkers.
+//! Scenarios: fault mixes that are generated from a seed and run under all checkers.
 
 mod deeds;
 mod draw;
@@ -28,13 +28,13 @@ use crate::world::{Crash, HostId, World};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Parameters {
-    /// Where everything comes from.
+    /// The seed from which all randomness derives.
     pub seed: u64,
-    /// Hosts, each with a name of its own.
+    /// The number of hosts. Each has a unique name.
     pub hosts: usize,
-    /// The settings: LAN or local profile.
+    /// The configuration profile.
     pub profile: Profile,
-    /// By which rules they judge each other.
+    /// The failure detection rules.
     #[serde(default)]
     pub rules: Rules,
     /// Whether packets and streams are encrypted.
@@ -43,16 +43,16 @@ pub struct Parameters {
     pub labelled: bool,
     /// Whether packets are compressed.
     pub compressed: bool,
-    /// Whether joins ask for old user events.
+    /// Whether joins replay old user events.
     #[serde(with = "file::ReplayWord")]
     pub replay: Replay,
     /// When the faults begin.
     #[serde(with = "file::moment")]
     pub faults_from: Time,
-    /// When they stop.
+    /// When the faults stop.
     #[serde(with = "file::moment")]
     pub faults_until: Time,
-    /// The network while there are faults.
+    /// The network quality while faults are active.
     pub quality: Quality,
 }
 
@@ -60,13 +60,13 @@ pub struct Parameters {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Profile {
-    /// For one data centre.
+    /// For a single data center.
     Lan,
     /// For one machine.
     Local,
 }
 
-/// By which rules the nodes find failures.
+/// The failure detection rules that the nodes use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rules {
@@ -79,12 +79,12 @@ pub enum Rules {
     Eager,
     /// [`Detector::steady`] everywhere.
     Steady,
-    /// Of each four hosts one with each of these, the first with [`Detector::steady`].
+    /// Hosts cycle through the four rule sets, starting with [`Detector::steady`].
     Mixed,
 }
 
 impl Rules {
-    /// As in a plan.
+    /// The name used in plans.
     pub fn name(self) -> &'static str {
         match self {
             Self::Thane => "thane",
@@ -106,47 +106,46 @@ impl Rules {
     }
 }
 
-/// A step of the plan. It is skipped if it is impossible when its time comes, such as pausing a process that does not
-/// run.
+/// A step of the plan. It is skipped if it is impossible at that time, such as pausing a process that is not running.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// Start a process, which joins through others until it succeeds.
+    /// Start a process, which retries its join until it succeeds.
     Start(HostId),
-    /// End a process without a word.
+    /// Crash a process.
     Crash(HostId, Crash),
-    /// Let a process stand still.
+    /// Pause a process for this long.
     Pause(HostId, #[serde(with = "crate::span")] Duration),
-    /// Split these hosts off.
+    /// Partition these hosts from the rest.
     Partition(Vec<HostId>),
     /// Cut one direction.
     CutOneWay(HostId, HostId),
-    /// End all partitions, cuts and faults between some hosts.
+    /// End all partitions, cuts and link faults.
     Heal,
-    /// Put hosts where they are, at the beginning.
+    /// Set the topology, at the start of the run.
     Topology(Topology),
-    /// Give a host a clock that goes wrong, before anything runs on it.
+    /// Give a host a skewed clock, before any process runs on it.
     Clock(HostId, Clock),
-    /// Give a host a disk, on which its processes keep a snapshot and their key ring; with true, who left is to look for the
-    /// others all the same.
+    /// Give a host a disk for its snapshot and keyring. If the flag is true, a member rejoins from its snapshot even
+    /// after a leave.
     Disk(HostId, bool),
-    /// Change what some hosts send to some others, for this long.
+    /// Inject a link fault for this long.
     Fault(LinkFault, #[serde(with = "crate::span")] Duration),
-    /// Let a machine take so long over each input, for this long.
+    /// Slow a machine down. The first duration is the time per input, and the second is how long the fault lasts.
     Slow(HostId, #[serde(with = "crate::span")] Duration, #[serde(with = "crate::span")] Duration),
-    /// Let whatever a process exchanges with others wait, for this long, while its timers go on.
+    /// Block a process's network I/O for this long, while its timers keep running.
     Block(HostId, #[serde(with = "crate::span")] Duration),
     /// Break a host's disk, for this long.
     BreakDisk(HostId, DiskFault, #[serde(with = "crate::span")] Duration),
-    /// Give a host on which nothing runs another address, where its name will be from now on.
+    /// Move a host that has no running process to a new address.
     Move(HostId),
-    /// Start a process with the files of the last one.
+    /// Start a process with the previous process's files.
     Restart(HostId),
-    /// Let a peer begin to send what no node would, until all faults stop.
+    /// Start a byzantine peer, which runs until all faults stop.
     Byzantine(Byzantine),
-    /// Ask all members something.
+    /// Send a query to all members.
     Query(HostId),
-    /// Bring a new key in and the old one out, each step when the last one was done by all.
+    /// Rotate to a new key. Each step begins once all members have completed the previous step.
     RotateKeys(HostId),
     /// Send a user event.
     UserEvent(HostId),
@@ -156,11 +155,11 @@ pub enum Action {
     SetTags(HostId),
     /// Leave gracefully.
     Leave(HostId),
-    /// Report that a member has left for good, whether or not that is true.
+    /// Announce that a member has left permanently, whether or not that is true.
     ForceLeave {
-        /// The member that reports it.
+        /// The member that makes the announcement.
         by: HostId,
-        /// The member that it is about.
+        /// The member that is said to have left.
         target: HostId,
         /// Whether the member is erased too.
         #[serde(with = "file::PruneWord")]
@@ -172,39 +171,40 @@ pub enum Action {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Planned {
-    /// When.
+    /// When the step runs.
     #[serde(with = "file::moment")]
     pub at: Time,
     /// The step.
     pub action: Action,
 }
 
-/// A cluster, its faults, and what is done to it. Drawn with [`Scenario::draw`], put together by hand, or read from a file
-/// ([`Scenario::from_json`]).
+/// A cluster with a plan of faults and actions. Generate one with [`Scenario::draw`], build it by hand, or load it with
+/// [`Scenario::from_json`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
     /// The parameters of the whole run.
     pub parameters: Parameters,
-    /// The steps, in order of time.
+    /// The steps, in chronological order.
     pub plan: Vec<Planned>,
 }
 
 impl Scenario {
-    /// Runs it under all checkers. Faults first; then the network heals, and the cluster must agree within
-    /// [`crate::bounds::convergence_bound`]; then events, tags, a crash and a leave in good order must reach everybody.
+    /// Runs the scenario under all checkers, in three phases. First the faults are injected. Then the network heals,
+    /// and the cluster must converge within [`crate::bounds::convergence_bound`]. Finally, events, tags, a crash and a
+    /// graceful leave must reach every member.
     ///
     /// # Errors
-    /// The first rule that was broken, with everything that is needed to run it again.
+    /// Returns the first violation, with everything needed to reproduce it.
     pub fn run(&self) -> Result<Report, Box<Failure>> {
         self.run_with(&|_| {})
     }
 
-    /// The same in a world in which something is changed before anything happens: a planted bug, to prove that a checker catches
-    /// it, through [`World::sabotage`] or [`Watch::tamper`].
+    /// Like `run`, but first lets `prepare` modify the world. Use this to plant a bug with [`World::sabotage`] or
+    /// [`Watch::tamper`], and prove that a checker catches it.
     ///
     /// # Errors
-    /// As [`Scenario::run`].
+    /// See [`Scenario::run`].
     pub fn run_with(&self, prepare: &Prepare<'_>) -> Result<Report, Box<Failure>> {
         run::run(self, prepare)
     }
@@ -230,65 +230,65 @@ impl fmt::Display for Scenario {
     }
 }
 
-/// A run that kept all rules.
+/// The results of a run without violations.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report {
     /// Its seed.
     pub seed: u64,
-    /// Hosts.
+    /// The number of hosts.
     pub hosts: usize,
     /// Counts of the events that occurred.
     pub tally: Tally,
-    /// Time from the end of the faults until all views agreed, and stayed so.
+    /// The time from the end of the faults until all views converged and stayed converged.
     pub healing: Duration,
-    /// [`crate::bounds::typical_healing`] for it.
+    /// The [`crate::bounds::typical_healing`] time for this cluster.
     pub healing_typical: Duration,
-    /// How often an operator had to join parts that knew nothing of each other.
+    /// How often an operator had to join partitions that had no knowledge of each other.
     pub operator_joins: u64,
-    /// How often an operator had to start a process anew because it lacked the keys of the others, or lost its name to a liar.
+    /// How often an operator had to restart a process that was missing keys, or had lost its name to a byzantine peer.
     pub operator_restarts: u64,
-    /// Queries asked while there were faults.
+    /// Queries sent while faults were active.
     pub queries_asked: u64,
-    /// Changes of keys that all members carried out while there were faults.
+    /// Key changes that all members completed while faults were active.
     pub keys_rotated: u64,
     /// User events sent.
     pub events_sent: u64,
-    /// Virtual time that passed.
+    /// The total virtual time simulated.
     pub virtual_time: Duration,
     /// The hash of the whole run.
     pub trace: TraceHash,
 }
 
-/// A run that broke a rule.
+/// A failed run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Failure {
     /// The scenario.
     pub scenario: Scenario,
     /// When it failed, in virtual time.
     pub at: Time,
-    /// Counts of the events that occurred until the failure.
+    /// Counts of the events up to the failure.
     pub tally: Tally,
     /// The cause.
     pub cause: FailureCause,
-    /// The last happenings, one a line.
+    /// The most recent events, one per line.
     pub history: Vec<String>,
 }
 
 /// How a run failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FailureCause {
-    /// A checker objected.
+    /// A checker found a violation.
     Violation(Violation),
-    /// The cluster did not come to agree within the bound; what it disagreed about in the end.
+    /// The cluster did not converge within the bound.
     Disagreement {
         /// The bound.
         bound: Duration,
         /// The subject of the disagreement.
         about: &'static str,
-        /// The differences.
+        /// The differences that remained at the end.
         differences: Vec<String>,
     },
-    /// The code panicked: an assertion of the core, or an invariant that it checks itself.
+    /// The code panicked, on one of the core's own assertions or invariant checks.
     Panic(String),
 }
 

@@ -1,4 +1,4 @@
-//! The end of a run: a cluster in good order, in which everything must work.
+//! The last phase of a run, which checks that every feature works in the healed cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,18 +11,18 @@ use crate::check::Observation;
 use crate::check::agreement::keyrings_agree;
 use crate::world::{Crash, HostId};
 
-/// How long a query takes answers.
+/// The query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often something that travels by gossip alone is repeated at most. With the local profile, where a hearer passes a message on
-/// twice, one member in five misses a query; with the LAN profile one in fifty, so that one command about keys in four misses
-/// somebody. (Serf's queries promise no more.)
+/// Maximum number of attempts for an operation that relies on gossip alone, which is best-effort, as in Serf. With the
+/// local profile, each recipient forwards a message twice, and one member in five misses a query. With the LAN profile,
+/// one in fifty does, so one key command in four misses some member.
 const TRIES: usize = 30;
-/// How long a command about keys may take.
+/// Maximum duration of a key command.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Run<'_> {
-    /// The checks of a healthy cluster: user events and tags reach all members, all answer queries, keys change
-    /// everywhere, a crash is detected, and a leave is heard.
+    /// Checks that user events and tags reach all members, all members respond to queries, keys rotate everywhere, a
+    /// crash is detected, and a leave is propagated.
     pub(super) fn good_order(&mut self) -> Result<(), FailureCause> {
         let running = self.running();
         let sender = running[self.rng.below(running.len())];
@@ -58,7 +58,7 @@ impl Run<'_> {
         self.world.observer_mut().calm(now, is_calm);
     }
 
-    /// Everybody who runs acknowledges a query and answers it.
+    /// Checks that every running member acknowledges a query and responds to it.
     fn all_answer(&mut self, asker: HostId) -> Result<(), FailureCause> {
         let mut missing: Option<BTreeSet<String>> = None;
         for _ in 0..TRIES {
@@ -73,7 +73,7 @@ impl Run<'_> {
         Err(FailureCause::Disagreement { bound: QUERY_TIMEOUT * TRIES as u32, about: "a query", differences })
     }
 
-    /// Asks once. Gives who did not acknowledge or not answer.
+    /// Sends one query, and returns the members that failed to acknowledge it or to respond.
     fn ask(&mut self, asker: HostId) -> Result<BTreeSet<String>, FailureCause> {
         let params =
             QueryParams { request_ack: true, timeout: Some(QUERY_TIMEOUT), ..QueryParams::default() };
@@ -82,7 +82,7 @@ impl Run<'_> {
             return Ok(BTreeSet::from([format!("{} could not ask", self.world.name(asker))]));
         };
         let now = self.world.now();
-        // By a clock that is slow it takes longer.
+        // A slow clock makes the query take longer.
         let until = now + QUERY_TIMEOUT.mul_f64(1.25);
         self.world.observer_mut().see(now, process, Observation::Asked { query, until });
         self.run_to(until + Duration::from_secs(1))?;
@@ -98,8 +98,7 @@ impl Run<'_> {
         Ok(missing)
     }
 
-    /// Rotates the keys: installs a new one everywhere and removes the old ones. All members must have the same ring
-    /// afterwards.
+    /// Installs a new key everywhere and removes the old keys. All members must then have the same keyring.
     fn rotate_keys(&mut self, host: HostId) -> Result<(), FailureCause> {
         let new = Key::new(&[8; 32]).expect("invariant: 32 bytes make a key");
         let rings = self.running().into_iter().filter_map(|host| self.world.node(host)).map(Node::keyring);
@@ -123,7 +122,7 @@ impl Run<'_> {
         Err(FailureCause::Disagreement { bound: KEYS_TIMEOUT, about: "keys", differences })
     }
 
-    /// Gives a command about keys until all members have done it. It travels by gossip, as queries do, and may be repeated.
+    /// Repeats a key command until all members have executed it. Like a query, it is gossiped and can miss members.
     fn keys(&mut self, host: HostId, command: &KeyCommand) -> Result<(), FailureCause> {
         let mut complaints = Vec::new();
         for _ in 0..TRIES {

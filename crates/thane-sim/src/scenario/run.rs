@@ -1,4 +1,4 @@
-//! The run of a scenario.
+//! Runs a scenario.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,15 +19,15 @@ use crate::network::Quality;
 use crate::rng::SimRng;
 use crate::world::{Ending, HostId, ProcessId, World};
 
-/// How often the run looks after joins.
+/// How often the run checks on joins.
 const TICK: Duration = Duration::from_millis(250);
-/// How often it looks whether the cluster agrees.
+/// How often the run checks for convergence.
 const LOOK: Duration = Duration::from_millis(500);
-/// The time after which a process tries again to join, as `retry-join` does.
+/// The delay before a process retries a join, as `retry-join` does.
 const JOIN_RETRY: Duration = Duration::from_secs(5);
-/// How long the last vote about a name takes at most.
+/// Maximum duration of the last vote on a name conflict.
 const VOTE_TIME: Duration = Duration::from_secs(15);
-/// The cluster agrees when it has done so for this long.
+/// How long views must stay in agreement to count as converged.
 const STEADY: Duration = Duration::from_secs(10);
 
 pub(super) fn run(scenario: &Scenario, prepare: &Prepare<'_>) -> Result<Report, Box<Failure>> {
@@ -50,23 +50,23 @@ pub(super) fn run(scenario: &Scenario, prepare: &Prepare<'_>) -> Result<Report, 
     })
 }
 
-/// How far a process has come with joining the others.
+/// The state of a process's join.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Joining {
     /// It has joined, or is the first member.
     Done,
-    /// The command is under way.
+    /// A join is in progress.
     Trying(OpId),
     /// It tries again at this time.
     RetryAt(Time),
 }
 
-/// The state of a host's process beside its node.
+/// The state of the simulated application around a node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Program {
     pub(super) process: ProcessId,
     pub(super) joining: Joining,
-    /// From this Lamport time on it must deliver all user events.
+    /// The first Lamport time from which it must deliver all user events.
     pub(super) listens_from: u64,
     /// Events before this Lamport time were handled by an earlier process of this host.
     pub(super) dealt_with: u64,
@@ -89,16 +89,16 @@ pub(super) struct Run<'a> {
     /// Finished key commands, with the members' answers.
     pub(super) key_reports: BTreeMap<(ProcessId, OpId), KeyReport>,
     pub(super) sent: u64,
-    /// The keys with which processes are started.
+    /// The keys that new processes start with.
     pub(super) keys: Keyring,
-    /// New keys that were made.
+    /// The number of keys generated so far.
     pub(super) keys_made: u8,
     pub(super) rotation: Option<Rotation>,
     pub(super) keys_rotated: u64,
     pub(super) asked: u64,
     /// Messages to the topic.
     pub(super) published: Vec<Published>,
-    /// Byzantine peers.
+    /// The number of byzantine peers.
     pub(super) liars: u32,
     /// Whether members accept the messages of a byzantine peer, so that forged data may be anywhere.
     pub(super) forged: bool,
@@ -175,7 +175,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Carries out the plan, with the network quality that was drawn.
+    /// Executes the plan under the scenario's network quality.
     fn faults(&mut self) -> Result<(), FailureCause> {
         let parameters = &self.scenario.parameters;
         let mut bad = false;
@@ -195,7 +195,7 @@ impl<'a> Run<'a> {
         self.run_to(parameters.faults_until)
     }
 
-    /// The network becomes as bad as was drawn.
+    /// Degrades the network to the scenario's quality.
     fn worsen(&mut self) -> Result<(), FailureCause> {
         self.run_to(self.scenario.parameters.faults_from)?;
         self.calm(false);
@@ -203,15 +203,15 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Ends all faults, waits until what was begun under them is over, and sees to it that the parts of the cluster can
-    /// find each other at all. From then on the cluster must heal by itself.
+    /// Ends all faults, waits for pending operations, and ensures that all parts of the cluster are able to find each
+    /// other. From then on, the cluster must heal on its own.
     fn peace(&mut self) -> Result<(), FailureCause> {
         let network = self.world.network_mut();
         network.quality = Quality::good();
         network.heal();
         self.world.end_byzantine();
         if self.forged {
-            // The last votes about names end.
+            // Wait for the last votes on name conflicts.
             self.run_to(self.world.now() + VOTE_TIME)?;
         }
         while self.hosts.iter().any(|host| self.is_under_way(*host)) {
@@ -254,19 +254,19 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Waits until all views agree, and stay so. Gives the moment since when.
+    /// Waits until all views converge and stay converged, and returns the time of convergence.
     pub(super) fn agree(&mut self, about: &'static str) -> Result<Time, FailureCause> {
-        // The first host's rules are those that take longest, wherever there are several.
+        // With mixed rules, the first host has the slowest.
         let detector = self.scenario.parameters.rules.of(0);
         let config = Config { detector, ..self.config().clone() };
         let bound = convergence_bound(&config, self.hosts.len());
         let mut deadline = self.world.now() + bound;
-        // Once for each of them: those who become strangers again and again do not agree.
+        // Allow one deadline extension per host. A cluster that keeps splitting has not converged.
         let joins_max = self.operator_joins + self.hosts.len() as u64;
         let mut since = None;
         loop {
-            // Members that tried to reach a failed one may hear that it had left, and stop. Then the two sides have
-            // lost each other.
+            // Members that are retrying a failed member may learn that it left, and stop retrying. The two sides have
+            // then lost track of each other.
             let joins = self.operator_joins;
             self.join_strangers()?;
             if (joins + 1..=joins_max).contains(&self.operator_joins) {
@@ -311,7 +311,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    // ---- what is believed, and what is so ----
+    // ---- views and the true state ----
 
     pub(super) fn config(&self) -> &Config {
         self.world.node(self.running()[0]).map(thane_core::Node::config).expect("invariant: it runs")
@@ -344,17 +344,17 @@ impl<'a> Run<'a> {
         disagreements(&truth, &views)
     }
 
-    /// Whether a liar is to blame for this member: it never ran, and is listed among those who are gone until it is
-    /// forgotten. To believe that it still lives is wrong even so, since no probe of it is answered.
+    /// Whether a byzantine peer invented this member, which is listed as failed or left until it is reaped. Listing it
+    /// as alive would still be wrong, since it never responds to a probe.
     fn was_made_up(&self, member: &Member) -> bool {
         self.forged
             && matches!(member.status, Status::Failed | Status::Left)
             && !self.started.iter().any(|host| self.world.name(*host) == &*member.name)
     }
 
-    /// Parts of the cluster that know nothing of each other cannot find each other: an operator joins them. Two running
-    /// processes are in one part if one of them lists the other as alive or failed (those it tries to reach for ever), and
-    /// it does not try in vain, where the other is not: a liar may have told it so, or the other has moved.
+    /// Acts as an operator, and joins parts of the cluster that cannot find each other. Two running processes are in
+    /// the same part if one lists the other as alive or failed (and so keeps trying to reach it) at the correct
+    /// address. The address may be wrong because it was forged, or because the member has moved.
     fn join_strangers(&mut self) -> Result<(), FailureCause> {
         loop {
             let running = self.running();
@@ -384,7 +384,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    // ---- programs ----
+    // ---- applications ----
 
     fn is_joining(&self, host: HostId) -> bool {
         self.programs.get(&host).is_some_and(|program| !matches!(program.joining, Joining::Done))
@@ -420,13 +420,13 @@ impl<'a> Run<'a> {
         self.joins_done();
     }
 
-    /// Forgets processes that have ended, takes note of joins that have, and lets others try again.
+    /// Removes processes that have exited, records completed joins, and retries failed joins.
     fn look_after_programs(&mut self) {
         let gone: Vec<HostId> =
             self.programs.keys().copied().filter(|host| self.world.process(*host).is_none()).collect();
         for host in gone {
             self.programs.remove(&host);
-            // Crashes are noted where they are made: what ends by itself has left.
+            // Crashes are recorded when they are injected, so this process exited on its own.
             let stopped = self.world.was_stopped(host);
             self.endings.entry(host).or_insert(if stopped { Ending::Stopped } else { Ending::Left });
         }
@@ -451,7 +451,7 @@ impl<'a> Run<'a> {
                 program.listens_from = self.world.node(host).map_or(0, |node| node.stats().event_time);
                 continue;
             }
-            // The first of all, and three others: an operator lists more than one.
+            // Pick up to three random peers, since an operator would list more than one.
             let others: Vec<HostId> = self.started.iter().copied().filter(|other| *other != host).collect();
             let mut to: Vec<SocketAddr> =
                 (0..3).filter_map(|_| self.rng.pick(&others).map(|other| self.world.addr(*other))).collect();
@@ -459,8 +459,8 @@ impl<'a> Run<'a> {
             to.dedup();
             let alone = self.running().len() == 1;
             if alone && let Some(program) = self.programs.get_mut(&host) {
-                // Nobody is there to be joined: this one begins the cluster anew, and others join it. What it has dealt with before, even if it
-                // has left since, it will not take from somebody whose clock begins at nothing.
+                // There is no member to join, so this process starts a new cluster. It keeps its event clock even if it
+                // has left, so it will ignore older events from a member whose clock starts at zero.
                 (program.joining, program.listens_from) = (Joining::Done, program.dealt_with);
                 continue;
             }
@@ -563,7 +563,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Answers what was asked since the last look. Who is paused or gone answers nothing.
+    /// Responds to the queries delivered since the last call. Processes that are paused or have exited do not respond.
     fn answer_questions(&mut self) {
         for (process, question) in self.world.observer_mut().take_questions() {
             if self.world.process(process.host) == Some(process) {
@@ -572,7 +572,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Tells the checkers that a member is about to report that another one has left.
+    /// Notifies the checkers that one member is about to announce that another has left.
     fn dismissing(&mut self, by: HostId, target: HostId) {
         if let Some(process) = self.world.process(by) {
             let (now, name) = (self.world.now(), self.world.name(target).to_owned());

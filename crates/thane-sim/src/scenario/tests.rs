@@ -1,4 +1,4 @@
-//! Plans put together by hand.
+//! Tests with fixed plans.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn at(millis: u64) -> Time {
     Time::from_start(Duration::from_millis(millis))
 }
 
-/// Faults from 20 s until 30 s, and this plan with its times in milliseconds.
+/// Builds a scenario with faults from 20 s to 30 s. The plan's times are in milliseconds.
 fn scenario(hosts: usize, plan: impl IntoIterator<Item = (u64, Action)>) -> Scenario {
     let parameters = Parameters {
         seed: 1,
@@ -49,8 +49,8 @@ fn the_network_gets_as_bad_as_was_drawn_even_if_nothing_is_planned_then() {
     assert!(lost(&quiet) > 10);
 }
 
-/// Found by a sweep (seed 454541307578), and made small: two that only meet because old packets of theirs are sent again exchange no state, and so their clocks
-/// differ. Whoever begins the cluster anew keeps the clock that it left with, and takes no event from before it.
+/// Shrunk from a sweep failure (seed 454541307578). Two members that meet only through replayed packets exchange no
+/// state, so their clocks differ. A member that starts a new cluster keeps its old clock, and ignores earlier events.
 #[test]
 fn who_begins_a_cluster_anew_takes_no_event_of_a_time_that_it_has_dealt_with() {
     let replays = Byzantine {

@@ -1,4 +1,4 @@
-//! A topic that members publish to while everything goes wrong.
+//! A topic that members publish to while faults are active.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::world::HostId;
 const TOPIC: &str = "plan";
 
 impl Scenario {
-    /// Whether its members take part in topics.
+    /// Whether the scenario uses topics.
     pub(super) fn has_topics(&self) -> bool {
         self.plan.iter().any(|planned| matches!(planned.action, Action::Publish(_)))
     }
@@ -39,7 +39,7 @@ impl Scenario {
 }
 
 impl Run<'_> {
-    /// Processes that started without their old files have new keys. The operator has all members trust them.
+    /// Acts as an operator, and makes all members trust the new keys of processes that restarted without their files.
     fn trust_all_keys(&mut self) {
         for host in self.running() {
             let Some(TopicAnswer::Keys(keys)) = self.ask_topics(host, TopicCommand::Keys) else { continue };
@@ -69,15 +69,15 @@ impl Run<'_> {
         }
     }
 
-    /// Publishes a message. A member that does not know the topic yet creates it, with the same definition as
-    /// everywhere.
+    /// Publishes a message, first creating the topic if this member does not have it. Every member uses the same
+    /// definition.
     pub(super) fn publish(&mut self, host: HostId) {
         let (order, token): (Order, Token) = (self.scenario.order(), self.scenario.token());
         let settings: Words =
             [("order".to_owned(), order.to_string()), ("token".to_owned(), token.to_string())].into();
         self.ask_topics(host, TopicCommand::Create { name: TOPIC.to_owned(), settings });
         let seen: Vec<MessageId> = self.told(host).map(|told: Vec<Delivery>| ids(&told)).unwrap_or_default();
-        // Some do not fit a packet.
+        // Some messages are too large for a packet.
         let length: usize = if self.published.len() % 8 == 7 { 3000 } else { 20 };
         let payload: Bytes = format!("{:length$}", self.published.len()).into();
         let time: u64 = self.world.now().since_start().as_millis() as u64;
@@ -121,7 +121,7 @@ fn ids(items: &[Delivery]) -> Vec<MessageId> {
     items.iter().filter_map(id).collect()
 }
 
-/// Messages that one member has and another lacks without a reported gap.
+/// Finds messages that one member has and another is missing without a reported gap.
 fn missing(told: &BTreeMap<String, Vec<Delivery>>) -> Vec<String> {
     let all: BTreeSet<MessageId> = told.values().flat_map(|items: &Vec<Delivery>| ids(items)).collect();
     let mut missing: Vec<String> = Vec::new();

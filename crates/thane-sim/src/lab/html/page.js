@@ -7,7 +7,7 @@
   const LANE_WORDS = { up: "up", down: "down", suspected: "suspected", failed: "declared failed" };
   const digits = (value) => (value >= 100 || value === Math.round(value) ? value.toFixed(0) : value >= 10 ? String(Number(value.toFixed(1))) : String(Number(value.toFixed(2))));
 
-  // A value with its unit. On an axis all values share the unit of the greatest.
+  // Formats a value with its unit. All values on an axis use the unit of the largest.
   const show = (unit, value, top = value) => {
     if (unit === "share") return `${digits(value * 100)} %`;
     if (unit === "s") {
@@ -58,7 +58,7 @@
     };
   };
 
-  // The last point at or before x; for bars the one whose stretch x is in.
+  // The last point at or before x. For bars, the bar whose interval contains x.
   const pointAt = (series, x) => {
     const points = series.points;
     if (series.kind === "bars") return points.find((point) => point[0] >= x);
@@ -130,7 +130,7 @@
         path += series.kind === "step" ? `H${sx(x)}V${sy(y)}` : `L${sx(x)},${sy(y)}`;
       }
       if (series.kind === "step") path += `H${sx(xEnd)}`;
-      // B has the odd colours. Where both are the same, A shows through the gaps.
+      // B uses the odd colors. Where both lines coincide, A shows through the gaps.
       const dashes = series.colour % 2 ? ' stroke-dasharray="7 4"' : "";
       svg += `<path fill="none" stroke="${stroke}" stroke-width="2" stroke-linejoin="round"${dashes} d="${path}"/>`;
     }

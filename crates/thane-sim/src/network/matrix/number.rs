@@ -1,15 +1,15 @@
-//! Times in a table, as people and their programs write them.
+//! Parses the times in a table, in the formats that people and tools write.
 
-/// The character before a number's fraction.
+/// The decimal separator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decimal {
-    /// `12.5`, and `1,012.5` with thousands apart.
+    /// `12.5`, or `1,012.5` with a thousands separator.
     Point,
     /// `12,5`, and `1.012,5`.
     Comma,
 }
 
-/// Units that may stand behind a time, in milliseconds.
+/// The units that may follow a time, with their values in milliseconds.
 const UNITS: [(&str, f64); 8] = [
     ("ms", 1.0),
     ("msec", 1.0),
@@ -17,7 +17,7 @@ const UNITS: [(&str, f64); 8] = [
     ("sec", 1000.0),
     ("us", 0.001),
     ("usec", 0.001),
-    // The sign for micro, and the Greek letter that looks like it.
+    // The micro sign, and the Greek letter that looks like it.
     ("\u{b5}s", 0.001),
     ("\u{3bc}s", 0.001),
 ];
@@ -26,12 +26,12 @@ const UNITS: [(&str, f64); 8] = [
 const MISSING: [&str; 13] =
     ["", "-", "--", "\u{2013}", "\u{2014}", "nan", "na", "n/a", "#n/a", "<na>", "null", "none", "?"];
 
-/// Whether a cell says that there is no measurement.
+/// Whether a cell marks a missing measurement.
 pub(super) fn is_missing(cell: &str) -> bool {
     cell.len() <= 4 && MISSING.iter().any(|mark| mark.eq_ignore_ascii_case(cell))
 }
 
-/// Whether a cell is a time, whatever its commas mean.
+/// Whether a cell is a time with either decimal separator.
 pub(super) fn is_time(cell: &str) -> bool {
     milliseconds(cell, Decimal::Point).or_else(|| milliseconds(cell, Decimal::Comma)).is_some()
 }
@@ -41,7 +41,7 @@ pub(super) fn is_name(cell: &str) -> bool {
     !is_missing(cell) && !is_time(cell)
 }
 
-/// A time in milliseconds, which is what a bare number is. `None` for anything else.
+/// Parses a time into milliseconds, the default unit. Returns `None` if the cell is not a time.
 pub(super) fn milliseconds(cell: &str, decimal: Decimal) -> Option<f64> {
     if decimal == Decimal::Point
         && let Ok(plain) = cell.parse::<f64>()
@@ -79,7 +79,8 @@ pub(super) fn decimal_of(cell: &str) -> Option<Decimal> {
     }
 }
 
-/// The digits of a whole number, of which the last three may stand apart. No network takes a million milliseconds.
+/// Splits an integer at its thousands separator, if any. One is enough, since no latency reaches a million
+/// milliseconds.
 fn thousands(whole: &str, separator: char) -> Option<(&str, &str)> {
     if is_digits(whole) {
         return Some((whole, ""));
@@ -113,7 +114,7 @@ mod tests {
             ("250 \u{b5}s", Some(0.25), Some(0.25)),
             ("1.2e2", Some(120.0), None),
             ("0.123", Some(0.123), None),
-            // Either a little over one, or a thousand and twelve.
+            // Ambiguous: either 1.012 or 1012.
             ("1.012", Some(1.012), Some(1012.0)),
             ("1,012", Some(1012.0), Some(1.012)),
             ("10.0.0.7", None, None),

@@ -1,7 +1,7 @@
-//! What of a table is names of places, and what times between them.
+//! Determines which cells of a table are place names and which are times.
 //!
-//! A table is taken for a matrix only if it cannot be anything else: as many rows as columns, and names that agree. Whatever
-//! remains in doubt is refused, since times between the wrong places look like any others.
+//! A table is accepted only if its layout is unambiguous: it is square, and its row and column names match. Anything
+//! else is rejected, because times assigned to the wrong places would go unnoticed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,25 +10,25 @@ use thane_config::suggest::edit_distance;
 use super::number::{is_name, is_time};
 use super::table::Table;
 
-/// As many names that are numbers in order are no times by chance.
+/// This many ascending integers are assumed to be names, since times would not be sorted by coincidence.
 const NUMBERS_SURE: usize = 8;
 
-/// One place in this many may have a row and no column.
+/// One in this many places may have a row but no column.
 const STRANGERS_ONE_IN: usize = 10;
 
-/// Where the times are.
+/// The position of the times in a table.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     /// The row of the first place.
     pub(super) first_row: usize,
     /// For each place, the column with the times to it, if there is one.
     pub(super) columns: Vec<Option<usize>>,
-    /// Whether names in both directions vouch for it.
+    /// Whether matching row and column names confirm the layout.
     pub(super) is_named: bool,
 }
 
 impl Shape {
-    /// Of a table with or without names, and perhaps with titles above.
+    /// Detects the layout of a table, which may have names and may be preceded by titles.
     pub(super) fn of(table: &Table<'_>) -> Result<Self, String> {
         let mut titles = 0;
         let mut found = Self::below(table, 0);
@@ -36,7 +36,7 @@ impl Shape {
             says_other_unit(table, titles)?;
             titles += 1;
             match Self::below(table, titles) {
-                // Without a heading the first of the rows would be lost as a title.
+                // Without a header, the first data row could be mistaken for a title.
                 Ok((shape, has_heading)) if has_heading || shape.columns.first() == Some(&Some(0)) => {
                     found = Ok((shape, has_heading));
                 }
@@ -47,7 +47,7 @@ impl Shape {
         found.map(|(shape, _)| shape)
     }
 
-    /// Of the rows from this one on, and whether the first of them is a heading.
+    /// Detects the layout of the rows from `top` onward, and whether the first of them is a header.
     fn below(table: &Table<'_>, top: usize) -> Result<(Self, bool), String> {
         let (rows, width) = (table.rows.len() - top, table.width);
         if rows < 2 || width < 2 {
@@ -67,12 +67,12 @@ impl Shape {
         };
         let are_names = |cells: &[&str]| {
             let names = cells.iter().filter(|cell| is_name(cell)).count();
-            // A slip among times makes no names of them.
+            // A single typo among times must not turn them into names.
             names * 2 > cells.len() || (names > 0 && (corner.is_empty() || is_name(corner)))
         };
         match (are_names(&heading), are_names(&names)) {
             (true, true) => by_name(table, top, &heading, &names).map(|shape| (shape, true)),
-            // Rows that bear no names, or only their numbers.
+            // The rows are unlabeled, or labeled only with their numbers.
             (true, false) if rows == width + 1 => in_order(top + 1, 0).map(|shape| (shape, true)),
             (true, false) if rows == width && is_count(&names) => {
                 in_order(top + 1, 1).map(|shape| (shape, true))
@@ -96,14 +96,14 @@ impl Shape {
     }
 }
 
-/// Whether a row can be a title above the table: few cells, none of them a time.
+/// Whether a row could be a title above the table: it has few cells, and none is a time.
 fn is_title(table: &Table<'_>, row: usize) -> bool {
     let Some(row) = table.rows.get(row) else { return false };
     let filled = row.filled().count();
     (filled == 1 || filled * 2 < table.width) && row.filled().all(is_name)
 }
 
-/// Refuses a table whose title has a unit other than milliseconds.
+/// Rejects a table whose title mentions a unit other than milliseconds.
 fn says_other_unit(table: &Table<'_>, row: usize) -> Result<(), String> {
     const OTHERS: [&str; 6] = ["seconds", "second", "sec", "microseconds", "\u{b5}s", "minutes"];
     let title = table.rows[row].filled().collect::<Vec<_>>().join(" ").to_lowercase();
@@ -120,13 +120,13 @@ fn says_other_unit(table: &Table<'_>, row: usize) -> Result<(), String> {
     }
 }
 
-/// Whether a whole diagonal bears the same word as its first cell, which is a mark and no heading then.
+/// Whether the corner cell repeats along the whole diagonal, which makes it a placeholder rather than a header.
 fn is_mark(table: &Table<'_>, top: usize) -> bool {
     let corner = table.rows[top].cell(0);
     (top..table.rows.len()).all(|row| table.rows[row].cell(row - top) == corner)
 }
 
-/// Whether these are the numbers from 0 or 1 on.
+/// Whether the cells count up from 0 or 1.
 fn is_count(cells: &[&str]) -> bool {
     let from = |first: usize| {
         cells.iter().enumerate().all(|(index, cell)| cell.parse::<usize>() == Ok(first + index))
@@ -134,11 +134,12 @@ fn is_count(cells: &[&str]) -> bool {
     from(0) || from(1)
 }
 
-/// Whether the first row and the first column are places whose names are numbers.
+/// Whether the first row and the first column are numeric place names.
 fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> Result<bool, String> {
     let corner = table.rows[top].cell(0);
     if is_name(corner) {
-        // Names are whole numbers; times from the first place to the others seldom all are, and one slip makes no heading of them.
+        // Numeric names are integers, whereas times rarely all are. One typo must not turn a row of times into a
+        // header.
         let are_whole =
             heading.iter().chain(names).all(|it| it.parse::<f64>().is_ok_and(|it| it.fract() == 0.0));
         return match is_mark(table, top) {
@@ -152,7 +153,7 @@ fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str])
     if !table.is_missing(top, 0) || heading != names {
         return Ok(false);
     }
-    // Times from the first place to all others would be the same in both directions, too.
+    // Symmetric times would also make the first row equal the first column, so look for more evidence.
     let numbers: Vec<u64> = names.iter().filter_map(|name| name.parse().ok()).collect();
     if numbers.len() < names.len() || numbers.windows(2).any(|pair| pair[0] >= pair[1]) {
         return Ok(false);
@@ -170,7 +171,7 @@ fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str])
     ))
 }
 
-/// The columns that bear the rows' names, in whatever order.
+/// Matches columns to rows by name, in any order.
 fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> Result<Shape, String> {
     let first_row = top + 1;
     if names.len() < 2 {
@@ -180,7 +181,7 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
         let columns = (1..=names.len()).map(Some).collect();
         return Ok(Shape { first_row, columns, is_named: true });
     }
-    // Case is ignored, unless it alone tells two places apart.
+    // Ignore case, unless two places differ only in case.
     let lower = |names: &[&str]| names.iter().map(|name| name.to_lowercase()).collect::<BTreeSet<_>>().len();
     let is_folded = lower(heading) == heading.len() && lower(names) == names.len();
     let key = |name: &str| if is_folded { name.to_lowercase() } else { name.to_owned() };
@@ -205,7 +206,7 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
             names[0]
         ));
     }
-    // A column of remarks is none of times.
+    // Ignore columns that contain only comments.
     let has_times =
         |column: usize| (first_row..table.rows.len()).any(|row| is_time(table.rows[row].cell(column)));
     let lost: Vec<(usize, &str)> = heading
@@ -224,13 +225,13 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
             ));
         }
     }
-    // That one of many was measured in one direction only happens; more are names that do not agree.
+    // An occasional place may be measured in only one direction. More than that means the names do not match.
     let bearable = lost.len().min(names.len() / STRANGERS_ONE_IN);
     if let Some((index, name)) = strangers.get(bearable) {
         let place = table.place(first_row + index, 0);
         return Err(format!("{place}: there is no column {name:?}; each place needs a row and a column"));
     }
-    // Columns without a row are left out. If all that follow the last row are, the file has lost its end.
+    // Columns without a row are ignored, unless they suggest that the file's last rows were cut off.
     let last = columns.iter().flatten().max().copied().unwrap_or(0);
     if let Some((_, name)) = lost.iter().find(|(column, _)| *column > last)
         && strangers.is_empty()
@@ -244,9 +245,9 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
     Ok(Shape { first_row, columns, is_named: true })
 }
 
-/// Whether two names are most likely meant to be one.
+/// Whether two names are probably variants of the same name.
 fn is_slip(one: &str, other: &str) -> bool {
-    // An accent may be a letter of its own, which macOS does.
+    // An accent may be a separate combining character, as on macOS.
     let plain = |name: &str| {
         let letters = name.chars().filter(|it| it.is_alphanumeric() && !('\u{300}'..'\u{370}').contains(it));
         letters.collect::<String>().to_lowercase()

@@ -1,16 +1,16 @@
-//! A CSV text as rows of cells, each of which knows where it stands.
+//! A CSV document as rows of cells, with positions for error messages.
 
 use csv::{ReaderBuilder, StringRecord};
 
 use super::number::{is_missing, is_name};
 
-/// What cells may be separated by. Where semicolons or tabs are, commas are parts of numbers and names; blanks separate only what
-/// nothing else does.
+/// The cell separators, in order of precedence. If a file uses semicolons or tabs, its commas belong to numbers and
+/// names. Spaces are the last resort.
 const SEPARATORS: [u8; 4] = [b'\t', b';', b',', b' '];
 /// The number of lines from which the separator is guessed.
 const SAMPLE_LINES: usize = 20;
 
-/// The separators that a text may have, the likeliest first.
+/// The plausible separators for a document, most likely first.
 pub(super) fn separators(text: &str) -> impl Iterator<Item = u8> {
     let ends = text.match_indices('\n').map(|(at, _)| at);
     let sample = &text[..ends.take(SAMPLE_LINES).last().unwrap_or(text.len())];
@@ -21,30 +21,30 @@ pub(super) fn separators(text: &str) -> impl Iterator<Item = u8> {
     })
 }
 
-/// The rows that have anything in them, up to the last column that has.
+/// A table without its empty margins.
 #[derive(Debug)]
 pub(super) struct Table<'a> {
     text: &'a str,
     pub(super) rows: Vec<Row>,
-    /// Columns.
+    /// The number of columns.
     pub(super) width: usize,
 }
 
 /// A row.
 #[derive(Debug)]
 pub(super) struct Row {
-    /// Where it begins in the text, or where the remarks and empty lines before it do.
+    /// Its byte offset, which may point at comments or empty lines that precede it.
     at: usize,
     cells: StringRecord,
 }
 
 impl Row {
-    /// A cell without the blanks and quotes around it; empty if there is none.
+    /// A cell without surrounding spaces and quotes. Empty if the cell does not exist.
     pub(super) fn cell(&self, column: usize) -> &str {
         self.cells.get(column).unwrap_or_default().trim().trim_matches('"').trim()
     }
 
-    /// The number of cells, with empty ones.
+    /// The number of cells, including empty cells.
     pub(super) fn len(&self) -> usize {
         self.cells.len()
     }
@@ -54,19 +54,19 @@ impl Row {
         (0..self.len()).map(|column| self.cell(column)).filter(|cell| !cell.is_empty())
     }
 
-    /// The columns up to the last one with anything in it.
+    /// The number of columns up to the last non-empty cell.
     fn width(&self) -> usize {
         (0..self.len()).rev().find(|column| !self.cell(*column).is_empty()).map_or(0, |last| last + 1)
     }
 
-    /// Puts an empty cell before all others.
+    /// Inserts an empty cell at the start of the row.
     pub(super) fn indent(&mut self) {
         self.cells = std::iter::once("").chain(self.cells.iter()).collect();
     }
 }
 
 impl<'a> Table<'a> {
-    /// Reads all rows; remarks, which begin with `#`, and empty rows around the others are none.
+    /// Reads all rows, skipping `#` comments and leading and trailing empty rows.
     pub(super) fn read(text: &'a str, separator: u8) -> Self {
         let mut reader = ReaderBuilder::new()
             .has_headers(false)
@@ -76,11 +76,11 @@ impl<'a> Table<'a> {
             .from_reader(text.as_bytes());
         let mut rows = Vec::new();
         let mut cells = StringRecord::new();
-        // Only bytes that are no text, or cannot be read, would be an error.
+        // Errors arise only from invalid UTF-8 or failed I/O, neither of which applies here.
         while reader.read_record(&mut cells).is_ok_and(|is_one| is_one) {
             let at = cells.position().map_or(0, |position| position.byte() as usize);
             if separator == b' ' {
-                // A column is as wide as it needs, so several blanks are one separator.
+                // Columns are padded for alignment, so a run of spaces is one separator.
                 cells = cells.iter().filter(|cell| !cell.is_empty()).collect();
             }
             let is_remark = cells.get(0).is_some_and(|first| {
@@ -98,10 +98,10 @@ impl<'a> Table<'a> {
         let before = rows.iter().take_while(|row| is_empty(row)).count();
         rows.drain(..before);
         if rows.len() > width {
-            // Gaps between the lines. A place to which nothing was measured keeps its row otherwise.
+            // These empty rows are only spacing. In other cases, an empty row is a place without measurements.
             rows.retain(|row| !is_empty(row));
         }
-        // A heading may begin with the first place, though each row begins with its own name: R writes tables so.
+        // R omits the corner cell, so the header is one cell shorter than the named rows.
         let is_short = |row: &Row| row.len() + 1 == width && row.filled().all(is_name);
         if rows.len() == width
             && rows.first().is_some_and(is_short)
@@ -112,7 +112,7 @@ impl<'a> Table<'a> {
         Self { text, rows, width }
     }
 
-    /// The line that a row stands in, from 1 on.
+    /// The 1-based line number of a row.
     pub(super) fn line(&self, row: usize) -> usize {
         let mut at = self.rows.get(row).map_or(self.text.len(), |row| row.at);
         for line in self.text[at..].split_inclusive('\n') {
@@ -124,7 +124,7 @@ impl<'a> Table<'a> {
         self.text[..at].matches('\n').count() + 1
     }
 
-    /// Where a cell stands, for people.
+    /// Formats a cell's position for an error message.
     pub(super) fn place(&self, row: usize, column: usize) -> String {
         format!("line {}, column {}", self.line(row), column + 1)
     }

@@ -1,4 +1,4 @@
-//! Latency matrices in the formats that are in use, and tables that only look like one.
+//! Tests with latency matrices in common formats, and with tables that only resemble a matrix.
 
 use super::*;
 
@@ -6,10 +6,10 @@ fn ms(ms: f64) -> Duration {
     Duration::from_secs_f64(ms / 1e3)
 }
 
-/// The latencies between four places, which the files below have in different formats.
+/// The latencies between four places, which the tests below write in different formats.
 const RIGHT: &str = "0,12.5,218.75,25.5\n12.5,0,130.25,9.5\n218.75,130.25,0,341.5\n25.5,9.5,341.5,0\n";
 
-/// The same with names, which go into the corner, the first row and the first column.
+/// The same matrix with a corner cell, and names in the first row and column.
 fn named(corner: &str, names: [&str; 4], separator: &str) -> String {
     let head = [&[corner], &names[..]].concat().join(separator);
     let rows = RIGHT
@@ -25,7 +25,7 @@ const CITIES: [&str; 4] = ["Berlin", "Paris", "Oslo", "Rome"];
 fn the_built_in_matrix_has_the_published_times() {
     let azure = Matrix::azure();
     assert_eq!(azure.places(), 50);
-    // Australia Central to Australia East, and to Brazil South, as the table tells.
+    // Australia Central to Australia East, and to Brazil South, according to the published table.
     assert_eq!(azure.rtt(0, 2), ms(8.0));
     assert_eq!(azure.median(), ms(150.0));
     assert_eq!(azure.rtt(50, 52), azure.rtt(0, 2), "the 51st host is where the first is");
@@ -41,7 +41,7 @@ fn what_is_missing_is_made_up_for() {
     assert_eq!((named.rtt(0, 1), named.rtt(1, 0)), (ms(7.0), ms(7.0)), "the opposite direction");
 }
 
-/// A plan that was stored has the matrix as it was, whatever a file of such numbers would be taken for.
+/// A stored plan must restore its matrix exactly, regardless of how the CSV heuristics would read those numbers.
 #[test]
 fn a_stored_matrix_is_the_same_again() {
     let far = named("", CITIES, ",").replace("Oslo,218.75,130.25,0", "Oslo,218.75,130.25,600");
@@ -117,7 +117,7 @@ fn the_same_times_are_read_from_every_form_that_people_save() {
         ("rows in another order", {
             let mut lines: Vec<&str> = cities.lines().collect();
             lines[1..].rotate_left(1);
-            // Back in the order of the first row, to compare.
+            // Restore the order of the first row for the comparison.
             let mut rotated = lines.clone();
             rotated[1..].rotate_right(1);
             assert!(Matrix::from_csv(&lines.join("\n")).is_ok());
@@ -130,7 +130,7 @@ fn the_same_times_are_read_from_every_form_that_people_save() {
     for (form, text) in &ordinary {
         assert_eq!(Matrix::from_csv(text).as_ref(), Ok(&right), "{form}:\n{text}");
     }
-    // Nothing is said of a place and itself: two hosts there are half a millisecond apart.
+    // With an empty diagonal, two hosts in the same place are half a millisecond apart.
     let blank = Matrix::from_csv(&dashes("")).expect("nothing on the diagonal");
     assert_eq!((blank.rtt(2, 2), blank.rtt(2, 3)), (ms(0.5), ms(341.5)));
     for mark in ["-", "x", "\u{2014}", "n/a"] {
@@ -165,28 +165,28 @@ fn what_is_no_matrix_is_refused_with_its_place() {
         ("0,1\n1e9,0\n", "line 2, column 1"),
         ("# remark\n\n0,1,2\n1,0,3\n2,3O,0\n", "line 5, column 2: \"3O\""),
         ("0,1O,20\n10,0,30\n20,30,0\n", "line 1, column 2: \"1O\""),
-        // Lines that were lost.
+        // Truncated files.
         ("0,12.5\n12.5\n", "line 2 has 1 cells"),
         (&without_last(RIGHT), "3 rows and 4 columns"),
         (&without_last(&cities), "\"Rome\" has a column but no row"),
         (RIGHT.trim_end().trim_end_matches(",341.5,0"), "line 4 has 2 cells, and others have 4"),
         (&cities.replace("Oslo,218.75,130.25,0,341.5", "Oslo,218.75"), "line 4 has 2 cells"),
-        // Something else than times between places.
+        // Tables that are not times between places.
         ("1,12.5\n2,13.1\n3,12.9\n4,250\n5,12.7\n", "5 rows and 2 columns"),
         ("1,12.5\n2,13.1\n", "is it a matrix"),
         ("1,12,13,15\n2,12,13,19\n3,11,13,15\n4,12,13,16\n", "is it a matrix"),
         ("seq,ttl,time\n1,64,12.5\n2,64,13.1\n", "is it a matrix"),
         (&format!("{cities}\nAverage,64.2,38,172.6,94.1"), "no column \"Average\""),
-        // Names that do not agree.
+        // Mismatched names.
         (&cities.replacen("Berlin", "Berlln", 1), "\"Berlin\" is no column, but \"Berlln\" is"),
         (&cities.replacen("Berlin", "Be\u{301}rlin", 1).replacen("Berlin", "B\u{e9}rlin", 1), "accents too"),
         (&cities.replace("Berlin,0", "Lyon,0").replace("Rome,25.5", "Bonn,25.5"), "no column \"Lyon\""),
-        // A word that is no heading.
+        // A word that is not a header.
         ("about 0,12.5,9\n12.5,0,7\n9,7,0\n", "line 1, column 1: \"about 0\""),
         ("from,12.5,9\n12.5,0,7\n9,7,0\n", "line 1, column 1: \"from\""),
         ("\u{ff10},12.5\n12.5,\u{ff10}\n", "line 1, column 1"),
         (&cities.replacen("Berlin", "Paris", 1), "line 1, column 3: \"Paris\" is there twice"),
-        // Numbers that may mean one thing or another.
+        // Ambiguous numbers.
         ("0;1,012;130\n1,012;0;45\n130;45;0\n", "line 1, column 2: the comma in \"1,012\""),
         ("0;12,5;13.5\n12,5;0;45\n13.5;45;0\n", "has a point, and other times a comma"),
         (",10,20\n10,,30\n20,30,\n", "line 1 could be times or names"),
