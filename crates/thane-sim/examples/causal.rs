@@ -1,5 +1,5 @@
-//! Measures what causal order costs: `causal MEMBERS RATE` has so many messages a second published by members drawn by chance, and tells how many
-//! others each one names, and how long messages wait for earlier ones.
+//! Measures the cost of causal order. `causal MEMBERS RATE` has random members publish `RATE` messages per second, and
+//! reports how many dependencies each message lists and how long messages wait for their dependencies.
 #![allow(clippy::print_stdout, reason = "it is a program that prints what it measures")]
 
 use std::process::ExitCode;
@@ -12,9 +12,9 @@ use thane_core::{Config, Measure, Measurement, Node};
 use thane_sim::{HostId, Latency, Quality, SimRng, World};
 
 const TOPIC: &str = "causal";
-/// How long messages are published before it is measured, and while it is.
+/// The durations of the warm-up and of the measurement, in seconds.
 const SPANS: [u64; 2] = [10, 30];
-/// One way between two members of a data centre.
+/// The range of one-way latency within a data center.
 const ONE_WAY: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(1)];
 
 fn main() -> ExitCode {
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
     let mut rng: SimRng = SimRng::new(1, "publishers", 0);
     let mut measured: Vec<Measurement> = Vec::new();
     for span in SPANS {
-        // What came before does not count.
+        // Discard earlier measurements.
         measured = take(&mut world, &hosts);
         measured.clear();
         for number in 0..span as usize * rate {

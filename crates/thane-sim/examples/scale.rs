@@ -1,7 +1,7 @@
-//! Measures the simulator itself: how long large clusters take, and how much memory.
+//! Measures the simulator's own run time and memory with large clusters.
 //!
-//! `scale bootstrap 10000` joins so many nodes through one seed, then crashes ten; `scale idle 10000 600` lets a cluster that knows itself
-//! idle for so many seconds.
+//! `scale bootstrap 10000` joins 10,000 nodes through one seed, then crashes ten. `scale idle 10000 600` runs an
+//! already formed cluster of 10,000 nodes for 600 seconds.
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,
@@ -28,7 +28,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// What a stage cost.
+/// Measures the cost of one stage.
 struct Stage {
     name: &'static str,
     begun: Instant,
@@ -61,7 +61,7 @@ impl Stage {
     }
 }
 
-/// Bytes of memory in use, as Linux counts them.
+/// Resident memory in bytes, as reported by Linux.
 fn resident() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4096
@@ -70,7 +70,7 @@ fn resident() -> u64 {
 fn add_hosts(world: &mut World, nodes: usize) -> Vec<HostId> {
     let add = |number| {
         let mut config = Config::lan(format!("node-{number}"), world.next_addr());
-        // Compression costs more processor time here than it saves: virtual bytes are free.
+        // Bandwidth is free in a simulation, so compression only costs CPU time.
         config.compression = false;
         world.add_host(config)
     };

@@ -1,46 +1,47 @@
-//! Demers et al. (PODC 1987): rumours among 1000 sites, tables 1 to 3.
+//! Demers et al. (PODC 1987): rumor spreading among 1000 sites, Tables 1 to 3.
 //!
-//! The paper leaves open what happens within a cycle. This reading gives its figures:
+//! The paper does not specify what happens within a cycle. The following interpretation reproduces its figures:
 //!
-//! * All sites act at once. Each spreader (push), or each site (pull), picks one other, each equally likely. Nothing is lost.
-//! * Who gets the rumour in a cycle spreads it from the next one on.
-//! * A contact is useless if the receiver had the rumour when the cycle began.
-//! * With feedback and a counter, a spreader stops after `k` useless contacts in a row. With pull, all contacts of a cycle count as one, which
-//!   is useless if each of them is.
-//! * Blind and with a coin, a spreader stops after each contact with a probability of 1 in `k`.
+//! * All sites act simultaneously. Each spreader (push) or each site (pull) picks one peer uniformly at random. No
+//!   messages are lost.
+//! * A site that receives the rumor starts spreading it in the next cycle.
+//! * A contact is useless if the receiver already had the rumor at the start of the cycle.
+//! * With feedback and a counter, a spreader stops after `k` consecutive useless contacts. With pull, all contacts in a
+//!   cycle count as one, which is useless only if all of them are.
+//! * In the blind variant with a coin, a spreader stops after each contact with probability `1/k`.
 //!
-//! The paper's mean delays are left out. With push they are later than the mean cycle in which a site gets the rumour here, by up to three
-//! cycles, and the paper does not say what it averages.
+//! The paper's mean delays are omitted. With push, they exceed our mean arrival cycle by up to three cycles, and the
+//! paper does not say what it averages.
 
 use super::{Cell, Options, PaperTable, Progress, Row, for_each};
 use crate::estimate::Estimate;
 use crate::rng::SimRng;
 
-/// Sites, one of which knows the rumour.
+/// The number of sites. One of them starts with the rumor.
 const SITES: usize = 1000;
-/// Runs of each row for one repeat.
+/// Runs per row and repeat.
 const RUNS: usize = 300;
 
 /// The explanation of the columns.
 const NOTE: &str = "Missed is a share of the sites. Traffic is messages with the rumour, for each site. +- is the standard error of ours. \
                     The paper's figures have errors as well, but it does not say from how many runs they come.";
 
-/// Who turns to whom, and what makes a spreader stop.
+/// The direction of contacts, and the condition on which a spreader stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Variant {
-    /// Spreaders call others, and stop after so many useless calls in a row.
+    /// Spreaders push, and stop after `k` consecutive useless calls.
     PushCounter,
-    /// Spreaders call others, and stop by chance.
+    /// Spreaders push, and stop at random.
     PushCoin,
-    /// Everybody asks others. Spreaders stop after so many cycles in a row in which only useless questions came.
+    /// All sites pull. A spreader stops after `k` consecutive cycles in which it received only useless requests.
     PullCounter,
 }
 
-/// A row as published, digit by digit.
+/// A published row, with its figures exactly as printed.
 #[derive(Debug)]
 struct Published {
     k: u32,
-    /// The share of sites that never hear of the rumour; messages with it, for each site; the cycle in which the last site gets it.
+    /// The fraction of sites that never receive the rumor, the messages per site, and the cycle of the last delivery.
     figures: [&'static str; 3],
 }
 
@@ -93,15 +94,15 @@ const TABLES: [Table; 3] = [
 /// The state of a site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Site {
-    /// Nothing of the rumour.
+    /// It does not have the rumor.
     Susceptible,
-    /// The rumour, and it spreads it. So many contacts in a row were useless.
+    /// It is spreading the rumor, and has had this many consecutive useless contacts.
     Spreading(u32),
-    /// The rumour, and it keeps it to itself.
+    /// It has the rumor, but has stopped spreading it.
     Silent,
 }
 
-/// How one rumour spread.
+/// The outcome of one run.
 #[derive(Debug, Default)]
 struct Run {
     residue: f64,
@@ -118,9 +119,9 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
         if !sites.iter().any(|site: &Site| matches!(site, Site::Spreading(_))) {
             break;
         }
-        // As of the cycle's beginning.
+        // The state at the start of the cycle.
         let before: Vec<Site> = sites.clone();
-        // Whether a spreader had contacts, and one of use among them.
+        // For each spreader that had contacts, whether any of them was useful.
         let mut useful: Vec<Option<bool>> = vec![None; SITES];
         for (caller, site) in before.iter().enumerate() {
             let is_pull: bool = variant == Variant::PullCounter;
@@ -174,12 +175,12 @@ fn measure(
     let runs: Vec<Run> = for_each(seeds, threads, |seed: &u64| run(variant, k, *seed), done);
     let estimate = |of: fn(&Run) -> f64| Estimate::of(&runs.iter().map(of).collect::<Vec<f64>>());
     let mut residue: Estimate = estimate(|run: &Run| run.residue);
-    // Where no run missed anybody, one site more could still be chance.
+    // Even if no run missed a site, the estimate is uncertain by one site.
     residue.error = residue.error.max(1.0 / (SITES * seeds.len()) as f64);
     [residue, estimate(|run: &Run| run.traffic), estimate(|run: &Run| run.last)]
 }
 
-/// A printed figure, and by how much it may have been rounded.
+/// Parses a printed figure into its value and its maximum rounding error.
 fn read(printed: &str) -> (f64, f64) {
     let decimals: usize = printed.split_once('.').map_or(0, |(_, decimals): (&str, &str)| decimals.len());
     let value: f64 = printed.parse().expect("invariant: the figures of the paper are numbers");

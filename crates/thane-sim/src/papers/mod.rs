@@ -1,7 +1,8 @@
-//! What published papers measured, measured again with this core, and printed beside it.
+//! Reproduces experiments from published papers with this core, and prints both sets of results side by side.
 //!
-//! Each paper is a file: its set-up, its figures as data with their source, and a function that gives [`PaperTable`]s. SWIM and Lifeguard
-//! are conformance: if the plain modes miss the papers, the simulator is wrong, and nothing that it says about our own rules counts.
+//! Each paper has a module with its setup, its published figures and their source, and a function that returns
+//! [`PaperTable`]s. SWIM and Lifeguard serve as conformance tests. If the plain modes do not match those papers, the
+//! simulator is wrong, and its results for Thane's own rules cannot be trusted.
 
 pub mod demers;
 pub mod lifeguard;
@@ -17,30 +18,30 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde::Serialize;
 
-/// The number of runs, and the first seed.
+/// Options for reproducing a paper.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
-    /// How often each cell of an experiment is repeated, each time with another seed; 1 or more.
+    /// How many times each cell of an experiment is run, with different seeds. At least 1.
     pub repeats: usize,
-    /// Every cell of the paper's grids, not a sample of them.
+    /// Whether to run every cell of the paper's grids rather than a sample.
     pub full: bool,
-    /// Runs at a time. Results do not depend on it.
+    /// The number of concurrent runs. It does not affect the results.
     pub threads: usize,
-    /// The number that all seeds are drawn from.
+    /// The number from which all seeds derive.
     pub base: u64,
 }
 
-/// Gets the number of finished runs, and of all runs.
+/// A callback that receives the number of finished runs and the total.
 pub type Progress<'a> = dyn Fn(usize, usize) + Sync + 'a;
 
-/// A paper that can be run again.
+/// A paper whose experiments can be reproduced.
 #[derive(Debug, Clone, Copy)]
 pub struct Paper {
     /// Its name on the command line.
     pub name: &'static str,
-    /// Authors, title, place and year.
+    /// Authors, title, venue and year.
     pub citation: &'static str,
-    /// Runs it.
+    /// Runs the experiments.
     pub run: fn(&Options, &Progress<'_>) -> Vec<PaperTable>,
 }
 
@@ -88,12 +89,12 @@ pub const PAPERS: &[Paper] = &[
     },
 ];
 
-/// A table of a paper, with our results beside its own.
+/// A table from a paper, with our results next to the published results.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct PaperTable {
     /// Its title.
     pub title: String,
-    /// The place of the table in the paper, and the number of our runs.
+    /// Where the table appears in the paper, and how many runs we made.
     pub source: String,
     /// The heading of the first column.
     pub key: &'static str,
@@ -110,11 +111,11 @@ pub struct PaperTable {
 pub struct Row {
     /// Its name.
     pub name: String,
-    /// One for each column.
+    /// One cell per column.
     pub cells: Vec<Cell>,
 }
 
-/// A pair of results; `None` where one side has none.
+/// Our result and the paper's. Either may be missing.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Cell {
     /// Our result.
@@ -124,20 +125,19 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// A figure that both have.
+    /// Creates a cell with both results.
     pub fn both(ours: f64, paper: f64) -> Self {
         Self { ours: Some(ours), paper: Some(paper) }
     }
 
-    /// A figure that the paper does not have.
+    /// Creates a cell that has no published result.
     pub fn ours(ours: Option<f64>) -> Self {
         Self { ours, paper: None }
     }
 }
 
 impl PaperTable {
-    /// The table as text, with our result and the paper's side by side in each column, and ours alone where the paper
-    /// has none.
+    /// Formats the table as text. Each column shows our result, next to the paper's if it has one.
     pub fn text(&self) -> String {
         let mut out = format!("{}\n{}\n\n", self.title, self.source);
         let first = self.rows.iter().map(|row| row.name.len()).chain([self.key.len()]).max().unwrap_or(0);
@@ -180,7 +180,7 @@ impl PaperTable {
     }
 }
 
-/// A column of figures; where all are whole numbers, they are counts, and need no decimals.
+/// Formats a column. If all values are integers, they are printed without decimals.
 fn figures(values: impl Iterator<Item = Option<f64>> + Clone) -> Vec<String> {
     let are_counts = values.clone().flatten().all(|value| value.fract() == 0.0);
     let shown = |value: Option<f64>| match value {
@@ -190,7 +190,7 @@ fn figures(values: impl Iterator<Item = Option<f64>> + Clone) -> Vec<String> {
     values.map(shown).collect()
 }
 
-/// A figure with three or four digits that count; a dash for none.
+/// Formats a value with three or four significant digits, or as a dash if it is missing.
 fn figure(value: Option<f64>) -> String {
     match value {
         None => "-".to_owned(),
@@ -203,7 +203,7 @@ fn figure(value: Option<f64>) -> String {
     }
 }
 
-/// A paragraph in lines of at most this many characters, where words allow.
+/// Wraps a paragraph at word boundaries to this width.
 pub(crate) fn wrapped(text: &str, width: usize) -> String {
     let mut out = String::new();
     let mut used = 0;
@@ -223,7 +223,7 @@ pub(crate) fn wrapped(text: &str, width: usize) -> String {
     out
 }
 
-/// Maps items on several threads, and keeps their order. `done` gets the number of finished ones after each.
+/// Maps items in parallel, preserving their order. `done` receives the number completed after each item.
 pub fn for_each<T: Sync, R: Send>(
     items: &[T],
     threads: usize,
@@ -251,14 +251,14 @@ pub fn for_each<T: Sync, R: Send>(
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// The value that this share (0 to 1) of the sorted values does not exceed; `None` of none.
+/// A quantile (0 to 1) of the values, or `None` if there are none.
 pub(crate) fn quantile(values: &[f64], share: f64) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
     crate::lab::quantile(&sorted, share)
 }
 
-/// The mean; `None` of none.
+/// The mean, or `None` if there are no values.
 pub(crate) fn mean(values: &[f64]) -> Option<f64> {
     (!values.is_empty()).then(|| values.iter().sum::<f64>() / values.len() as f64)
 }

@@ -1,14 +1,15 @@
-//! Rapid's failure scenarios: do members see the right ones gone, all of them, and nobody else?
+//! Rapid's failure scenarios, which test whether members remove all faulty members and no healthy members.
 //!
-//! Rapid agrees on each change of the membership, so that processes report few different sizes and never a member gone that is
-//! healthy. Gossip agrees on nothing; here it is measured what that costs, by Serf's rules, by ours, and by ours with
-//! [`Detector::steady`]: a start through one seed, and then ten members of many that end, that lose what is sent to them for 20 s in
-//! every 40 s, or that lose 80 % of their packets. (The paper's text has the loss on what they send, its caption on what they receive, so
-//! both are run, and both at once.)
+//! Rapid reaches consensus on each membership change, so its processes report few distinct cluster sizes and never
+//! remove a healthy member. Gossip has no consensus. This module measures what that costs under Serf's rules, Thane's
+//! default rules and [`Detector::steady`]. It runs a bootstrap through one seed, and scenarios in which ten members of
+//! a large cluster crash, lose all incoming packets for 20 s out of every 40 s, or lose 80% of their packets. The
+//! paper's text applies that loss to outgoing packets and its caption to incoming packets, so we run each direction,
+//! and both together.
 //!
-//! A member is *removed* at another when that one's application has been told that it failed, and not yet that it is back. A run is *exact* if
-//! within 30 s there is a moment at which every faulty member is removed at every healthy one, and if in the whole run no healthy one is ever removed at any
-//! healthy one. What the faulty ones think of the rest is their own affair.
+//! A member is *removed* at an observer from the time that its failure is reported to the observer's application until
+//! its return is. A run is *exact* if, at some moment within 30 s, every faulty member is removed at every healthy
+//! member, and no healthy member ever removes another healthy member. The views of faulty members are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,44 +22,44 @@ use crate::world::{Crash, HostId, Observer, ProcessId, World};
 
 /// The number of faulty members.
 const FAULTY: usize = 10;
-/// How long a fault is looked at: twice as long as it may take, and into the second spell of one that comes and goes.
+/// How long a fault is observed: twice the time limit, which reaches into the second cycle of a flapping fault.
 const FAULT: Duration = Duration::from_secs(60);
-/// The same for a crash, after which nothing more happens.
+/// How long a crash is observed. Nothing changes after that.
 const CRASH: Duration = Duration::from_secs(40);
-/// Within so many seconds all faulty members must be removed.
+/// The time limit for removing all faulty members, in seconds.
 const IN_TIME: f64 = 30.0;
-/// How long a run goes on after all faulty members are removed, where that is all that is asked: as long as the shortest suspicion of a
-/// healthy one that could still end, and some.
+/// How long a run that only tests exactness continues after all faulty members are removed. This is a little longer
+/// than the shortest suspicion of a healthy member that could still expire.
 const GUARD: Duration = Duration::from_secs(15);
-/// Before the fault.
+/// The quiet period before the fault.
 const QUIET: Duration = Duration::from_secs(5);
-/// How long a start may take.
+/// Maximum duration of a bootstrap.
 const START: Duration = Duration::from_secs(300);
-/// Processes report the size that they see this often, as the paper's do; and who could not join tries again.
+/// How often processes report the cluster size that they see, as in the paper, and how often failed joins are retried.
 const REPORT: Duration = Duration::from_secs(1);
 /// The size of the cluster in which members fail.
 const MEMBERS: usize = 1000;
-/// Table 1 and figure 5: members, the seconds and sizes of memberlist, and those of Rapid.
+/// Table 1 and Figure 5: the number of members, then the seconds and distinct sizes for memberlist and for Rapid.
 const STARTS: [(usize, [f64; 2], [f64; 2]); 3] = [
     (1000, [45.0, 901.0], [28.0, 4.0]),
     (1500, [68.0, 1383.0], [40.0, 8.0]),
     (2000, [95.0, 1858.0], [52.0, 4.0]),
 ];
 
-/// The fault of the faulty members.
+/// The fault that affects the faulty members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
-    /// Their processes end; their machines refuse connections.
+    /// Their processes crash, and their machines refuse connections.
     Crash,
     /// Their machines vanish.
     Vanish,
-    /// Packets to them are lost for 20 s in every 40 s.
+    /// All packets to them are lost for 20 s out of every 40 s.
     FlipFlop,
-    /// 80 % of what is sent to them is lost.
+    /// 80% of their incoming packets are lost.
     LossIn,
-    /// 80 % of what they send is lost.
+    /// 80% of their outgoing packets are lost.
     LossOut,
-    /// 80 % of what is sent to them and of what they send is lost.
+    /// 80% of their packets are lost in both directions.
     LossBoth,
 }
 
@@ -103,25 +104,25 @@ impl Scenario {
     }
 }
 
-/// The reports of the healthy members in one run.
+/// What the healthy members reported in one run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Removal {
-    /// Seconds until every faulty member had been removed at every healthy one at some time; `None` if that was never so.
+    /// Seconds until every healthy member had removed every faulty member at least once; `None` if that never happened.
     pub each_removed: Option<f64>,
-    /// Seconds until every faulty member was removed at every healthy one at the same moment; `None` if that was never so.
+    /// Seconds until all of those removals were in effect simultaneously; `None` if that never happened.
     pub all_removed: Option<f64>,
-    /// Share of the time since then in which it was so; 0 if it never was.
+    /// The fraction of the remaining time for which they all stayed in effect; 0 if they never were.
     pub stays: f64,
-    /// Removals of healthy members at healthy ones.
+    /// How often a healthy member removed another healthy member.
     pub healthy_removed: u64,
-    /// How often a faulty member came back, at any healthy one.
+    /// How often a faulty member reappeared in a healthy member's view.
     pub returns: u64,
-    /// Different sizes of the cluster that healthy members reported.
+    /// The number of distinct cluster sizes that healthy members reported.
     pub sizes: usize,
 }
 
 impl Removal {
-    /// Whether exactly the faulty members were removed, in time and at the same moment.
+    /// Whether exactly the faulty members were removed, simultaneously and within the time limit.
     pub fn is_exact(&self) -> bool {
         self.is_in_time() && self.healthy_removed == 0
     }
@@ -136,16 +137,16 @@ impl Removal {
 struct Watch {
     faulty: BTreeSet<String>,
     faulty_hosts: BTreeSet<HostId>,
-    /// Members that each host takes for there.
+    /// The cluster size that each host sees.
     size: BTreeMap<HostId, usize>,
     /// The cluster sizes that were reported.
     sizes: BTreeSet<usize>,
-    /// Pairs of a healthy host and a faulty member that it has removed, now and ever.
+    /// Pairs of a healthy host and a faulty member that it has removed: currently here, and at any time in `ever`.
     removed: BTreeSet<(HostId, String)>,
     ever: BTreeSet<(HostId, String)>,
     each_removed: Option<Time>,
     all_removed: Option<Time>,
-    /// Since when all are removed, and how long they were so before.
+    /// Since when all faulty members have been removed. `all_for` sums the earlier such periods.
     all_since: Option<Time>,
     all_for: Duration,
     healthy_removed: u64,
@@ -216,7 +217,7 @@ impl Observer for Watch {
 fn add_hosts(world: &mut World<Watch>, detector: Detector, members: usize) -> Vec<HostId> {
     (0..members)
         .map(|number| {
-            // Compression decides nothing, and would take a fifth of a run's time.
+            // Compression does not affect the result, and would take a fifth of the run time.
             let config = Config {
                 detector,
                 compression: false,
@@ -230,14 +231,14 @@ fn add_hosts(world: &mut World<Watch>, detector: Detector, members: usize) -> Ve
 /// When a run ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
-    /// After 40 s where members end, after 60 s where they go on.
+    /// After 40 s if the faulty members crash, and after 60 s if they keep running.
     TheEnd,
-    /// The same, but earlier once it is settled whether it is exact: when a healthy member was removed, or 15 s after all faulty ones were, in
-    /// which nothing else may happen.
+    /// Like `TheEnd`, but stops early once exactness is decided: when a healthy member is removed, or after 15
+    /// uneventful seconds with all faulty members removed.
     Settled,
 }
 
-/// Runs one scenario among members that know each other; the last ten are the faulty ones.
+/// Runs one scenario on an already formed cluster. The last ten members are faulty.
 pub fn removal(scenario: Scenario, detector: Detector, members: usize, seed: u64, until: Until) -> Removal {
     let mut world = World::observed(seed, Quality::good(), Watch::default());
     let hosts = add_hosts(&mut world, detector, members);
@@ -273,8 +274,8 @@ pub fn removal(scenario: Scenario, detector: Detector, members: usize, seed: u64
     }
 }
 
-/// Starts a cluster as the paper does: one seed, ten seconds later all others at once. Seconds until all know all, from the start of the others,
-/// and the different sizes that were reported.
+/// Bootstraps a cluster as in the paper: one seed starts first, and all other members start together ten seconds later.
+/// Returns the seconds from then until all views are complete, and the number of distinct sizes reported.
 pub fn bootstrap(detector: Detector, members: usize, seed: u64) -> (Option<f64>, usize) {
     let mut world = World::observed(seed, Quality::good(), Watch::default());
     let hosts = add_hosts(&mut world, detector, members);
@@ -292,7 +293,7 @@ pub fn bootstrap(detector: Detector, members: usize, seed: u64) -> (Option<f64>,
             return (Some(world.now().since(since).as_secs_f64()), world.observer().sizes.len());
         }
         world.observer_mut().report();
-        // A seed takes so many connections at a time and no more: who was refused tries again.
+        // A seed limits its concurrent connections, so members that were refused must retry.
         let size = &world.observer().size;
         let alone = hosts[1..].iter().filter(|host| size.get(host).is_none_or(|size| *size < 2));
         for host in alone.copied().collect::<Vec<_>>() {
@@ -302,14 +303,15 @@ pub fn bootstrap(detector: Detector, members: usize, seed: u64) -> (Option<f64>,
     (None, world.observer().sizes.len())
 }
 
-/// By whose rules members are removed, and whose figures in the paper stand beside.
+/// The rule sets, each with the system in the paper that it is compared with.
 const RULES: [(&str, &str, Detector); 3] = [
     ("Serf's rules", "memberlist", Detector::lifeguard()),
     ("Thane", "", Detector::thane()),
     ("Thane, steady", "Rapid", Detector::steady()),
 ];
 
-/// Runs all of it at 1000 members; with three times the seeds, and starts of up to 2000, when everything is asked for.
+/// Runs all experiments with 1000 members. A full run uses three times as many seeds, and bootstraps up to 2000
+/// members.
 pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let repeats = options.repeats * if options.full { 3 } else { 1 };
     let seeds = crate::sweep::seeds(options.base, repeats);
@@ -347,7 +349,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     vec![fault_table(repeats, fault_rows.collect()), start_table(start_rows.collect())]
 }
 
-/// The failure scenarios under [`Detector::steady`] alone, over many seeds: in how many runs exactly the faulty members were removed.
+/// Runs the failure scenarios with only [`Detector::steady`] over many seeds, and counts the exact runs.
 pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let seeds = crate::sweep::seeds(options.base, options.repeats);
     let runs: Vec<(Scenario, u64)> =
@@ -432,7 +434,8 @@ fn fault_table(repeats: usize, rows: Vec<Row>) -> PaperTable {
     }
 }
 
-/// Whether the paper found this: memberlist and Rapid remove crashed processes; of the others, memberlist never all, Rapid exactly these.
+/// The paper's result. Both systems remove crashed processes. Under the other faults, Rapid removes exactly the faulty
+/// members, and memberlist never removes them all.
 fn in_paper(scenario: Scenario, system: &str) -> Option<f64> {
     match (scenario, system) {
         (Scenario::Vanish | Scenario::LossBoth, _) | (_, "") => None,

@@ -1,10 +1,13 @@
-//! Serf's spread of a message: how long a user event takes to reach a share of the members, by gossip alone.
+//! Serf's dissemination speed: how long a user event takes to reach a fraction of the members by gossip alone.
 //!
-//! Every 200 ms each member sends what it has to 3 others, each message `4 × ceil(log10(n + 1))` times in all. Probes and state
-//! exchanges, which carry messages as well, are off, and so is telling at once, so that the rounds are seen alone. The members are in step neither in the
-//! reference nor here. Times are in gossip intervals. The reference is a small simulation of the same rules, written by others; beside
-//! it stands the formula of Serf's convergence page, `x(r) = 1 / (1 + (n + 1) e^(-0.5 f (1 - loss) r))`, which is about twice as slow as what
-//! really happens.
+//! Every 200 ms, each member sends its pending messages to 3 peers, until it has sent each message
+//! `4 × ceil(log10(n + 1))` times. Probes, state exchanges and immediate forwarding also spread messages, so they are
+//! disabled to isolate the gossip rounds. Members' rounds are not synchronized, here or in the reference. Times are in
+//! gossip intervals.
+//!
+//! The reference is a small, independently written simulation of the same rules. The table also shows the formula from
+//! Serf's convergence page, `x(r) = 1 / (1 + (n + 1) e^(-0.5 f (1 - loss) r))`, which predicts about twice the actual
+//! time.
 
 use std::time::Duration;
 
@@ -14,15 +17,15 @@ use super::{Cell, Options, PaperTable, Progress, Row, for_each, mean, quantile};
 use crate::network::{Latency, Loss, Quality};
 use crate::world::{HostId, Observer, ProcessId, World};
 
-/// Members to send to in one interval.
+/// The number of gossip targets per interval.
 const FANOUT: f64 = 3.0;
 /// The name of the event.
 const EVENT: &str = "spread";
-/// A message is gossiped for far less than this.
+/// Gossip of a message finishes well within this time.
 const OVER: Duration = Duration::from_secs(12);
 
-/// One line of the reference: members, loss, then intervals until half, 90 %, 99 % and all members have it, copies that a member sends, and the
-/// share of runs in which all have it in the end.
+/// One row of the reference: members, loss, the intervals to reach 50%, 90%, 99% and all members, the copies sent per
+/// member, and the fraction of runs that reach all members.
 struct Reference {
     members: usize,
     loss: f64,
@@ -55,7 +58,7 @@ const fn reference(members: usize, loss: f64, times: [f64; 4], copies: f64, all_
 /// How one event spread.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Spread {
-    /// When each member that got it did, in gossip intervals after it was sent, in order; the sender's own 0 is the first.
+    /// The sorted delivery times, in gossip intervals after the event was sent. The first is the sender's, at 0.
     pub times: Vec<f64>,
     /// The mean number of packets that a member sent. Each has one copy of the event.
     pub copies: f64,
@@ -64,7 +67,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// When this share of the members had it; `None` if so many never had.
+    /// When this fraction of the members had the event, or `None` if it never reached that many.
     pub fn reached(&self, share: f64) -> Option<f64> {
         let wanted = (share * self.members as f64).ceil() as usize;
         self.times.get(wanted.max(1) - 1).copied()
@@ -88,7 +91,7 @@ impl Observer for Watch {
     }
 }
 
-/// Sends one event in a cluster that is quiet otherwise.
+/// Sends one event in an otherwise idle cluster.
 pub fn spread(members: usize, loss: f64, seed: u64) -> Spread {
     let quality = Quality {
         latency: Latency::Uniform { from: Duration::from_micros(50), to: Duration::from_micros(200) },
@@ -109,7 +112,7 @@ pub fn spread(members: usize, loss: f64, seed: u64) -> Spread {
         .collect();
     let interval = Config::lan("m", world.next_addr()).gossip_interval.as_secs_f64();
     world.start_as_cluster(&hosts);
-    // Until everybody has stopped telling that it is there.
+    // Wait for the initial membership gossip to die down.
     world.run_for(OVER);
     *world.observer_mut() = Watch::default();
     let since = world.now();
@@ -121,13 +124,13 @@ pub fn spread(members: usize, loss: f64, seed: u64) -> Spread {
     Spread { times, copies: watch.packets as f64 / members as f64, members }
 }
 
-/// What Serf's convergence page says of this share of the members, in intervals.
+/// The intervals to reach this fraction of the members, according to Serf's convergence page.
 fn page(members: usize, loss: f64, share: f64) -> f64 {
     let growth = 0.5 * FANOUT * (1.0 - loss);
     ((members as f64 + 1.0) * share / (1.0 - share)).ln() / growth
 }
 
-/// Runs all of it; clusters of 10,000 members only when everything is asked for.
+/// Runs all experiments. Clusters of 10,000 members are included only in a full run.
 pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let lines: Vec<&Reference> =
         REFERENCE.iter().filter(|line| options.full || line.members <= 1000).collect();
@@ -139,7 +142,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         let count = if reference.members > 1000 { options.repeats } else { repeats };
         runs.extend(seeds[..count].iter().map(|seed| (line, *seed)));
     }
-    // The large clusters come last, and one at a time: each takes gigabytes.
+    // Run the large clusters last and one at a time, because each needs gigabytes of memory.
     let (small, large) = runs.split_at(runs.partition_point(|(line, _)| lines[*line].members <= 1000));
     let run = |(line, seed): &(usize, u64)| spread(lines[*line].members, lines[*line].loss, *seed);
     let mut spreads = for_each(small, options.threads, run, |done| progress(done, runs.len()));
@@ -198,7 +201,7 @@ fn row(line: &Reference, spreads: &[&Spread]) -> Row {
 mod tests {
     use super::*;
 
-    /// 100 members, nothing lost: the reference's figures, within what 20 runs can say.
+    /// With 100 members and no loss, the figures match the reference to within the precision of 20 runs.
     #[test]
     #[cfg_attr(debug_assertions, ignore = "long")]
     fn an_event_spreads_as_fast_as_serfs_rules_say() {
@@ -213,7 +216,7 @@ mod tests {
         }
     }
 
-    /// 30 nodes: half after 0.46 s, 99 % after 1.07 s. (Serf's convergence page.)
+    /// With 30 nodes, Serf's convergence page gives 50% after 0.46 s and 99% after 1.07 s.
     #[test]
     fn the_page_is_computed_as_it_computes_itself() {
         assert!((page(30, 0.0, 0.5) * 0.2 - 0.46).abs() < 0.01);

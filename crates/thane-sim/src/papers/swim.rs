@@ -1,16 +1,17 @@
-//! SWIM (Das, Gupta, Motivala, DSN 2002): first detection, load, false positives, completeness, and a group under 10 % loss.
+//! SWIM (Das, Gupta, Motivala, DSN 2002): first detection, load, false positives, completeness, and a group under 10%
+//! loss.
 //!
-//! What runs is [`thane_core::Node`] with [`Detector::swim`] and the paper's settings: a period of 2 s and `k` relays. Where it is not
-//! what the paper analyses, we say what is compared instead:
+//! The experiments run [`thane_core::Node`] with [`Detector::swim`] and the paper's settings: a period of 2 s and `k`
+//! relays. They differ from the paper's analysis as follows:
 //!
-//! * The paper's analysis lets each member ping a random one in each period; its implementation, and ours, goes round a shuffled ring
-//!   (section 4.3). With `m` others, a crashed member goes unpinged for `t` periods with probability `S(t)^m`, where
-//!   `S(t) = 1 - t/m + t³/6m³` is the chance that one ring does not come round to it ([`periods_expected`]). Both tend to the same
-//!   mean, e/(e-1) = 1.582 periods.
-//! * The paper counts in whole periods that all members begin together. Ours begin when they like, so a detection counts as many periods
-//!   as had begun when the ping was sent that found nobody.
-//! * A false positive is a probe that fails: what suspicion does about it afterwards is not in the formula.
-//! * No ping goes over TCP, and there are no state exchanges: the paper has neither.
+//! * The analysis has each member ping a random member in each period. The paper's implementation, like ours, walks a
+//!   shuffled ring instead (section 4.3). With `m` other members, a crashed member goes unpinged for `t` periods with
+//!   probability `S(t)^m`, where `S(t) = 1 - t/m + t³/6m³` is the probability that one ring does not reach it
+//!   ([`periods_expected`]). Both approaches tend to the same mean, e/(e-1) = 1.582 periods.
+//! * The paper counts whole periods that are synchronized across members. Ours are not, so detection time is the number
+//!   of periods that had begun when the first unanswered ping was sent.
+//! * A false positive is a failed probe. The formula does not cover the suspicion that follows.
+//! * TCP pings and state exchanges are disabled, because the paper has neither.
 
 use std::time::Duration;
 
@@ -28,9 +29,9 @@ use crate::world::{Crash, HostId, Observer, ProcessId, World};
 const PERIOD: Duration = Duration::from_secs(2);
 /// e/(e-1): periods until the first detection, in a large group.
 pub const FIRST_DETECTION: f64 = 1.581_976_706_869_326_4;
-/// Sizes of group that are run; the paper's were 6 to 56.
+/// The group sizes to run. The paper used 6 to 56.
 const SIZES: [usize; 5] = [6, 13, 28, 42, 56];
-/// Figure 4: the processes that join, and for how long they are watched.
+/// Figure 4: the number of processes that join, and how long they are observed.
 const FIGURE_4: (usize, Duration) = (17, Duration::from_secs(175));
 
 /// Observes a group.
@@ -38,9 +39,9 @@ const FIGURE_4: (usize, Duration) = (17, Duration::from_secs(175));
 struct Watch {
     codec: Codec,
     sent: u64,
-    /// The first probe of the crashed member that was lost.
+    /// The time of the first failed probe of the crashed member.
     found: Option<Time>,
-    /// When each member was last pinged by each other, in periods of the pinger; and the longest gap.
+    /// Each member's ping count, which serves as its clock for `last_ping` and `gap_max`.
     pings: Vec<u64>,
     last_ping: Vec<Vec<Option<u64>>>,
     gap_max: u64,
@@ -102,7 +103,7 @@ fn number(name: &str) -> Option<usize> {
     name.strip_prefix("m-")?.parse().ok()
 }
 
-/// Members with the paper's settings, on a network that loses this share of packets; they are added, not started.
+/// Adds members with the paper's settings to a network with this loss rate. Does not start them.
 fn group(seed: u64, members: usize, relays: usize, loss: f64) -> (World<Watch>, Vec<HostId>) {
     let quality = Quality { loss: Loss::Uniform(loss), ..Quality::good() };
     let mut world = World::observed(seed, quality, Watch::new(members));
@@ -129,7 +130,7 @@ fn group(seed: u64, members: usize, relays: usize, loss: f64) -> (World<Watch>, 
     (world, hosts)
 }
 
-/// Starts all members as a group that knows itself, and waits until gossip has ended.
+/// Starts all members as an already formed group, and waits for gossip to die down.
 fn start(world: &mut World<Watch>, hosts: &[HostId]) {
     world.start_as_cluster(hosts);
     world.run_until(Duration::from_secs(120), |world| {
@@ -156,7 +157,7 @@ pub fn first_detection(members: usize, seed: u64) -> f64 {
     (waited.as_secs_f64() / PERIOD.as_secs_f64()).ceil().max(1.0)
 }
 
-/// The mean number of periods until a crash is first found, for shuffled rings, by the formula in the module's documentation.
+/// The expected number of periods until a crash is first detected with shuffled rings. See the module documentation.
 pub fn periods_expected(members: usize) -> f64 {
     let others = (members - 1) as f64;
     let unpinged = |t: f64| {
@@ -166,8 +167,8 @@ pub fn periods_expected(members: usize) -> f64 {
     (0..members).map(|periods| unpinged(periods as f64)).sum()
 }
 
-/// The load of a quiet group: packets sent by a member in a period, and the longest time between two pings from one
-/// member to another, in periods.
+/// Measures an idle group. Returns the packets sent per member and period, and the longest gap, in periods, between two
+/// pings from one member to another.
 fn quiet(members: usize, seed: u64) -> (f64, u64) {
     let (mut world, hosts) = group(seed, members, 1, 0.0);
     start(&mut world, &hosts);
@@ -179,7 +180,7 @@ fn quiet(members: usize, seed: u64) -> (f64, u64) {
     (watch.sent as f64 / f64::from(periods) / members as f64, watch.gap_max)
 }
 
-/// Probes and those that failed, in a group of 30 whose packets arrive with probability `delivery`.
+/// Counts total and failed probes in a group of 30 whose packets arrive with probability `delivery`.
 pub fn false_positives(delivery: f64, relays: usize, seed: u64) -> (u64, u64) {
     let (mut world, hosts) = group(seed, 30, relays, 0.0);
     start(&mut world, &hosts);
@@ -197,12 +198,12 @@ pub fn false_positives(delivery: f64, relays: usize, seed: u64) -> (u64, u64) {
     (after.0 - before.0, after.1 - before.1)
 }
 
-/// The paper's PM(F): a member that is fine is taken for failed within a period, at `q_f` = 1.
+/// The paper's PM(F) at `q_f` = 1: the probability that a healthy member is declared failed within a period.
 pub fn false_positive_expected(delivery: f64, relays: i32) -> f64 {
     (1.0 - delivery.powi(2)) * (1.0 - delivery.powi(4)).powi(relays) * FIRST_DETECTION
 }
 
-/// Figure 4: members that were never declared failed, and the smallest view at the end.
+/// Figure 4: the number of members that were never declared failed, and the size of the smallest final view.
 pub fn lossy_group(loss: f64, relays: usize, seed: u64) -> (f64, f64) {
     let (members, watched) = FIGURE_4;
     let (mut world, hosts) = group(seed, members, relays, loss);
@@ -220,7 +221,7 @@ pub fn lossy_group(loss: f64, relays: usize, seed: u64) -> (f64, f64) {
     (stable as f64, smallest.unwrap_or(0) as f64)
 }
 
-/// Runs everything.
+/// Runs all experiments.
 pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let repeats = options.repeats.max(1) * if options.full { 1000 } else { 100 };
     let seeds = seeds(options.base, repeats);
@@ -352,7 +353,7 @@ fn figure_4_table(repeats: usize, sizes: &[(f64, f64)]) -> PaperTable {
 mod tests {
     use super::*;
 
-    /// Figure 2: two messages a period, whatever the size; section 4.3: at most 2n-1 periods between two pings of one member.
+    /// Figure 2: two messages per period at any size. Section 4.3: at most 2n-1 periods between two pings of a member.
     #[test]
     fn the_load_does_not_depend_on_the_size_and_nobody_is_forgotten() {
         for size in [6, 28, 56] {

@@ -1,13 +1,18 @@
-//! Network coordinates: how soon and how well they foretell round-trip times, on matrices measured in real networks.
+//! Network coordinates: how quickly and accurately they predict round-trip times, on matrices from real networks.
 //!
-//! In each cycle every member measures one other, chosen evenly, without noise; members do so one after the other. The error is
+//! In each cycle, every member in turn measures one uniformly chosen peer, without noise. The error is abs(estimate −
+//! time) / time, over all ordered pairs whose time is known. Two rule sets are compared: the paper's (two dimensions
+//! and a height) and Serf's (eight dimensions, a height, an adjustment and gravity). Members use Serf's rules, which
+//! [`thane_core::vivaldi`] reproduces bit for bit. The paper's matrix of 1740 hosts is unavailable, so the reference
+//! figures come from an independent implementation of the same rules, run on the same matrices.
 //! |estimate − time| / time, over all ordered pairs whose time is known. Two sets of rules run side by side: the paper's (two dimensions and a height)
 //! and Serf's (eight dimensions, a height, an adjustment and gravity), which are the ones that every member runs
 //! ([`thane_core::vivaldi`], bit for bit Serf's). The paper's own matrix of 1740 hosts is not to be had, so what is printed beside
 //! ours is a reference: the same rules, written by others, on the same matrices.
 //!
-//! Times also change. The second table moves through slices of time and asks how well coordinates foretell the *next* slice, and
-//! how far they wander meanwhile, with and without the latency filter. (Ledlie, Gardner, Seltzer: Network Coordinates in the Wild, NSDI 2007.)
+//! Latencies also change over time. The second table steps through time slices, and measures how well coordinates
+//! predict the *next* slice and how far they drift, with and without the latency filter. (Ledlie, Gardner, Seltzer:
+//! Network Coordinates in the Wild, NSDI 2007.)
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -19,18 +24,18 @@ use super::{Cell, Options, PaperTable, Progress, Row, for_each, mean, quantile};
 use crate::network::Matrix;
 use crate::rng::SimRng;
 
-/// After how many cycles the error is taken.
+/// The cycles after which the error is measured.
 const CYCLES: [usize; 5] = [10, 30, 100, 300, 1000];
-/// Members of the `PlanetLab` matrices.
+/// The number of hosts in the `PlanetLab` matrices.
 const PLANETLAB_HOSTS: usize = 490;
-/// Devices of the Seattle slices.
+/// The number of devices in the Seattle slices.
 const SEATTLE_DEVICES: usize = 99;
-/// The number of fixed neighbours that each device measures.
+/// The number of fixed neighbors that each device measures.
 const NEIGHBOURS: usize = 16;
-/// Slices before drift and error are counted.
+/// The number of slices before drift and error are measured.
 const WARM_UP: usize = 12;
 
-/// Measured times in milliseconds; NaN where there is none.
+/// Measured round-trip times in milliseconds. Missing values are NaN.
 #[derive(Debug, Clone)]
 pub struct Times {
     name: &'static str,
@@ -39,7 +44,7 @@ pub struct Times {
 }
 
 impl Times {
-    /// The time between two places, row by row, in units of this many milliseconds; 0 is missing.
+    /// Reads a row-major matrix in units of `unit_ms`. A value of 0 means missing.
     fn from_rows(name: &'static str, numbers: &[u16], places: usize, unit_ms: f64) -> Self {
         assert!(numbers.len() == places * places, "{name} is no square of {places} places");
         let time = |(index, number): (usize, &u16)| {
@@ -49,7 +54,7 @@ impl Times {
         Self { name, places, ms: numbers.iter().enumerate().map(time).collect() }
     }
 
-    /// The same where both ways take equally long, and only those to places before one's own are given.
+    /// Reads a symmetric matrix from its lower triangle.
     fn from_half(name: &'static str, numbers: &[u16], places: usize, unit_ms: f64) -> Self {
         let mut rows = vec![0; places * places];
         let pairs = (0..places).flat_map(|from| (0..from).map(move |to| (from, to)));
@@ -60,7 +65,7 @@ impl Times {
         Self::from_rows(name, &rows, places, unit_ms)
     }
 
-    /// All latencies of a matrix between different places.
+    /// Copies the latencies between distinct places from a matrix.
     pub fn from_matrix(name: &'static str, matrix: &Matrix) -> Self {
         let places = matrix.places();
         let time = |index: usize| {
@@ -80,7 +85,7 @@ impl Times {
 pub struct Accuracy {
     /// The median relative error after 10, 30, 100, 300 and 1000 cycles.
     pub medians: Vec<f64>,
-    /// The relative error at the end that 90 % of the pairs do not exceed.
+    /// The 90th percentile of the final relative error.
     pub p90: f64,
     /// The median absolute error at the end, in milliseconds.
     pub absolute_ms: f64,
@@ -92,7 +97,7 @@ pub fn plain_rules() -> VivaldiConfig {
         dimensionality: 2,
         adjustment_window: 0,
         latency_filter: 1,
-        // So weak that it moves nothing.
+        // Gravity this weak has no effect.
         gravity_rho: 1e9,
         ..VivaldiConfig::default()
     }
@@ -117,7 +122,7 @@ fn measure(
 ) {
     let theirs = clients[to].coordinate().clone();
     let rtt = Duration::from_secs_f64(ms / 1e3);
-    // A time over ten seconds is refused, as it is by a member: it then learns nothing from it.
+    // As in a real member, a time above ten seconds is rejected and leaves the coordinate unchanged.
     let _learnt = clients[from].update(filter, &theirs, rtt, &mut || rng.unit()).is_ok();
 }
 
@@ -128,7 +133,7 @@ pub fn accuracy(times: &Times, rules: &VivaldiConfig, seed: u64) -> Accuracy {
     let mut medians = Vec::new();
     for cycle in 1..=CYCLES[CYCLES.len() - 1] {
         for from in 0..times.places {
-            // Evenly among all others.
+            // Pick a peer uniformly at random.
             let to = (from + 1 + rng.below(times.places - 1)) % times.places;
             if let Some(ms) = times.between(from, to) {
                 // Members rarely meet the same peer twice, so there is nothing to filter.
@@ -164,7 +169,7 @@ fn errors(times: &Times, clients: &[VivaldiClient]) -> Vec<f64> {
     pairs(times).map(|(from, to, ms)| (estimate_ms(clients, from, to) - ms).abs() / ms).collect()
 }
 
-/// Microsoft's regions, and two slices of `PlanetLab`.
+/// The Azure regions, and two slices of `PlanetLab`.
 pub fn matrices() -> Vec<Times> {
     vec![
         Times::from_matrix("Azure, 50 regions", &Matrix::azure()),
@@ -183,8 +188,8 @@ pub fn matrices() -> Vec<Times> {
     ]
 }
 
-/// A set of rules, with its reference for each of [`matrices`]: medians, then, where it is known, the 90th percentile and the
-/// absolute error.
+/// A rule set with its reference figures for each of [`matrices`]: the medians, followed by the 90th percentile and the
+/// absolute error where they are known.
 struct Rules {
     name: &'static str,
     config: VivaldiConfig,
@@ -218,9 +223,9 @@ fn rules() -> [Rules; 2] {
 /// How coordinates develop over time.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Wandering {
-    /// The median relative error against the slice that comes next.
+    /// The median relative error against the next slice.
     pub error: f64,
-    /// How far a coordinate moves from one slice to the next, in milliseconds: the mean.
+    /// The mean distance that a coordinate moves per slice, in milliseconds.
     pub drift_ms: f64,
 }
 
@@ -253,7 +258,7 @@ pub fn wandering(slices: &[Times], rules: &VivaldiConfig, seed: u64) -> Wanderin
         }
         let Some(next) = slices.get(number + 1).filter(|_| number >= WARM_UP) else { continue };
         wrong.extend(errors(next, &clients));
-        // The distance of a place to itself counts its height twice; that part is not movement.
+        // The distance between two coordinates includes both heights. The height that they share is not movement.
         let way = |(client, was): (&VivaldiClient, &_)| {
             let raw = raw_distance(client.coordinate(), was)?;
             Some((raw - client.coordinate().height.min(was.height) * 2.0) * 1e3)
@@ -263,7 +268,7 @@ pub fn wandering(slices: &[Times], rules: &VivaldiConfig, seed: u64) -> Wanderin
     Wandering { error: quantile(&wrong, 0.5).unwrap_or(f64::NAN), drift_ms: mean(&moved).unwrap_or(f64::NAN) }
 }
 
-/// Round trips between personal devices of one city, slice of time after slice.
+/// Successive time slices of round-trip times between personal devices in one city.
 pub fn seattle() -> Vec<Times> {
     unpacked(include_bytes!("../../data/seattle.u16.gz"))
         .chunks(SEATTLE_DEVICES * SEATTLE_DEVICES)
@@ -271,7 +276,7 @@ pub fn seattle() -> Vec<Times> {
         .collect()
 }
 
-/// The 16-bit numbers of a file in `data`: their low bytes, then their high ones, all packed by gzip.
+/// Decodes a gzipped file in `data`, which holds the low bytes of 16-bit numbers followed by their high bytes.
 fn unpacked(file: &[u8]) -> Vec<u16> {
     let mut bytes = Vec::new();
     if let Err(damage) = GzDecoder::new(file).read_to_end(&mut bytes) {
@@ -281,10 +286,10 @@ fn unpacked(file: &[u8]) -> Vec<u16> {
     low.iter().zip(high).map(|(low, high)| u16::from_le_bytes([*low, *high])).collect()
 }
 
-/// Runs all of it.
+/// Runs all experiments.
 pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let (matrices, rules) = (matrices(), rules());
-    // Three seeds, as the reference has, unless more are wanted.
+    // Use at least three seeds, like the reference.
     let seeds = crate::sweep::seeds(options.base, options.repeats.max(3));
     let mut runs = Vec::new();
     for matrix in 0..matrices.len() {
@@ -361,7 +366,7 @@ fn wandering_table(seeds: &[u64]) -> PaperTable {
 mod tests {
     use super::*;
 
-    /// A matrix that a space can hold exactly is learnt nearly exactly; one of chance is not.
+    /// An exactly embeddable matrix is learned almost perfectly, and a random matrix is not.
     #[test]
     fn places_on_a_line_are_found_and_chance_is_not() {
         let places = 12;
@@ -379,8 +384,8 @@ mod tests {
         assert!(chance.medians[4] > 3.0 * straight.medians[4], "{chance:?}");
     }
 
-    /// Serf's rules within 10 % of the reference once they have settled, and within a quarter on the way there, where three runs of the reference
-    /// on 50 places say less; on the matrix that is small enough for every test run.
+    /// Serf's rules must be within 10% of the reference once settled, and within 25% before that, when the reference's
+    /// three runs on 50 places are noisier. This uses the only matrix that is small enough for every test run.
     #[test]
     fn serfs_rules_reach_what_they_reach_elsewhere() {
         let azure = &matrices()[0];

@@ -1,26 +1,26 @@
-//! The grids of the experiments, and a sample of them that stands for the whole.
+//! The experiments' parameter grids, and a representative sample of them.
 //!
-//! All cells, ten times each, take hours. In the sample every third number of anomalous members stands for its two neighbours as well,
-//! and cells that give much the same stand for each other: blocks shorter than a probe fail nobody, and after a second of normal operation
-//! nearly everything that was false is refuted. Each cell that is run counts as often as there are cells that it stands for, so that means
-//! over the sample can be set beside means over the grid.
+//! Running every cell ten times takes hours. The sample uses every third count of anomalous members to represent its
+//! two neighbors, and merges cells with similar results: blocks shorter than a probe cause no failures, and a second of
+//! normal operation is enough to refute almost every false accusation. Each sampled cell is weighted by the number of
+//! cells that it represents, so means over the sample are comparable with means over the grid.
 
 use std::time::Duration;
 
 use super::run::Fault;
 
-/// Table II and III: how many members are anomalous.
+/// Tables II and III: the number of anomalous members.
 const MEMBERS: [u64; 9] = [1, 4, 8, 12, 16, 20, 24, 28, 32];
-/// For how long, in milliseconds.
+/// The duration of an anomaly, in milliseconds.
 const BLOCKS_MS: [u64; 6] = [128, 512, 2048, 8192, 16_384, 32_768];
-/// Table III: with how much between, in milliseconds.
+/// Table III: the time between anomalies, in milliseconds.
 const BETWEEN_MS: [u64; 8] = [1, 4, 16, 64, 256, 1024, 4096, 16_384];
-/// The paper's repeats of each cell.
+/// How many times the paper repeats each cell.
 pub const REPEATS: usize = 10;
 
-/// The sampled numbers of members, each with the number of cells that it stands for.
+/// The sampled member counts, with their weights.
 const MEMBERS_SAMPLED: [(u64, u32); 3] = [(4, 3), (16, 3), (28, 3)];
-/// Blocks that stand for others, each with the times between that are run with it.
+/// Sampled block durations and the intervals to run with them, each with its weight.
 type Blocks<'a> = (&'a [(u64, u32)], &'a [(u64, u32)]);
 const BLOCKS_SAMPLED: [Blocks<'static>; 3] = [
     (&[(512, 2)], &[(16, 8)]),
@@ -28,10 +28,10 @@ const BLOCKS_SAMPLED: [Blocks<'static>; 3] = [
     (&[(8192, 1), (16_384, 1), (32_768, 1)], &[(1, 1), (4, 2), (64, 2), (1024, 3)]),
 ];
 
-/// Which cells are run.
+/// The cells to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grid {
-    /// Cells of the Interval experiment, each with how many it stands for.
+    /// Cells of the Interval experiment, with their weights.
     pub interval: Vec<(Fault, u32)>,
     /// Cells of the Threshold experiment.
     pub threshold: Vec<Fault>,
@@ -47,15 +47,15 @@ impl Grid {
         }
     }
 
-    /// The sample. Of the Threshold experiment, whose runs are short, it has all numbers of members, and only anomalies that last long enough
-    /// to be found.
+    /// The sample. Threshold runs are short, so it includes every member count for them, but only anomalies that last
+    /// long enough to be detected.
     pub fn sample() -> Self {
         let cells =
             BLOCKS_SAMPLED.iter().flat_map(|(blocks, between)| interval(&MEMBERS_SAMPLED, blocks, between));
         Self { interval: cells.collect(), threshold: threshold(&MEMBERS, &BLOCKS_MS[3..]) }
     }
 
-    /// A smaller one for Table VII, which has many rows: cells in which Lifeguard has false positives.
+    /// A smaller sample for Table VII, which has many rows. It uses cells in which Lifeguard has false positives.
     pub fn tuning_sample() -> Self {
         let between = [(1, 1), (4, 1), (16, 1), (64, 2)];
         Self {

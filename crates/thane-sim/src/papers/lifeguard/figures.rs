@@ -1,21 +1,21 @@
-//! The paper's own figures (arXiv 1707.00788v2).
+//! The figures published in the paper (arXiv 1707.00788v2).
 
 /// A row of Tables IV, V and VI, at alpha 5 and beta 6.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Published {
     /// Its name, as in [`super::Rules::name`].
     pub(super) name: &'static str,
-    /// Table IV: false positives in 4320 runs, and those at healthy members.
+    /// Table IV: false positives in 4320 runs, in total and at healthy members.
     pub(super) false_positives: (f64, f64),
-    /// Table V, seconds: first detection, median, 99 % and 99.9 %.
+    /// Table V: seconds to first detection (median, 99th and 99.9th percentile).
     pub(super) first: [f64; 3],
-    /// Table V, seconds: full dissemination, median, 99 % and 99.9 %.
+    /// Table V: seconds to full dissemination (median, 99th and 99.9th percentile).
     pub(super) full: [f64; 3],
     /// Table VI: millions of messages, and GiB.
     pub(super) load: (f64, f64),
 }
 
-/// Runs of a configuration in the Interval experiment, from which Tables IV and VI come.
+/// Runs per configuration in the Interval experiment, which is the source of Tables IV and VI.
 pub(super) const INTERVAL_RUNS: f64 = 4320.0;
 
 pub(super) const PUBLISHED: [Published; 5] = [
@@ -56,7 +56,8 @@ pub(super) const PUBLISHED: [Published; 5] = [
     },
 ];
 
-/// Figure 2, read off the plot: false positives of SWIM and of Lifeguard in the 480 runs with so many anomalous members.
+/// Figure 2, read from the plot: the number of anomalous members, and the false positives of SWIM and of Lifeguard in
+/// 480 runs.
 pub const BY_MEMBERS: [(usize, f64, f64); 9] = [
     (1, 900.0, 18.0),
     (4, 6000.0, 145.0),
@@ -72,8 +73,9 @@ pub const BY_MEMBERS: [(usize, f64, f64); 9] = [
 /// Interval runs for each number of anomalous members.
 pub(super) const RUNS_BY_MEMBERS: f64 = 480.0;
 
-/// Table VII: Lifeguard in percent of SWIM at alpha 5. Alpha, beta; then median, 99 % and 99.9 % of first detection, the same of full
-/// dissemination, false positives, and those at healthy members.
+/// Table VII: Lifeguard as a percentage of SWIM at alpha 5. Each row has alpha and beta, then the median, 99th and
+/// 99.9th percentile of first detection and of full dissemination, then false positives in total and at healthy
+/// members.
 pub(super) const TUNING: [(u32, u32, [f64; 8]); 9] = [
     (2, 2, [53.14, 69.81, 76.08, 55.12, 73.07, 76.20, 98.37, 31.15]),
     (2, 4, [54.10, 72.88, 75.41, 56.28, 76.96, 75.11, 43.64, 22.47]),

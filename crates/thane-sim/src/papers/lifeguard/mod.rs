@@ -1,62 +1,81 @@
-//! Lifeguard (Dadgar, Phillips, Currey, DSN 2018): what members that are slow do to the others, and how fast a failure is found.
+//! Lifeguard (Dadgar, Phillips, Currey, DSN 2018): how slow members affect healthy members, and how fast failures are
+//! detected.
 //!
-//! The set-up is section 5's. 128 members rest for 15 s; then C of them, drawn at random, become anomalous in lock-step: they "block
-//! immediately before sending or after receiving any protocol message" for D, while their timers go on. *Threshold* runs have one
-//! anomaly and give latencies; *Interval* runs repeat it after I of normal operation for 120 s and give false positives and load. A
-//! false positive is a failure event about a member that is not anomalous; those raised at members that are not anomalous either are
-//! counted apart.
+//! The setup follows section 5. After 128 members have been idle for 15 s, C random members become anomalous in
+//! lockstep: they "block immediately before sending or after receiving any protocol message" for D, while their timers
+//! keep running. *Threshold* runs have one anomaly, and measure latency. *Interval* runs repeat the anomaly for 120 s,
+//! with I of normal operation in between, and measure false positives and load. A false positive is a failure event
+//! about a member that is not anomalous. False positives raised by healthy members are also counted separately.
 //!
-//! # How the fault is mapped
+//! # Modeling the fault
 //!
-//! The paper's agents are Go programs in which each activity is a task that the fault stops where it sends or has received: one probe
-//! hangs in its send, one round of gossip does, the reader has one packet in hand; suspicions, which only wait, run out. Our core sends
-//! nothing itself. So [`World::block`] holds what it puts out, and tells it so, as a driver does whose socket is full
-//! ([`thane_core::Node::handle_sends_held`]): probing and gossip then wait, make up for one turn each, and a probe
-//! whose deadline passed meanwhile fails when it can go on. An exchange of state that falls due opens its stream, as memberlist's does, and is given up
-//! when nothing could be written for 10 s.
+//! The paper's agents are written in Go. Each activity is a task, which the fault stops at a send or after a receive:
+//! one probe and one gossip round hang while sending, and the reader holds one packet. Suspicions only wait on timers,
+//! so they still expire.
 //!
-//! What of the paper's machine has to be put in, since what a member can hear between two anomalies depends on it:
+//! Our core does no I/O. [`World::block`] therefore holds its outputs and notifies it, as a driver with a full socket
+//! would ([`thane_core::Node::handle_sends_held`]). Probing and gossip then pause, and each catches up on one turn
+//! afterwards. A probe whose deadline passed during the block fails when it resumes. A state exchange that becomes due
+//! opens its stream, as in memberlist, and is abandoned if nothing can be written for 10 s.
 //!
-//! * *Who waits for what.* memberlist reads packets in one task and serves each stream, in and out, in one of its own. After an anomaly
-//!   each goes on with the message that it has in hand, so that an exchange of state is not held up by hundreds of packets. It brings
-//!   refutations that wait far behind in the socket's buffer. See [`World::block`].
-//! * *What waits.* memberlist asks for 2 MiB of socket buffer and gets what Linux allows by default, 416 KiB as the kernel counts: some
-//!   180 full packets, or 550 small ones. What comes then is lost.
-//! * *How fast a member takes it up.* A Go program of that time allocates 64 KiB for each packet, unpacks it (compression is on by
-//!   default) and decodes its parts by reflection: some tens of microseconds. 40 are taken. It is the one free parameter: with 10, one
-//!   anomalous member has half the false positives of the paper; with 25 or 30, 0.65 times as many; with 40, 0.7 times.
-//! * *Who shares a core.* 8 agents are pinned to each of 16 cores. Members that catch up on the same core at the same time take turns.
-//! * *When members began.* One after the other, within 30 s: Serf tries failed members again every 30 s from its start, and these
-//!   exchanges, too, bring news to those that are blocked.
+//! How much a member can receive between two anomalies depends on the paper's machine, so the model includes these
+//! details:
 //!
-//! # How close it comes
+//! * *Concurrency.* memberlist reads packets in one task, and serves each incoming or outgoing stream in a separate
+//!   task. After an anomaly, each task continues with the message that it holds, so a state exchange does not wait
+//!   behind hundreds of packets. It can thus deliver refutations that are still far back in the socket buffer. See
+//!   [`World::block`].
+//! * *Buffering.* memberlist requests a 2 MiB socket buffer, and gets Linux's default maximum of 416 KiB by the
+//!   kernel's accounting. That holds about 180 full packets or 550 small packets, and further packets are dropped.
+//! * *Processing speed.* The Go code of that time allocates 64 KiB per packet, decompresses it (compression is on by
+//!   default) and decodes it by reflection, which takes tens of microseconds. We use 40 µs. This is the only free
+//!   parameter. With one anomalous member, 10 µs gives half of the paper's false positives, 25 or 30 µs gives 0.65
+//!   times as many, and 40 µs gives 0.7 times as many.
+//! * *Shared cores.* The paper pins 8 agents to each of 16 cores. Members that catch up on the same core take turns.
+//! * *Start times.* Members start one after another within 30 s. Serf retries failed members every 30 s from its start,
+//!   and these exchanges also deliver updates to blocked members.
 //!
-//! One run of each of 22 cells that stand for the grid, at each of the nine numbers of anomalous members: SWIM's median first
-//! detection is 12.1 to 12.4 s (12.44 published), by the few anomalies sampled. Its false positives, by Figure 2, are 0.7 times the paper's with one anomalous member,
-//! 1.1 times with 12, 1.4 times with 24 and with 32: an accusation that an anomalous member makes is believed by more of the other anomalous ones
-//! here than there, where whatever else runs on their cores delays it.
+//! # Accuracy
 //!
-//! Lifeguard's are few, so that it takes several runs of each cell to tell more than their size. In two to ten runs of each cell in which there are
-//! any (blocks of 2 s and more), they come to 0.97 times the paper's in all, and by the number of anomalous members to
+//! We ran each of 22 representative cells once, for each of the nine counts of anomalous members. SWIM's median first
+//! detection is 12.1 to 12.4 s over the few anomalies sampled; the published figure is 12.44 s. Compared with Figure 2,
+//! SWIM has 0.7 times the paper's false positives with one anomalous member, 1.1 times with 12, and 1.4 times with 24
+//! and with 32. An accusation from an anomalous member reaches more of the other anomalous members here than in the
+//! paper, where other work on their cores delays it.
+//!
+//! Lifeguard has so few false positives that a single run of each cell gives only their order of magnitude. We made two
+//! to ten runs of each cell that has any (blocks of 2 s or more). The total is 0.97 times the paper's, and breaks down
+//! by the number of anomalous members as follows:
 //!
 //! | members | 1 | 4 | 8 | 12 | 16 | 20 | 24 | 28 | 32 |
 //! | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |
-//! | a run of the grid | 0.03 | 0.20 | 0.48 | 0.72 | 1.1 | 1.5 | 1.6 | 2.3 | 2.6 |
-//! | times the paper's | 0.8 | 0.66 | 2.1 | 1.5 | 0.95 | 0.96 | 0.89 | 0.81 | 1.02 |
-//! | give or take | 0.3 | 0.07 | 0.2 | 0.1 | 0.07 | 0.06 | 0.07 | 0.07 | 0.10 |
+//! | false positives per run | 0.03 | 0.20 | 0.48 | 0.72 | 1.1 | 1.5 | 1.6 | 2.3 | 2.6 |
+//! | ratio to the paper | 0.8 | 0.66 | 2.1 | 1.5 | 0.95 | 0.96 | 0.89 | 0.81 | 1.02 |
+//! | uncertainty | 0.3 | 0.07 | 0.2 | 0.1 | 0.07 | 0.06 | 0.07 | 0.07 | 0.10 |
 //!
-//! Here an anomalous member has about as many whatever their number: 2.4 in a pass over the 48 cells with 4 of them, 2.9 with 8, 3.4 with 16, 3.8 with
+//! In our runs, the false positives per anomalous member barely depend on how many such members there are. In one pass
+//! over the 48 cells, each causes 2.4 when there are 4, 2.9 with 8, 3.4 with 16, and 3.8 with 32. The paper has 3.6
+//! with 4, 1.4 with 8, 1.9 with 12, and 3.6 again with 16, which we cannot explain. No model can be within a factor of
+//! 1.5 of the figures for both 4 and 8, unless a member does less harm among 8 than among 4.
+//!
+//! Most false positives come from blocks of 8 s or more that are 1 or 4 ms apart. At the end of its first block, a
+//! member accuses the member that it was probing. The refutation is queued behind hundreds of packets, of which the
+//! accuser processes about 25 after each block, and the suspicion expires after 63 s. At 20 µs per packet, 8 anomalous
+//! members give 1.4 times the paper's figure, but even at 30 µs SWIM has too few false positives with one anomalous
+//! member.
 //! 32. In the paper it is 3.6 with 4, 1.4 with 8, 1.9 with 12, and again 3.6 with 16, for which we know no reason. No model in which a member does no less harm among 8
 //! than among 4 is within a factor of 1.5 of both. Most come from blocks of 8 s and more with 1 or 4 ms between. A member accuses, at the end
 //! of its first block, whom it was just probing; the refutation waits behind hundreds of packets; of these it takes up some 25 after
 //! each block, and after 63 s the suspicion is over. With 20 µs a packet there are 1.4 times as many as in the paper with 8, but already
 //! with 30 SWIM's with one member are too few.
 //!
-//! With many anomalous members it matters that an exchange of state is given up after 10 s: if those that fall due in a block all took place at
-//! its end, members would confirm each other's suspicions by them, and false positives would be 1.8 times the paper's with 28 and 2.5 times with
+//! With many anomalous members, it matters that a state exchange is abandoned after 10 s. If all exchanges that became
+//! due during a block took place at its end, members would use them to confirm each other's suspicions. False positives
+//! would then be 1.8 times the paper's with 28 members, and 2.5 times with 32. Having relays send their nacks earlier
+//! makes no difference.
 //! 32. Whether relays say sooner that they hear nothing makes no difference.
 //!
-//! Bytes are those of packets and streams without compression.
+//! Byte counts cover packets and streams, without compression.
 //!
 //! [`World::block`]: crate::World::block
 
@@ -73,7 +92,7 @@ pub use self::run::{Fault, Outcome, Rules};
 use super::{Cell, Options, PaperTable, Progress, Row, for_each, quantile};
 use crate::sweep::seeds;
 
-/// The rows of the paper's tables, and Thane's.
+/// The rows of the paper's tables, followed by rows for Thane's rules.
 pub const ROWS: [Rules; 7] = [
     row("SWIM", Detector::swim()),
     row("LHA-Probe", Detector::lha_probe()),
@@ -83,10 +102,10 @@ pub const ROWS: [Rules; 7] = [
     row("Thane", Detector::thane()),
     row("Thane, eager", Detector::eager()),
 ];
-/// Where SWIM, Lifeguard, Thane's default and Thane's eager rules stand among them.
+/// The indexes in `ROWS` of SWIM, Lifeguard, and Thane's default and eager rules.
 const MAIN: [usize; 4] = [0, 4, 5, 6];
 
-/// Table VII's first column of alphas is the boldest that the paper tried; these are our rules with it.
+/// Thane's rules with the most aggressive alpha in Table VII.
 const THANE_BOLD: Rules = Rules { name: "Thane", detector: Detector::thane(), alpha: 2, beta: 6 };
 
 const fn row(name: &'static str, detector: Detector) -> Rules {
@@ -98,7 +117,7 @@ const fn row(name: &'static str, detector: Detector) -> Rules {
 pub struct Counted {
     /// The experiment.
     pub fault: Fault,
-    /// How often it counts.
+    /// Its weight.
     pub weight: u32,
     /// Its outcome.
     pub outcome: Outcome,
@@ -114,12 +133,12 @@ pub struct Collected {
 }
 
 impl Collected {
-    /// False positives a run, in all Interval runs or in those with so many anomalous members.
+    /// Mean false positives per Interval run, optionally limited to runs with this many anomalous members.
     pub fn false_positives(&self, members: Option<usize>) -> f64 {
         self.mean_of(members, |outcome| outcome.false_positives as f64)
     }
 
-    /// The same, of those at healthy members.
+    /// Like `false_positives`, but counts only those raised by healthy members.
     pub fn false_positives_healthy(&self, members: Option<usize>) -> f64 {
         self.mean_of(members, |outcome| outcome.false_positives_healthy as f64)
     }
@@ -138,7 +157,7 @@ impl Collected {
         self.threshold.iter().flat_map(|outcome| of(outcome).iter().copied()).collect()
     }
 
-    /// Seconds to the first detection that this share of the anomalous members were found in.
+    /// A quantile of the time until an anomalous member is first detected, in seconds.
     pub fn first(&self, share: f64) -> Option<f64> {
         quantile(&self.all(|outcome| &outcome.first), share)
     }
@@ -158,12 +177,12 @@ impl Collected {
         quantile(&all, share)
     }
 
-    /// Messages that a member sent in a second.
+    /// Messages sent per member per second.
     pub fn messages(&self) -> f64 {
         self.rate(|outcome| outcome.messages)
     }
 
-    /// Bytes that a member sent in a second.
+    /// Bytes sent per member per second.
     pub fn bytes(&self) -> f64 {
         self.rate(|outcome| outcome.bytes)
     }
@@ -174,7 +193,7 @@ impl Collected {
     }
 }
 
-/// Runs these cells with each of these rules; the seeds of a cell are the same for all rules.
+/// Runs these cells with each rule set. A cell uses the same seeds for all rule sets.
 pub fn collect(rules: &[Rules], grid: &Grid, options: &Options, progress: &Progress<'_>) -> Vec<Collected> {
     let threshold = grid.threshold.iter().map(|fault| (*fault, 1));
     let cells: Vec<(Fault, u32)> = grid.interval.iter().copied().chain(threshold).collect();
@@ -343,7 +362,7 @@ fn latency_table(collected: &[Collected], runs: usize) -> PaperTable {
 }
 
 fn load_table(collected: &[Collected], runs: &str) -> PaperTable {
-    // The paper gives sums; a run lasts some 130 s for its 128 members.
+    // The paper gives totals. A run has 128 members and lasts about 130 s.
     const MEMBER_SECONDS: f64 = INTERVAL_RUNS * 128.0 * 130.0;
     let (messages, bytes) = (collected[0].messages(), collected[0].bytes());
     let paper_swim = PUBLISHED[0].load;
@@ -370,14 +389,14 @@ fn load_table(collected: &[Collected], runs: &str) -> PaperTable {
     }
 }
 
-/// Table VII: Lifeguard with other alphas and betas, and our own rules, in percent of SWIM at alpha 5.
+/// Table VII: Lifeguard with other alphas and betas, and Thane's rules, as percentages of SWIM at alpha 5.
 pub fn tuning(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let options = scaled(options);
     let grid = if options.full { Grid::full() } else { Grid::sample() };
     tuning_tables(&grid, &options, progress)
 }
 
-/// Table VII's rows, SWIM before them and ours after them.
+/// SWIM as the baseline, then the rows of Table VII, then Thane's rules.
 fn tuning_rules() -> Vec<Rules> {
     let lifeguard = |(alpha, beta)| Rules { name: "Lifeguard", detector: Detector::lifeguard(), alpha, beta };
     let mut rules = vec![ROWS[0]];

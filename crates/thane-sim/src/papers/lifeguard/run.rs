@@ -1,4 +1,4 @@
-//! One run: a cluster becomes stable, some of its members are blocked at the same times, and all reports are counted.
+//! One run: a cluster stabilizes, some of its members are blocked in lockstep, and all failure events are counted.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use crate::network::{Latency, Quality};
 use crate::rng::SimRng;
 use crate::world::{HostId, Observer, ProcessId, World};
 
-/// Members of the paper's cluster.
+/// The size of the paper's cluster.
 pub(super) const MEMBERS: usize = 128;
-/// Time without a fault before the first one.
+/// The quiet period before the first fault.
 const QUIESCE: Duration = Duration::from_secs(15);
-/// In which time all are started, one after the other: what a member does every 30 s, it does at another moment than the others.
+/// Members start one after another within this time, so that their 30 s timers are staggered.
 const STARTED_WITHIN: Duration = Duration::from_secs(30);
-/// How long anomalies are repeated, and how long a single one is watched.
+/// How long anomalies are repeated, and how long a single anomaly is observed.
 pub(super) const WATCHED: Duration = Duration::from_secs(120);
-/// What a member that was blocked takes over each packet that waited, if it has its core to itself: to read, unpack and decode it.
+/// The time to read, decompress and decode one buffered packet after a block, on an otherwise idle core.
 pub(super) const CATCH_UP: Duration = Duration::from_micros(40);
-/// Members whose processes share a core, and so the time in which to catch up: the paper pins 8 agents to each of 16 cores.
+/// Members that share a core while catching up. The paper pins 8 agents to each of 16 cores.
 const MEMBERS_A_CORE: usize = 8;
 
 /// The settings of one row.
@@ -26,7 +26,7 @@ const MEMBERS_A_CORE: usize = 8;
 pub struct Rules {
     /// The row's name.
     pub name: &'static str,
-    /// Which parts of the detector are on.
+    /// The enabled detector features.
     pub detector: Detector,
     /// Lifeguard's alpha.
     pub alpha: u32,
@@ -50,23 +50,23 @@ pub struct Fault {
 pub struct Outcome {
     /// Failure events about members that are not anomalous.
     pub false_positives: u64,
-    /// False positives at members that are healthy themselves.
+    /// False positives raised by healthy members.
     pub false_positives_healthy: u64,
-    /// From the beginning of the anomaly to the first failure event about each anomalous member, in seconds.
+    /// For each anomalous member, the seconds from the start of the anomaly to the first failure event about it.
     pub first: Vec<f64>,
-    /// From there until every healthy member has raised one.
+    /// The seconds until every healthy member has raised a failure event about it.
     pub full: Vec<f64>,
-    /// For each false positive, how long its member stayed failed where it was raised.
+    /// For each false positive, how long the observer listed the member as failed.
     pub false_for: Vec<f64>,
-    /// False positives whose member was still failed at the end.
+    /// False positives that were still uncorrected at the end.
     pub never_back: u64,
-    /// The times from the end of the anomaly until no member lists the failed one as failed.
+    /// For each failed member, the time from the end of the anomaly until no member lists it as failed.
     pub back: Vec<f64>,
-    /// Packets and pieces of streams sent.
+    /// Packets and stream segments sent.
     pub messages: u64,
-    /// Their bytes.
+    /// Bytes sent.
     pub bytes: u64,
-    /// Virtual time watched.
+    /// The virtual time observed.
     pub watched: Duration,
 }
 
@@ -77,13 +77,13 @@ struct Watch {
     /// Set when the anomaly begins.
     began: Option<Time>,
     outcome: Outcome,
-    /// Since when each member takes each other for failed.
+    /// For each pair of members, since when the first has considered the second failed.
     failed: Vec<Vec<Option<Time>>>,
     first: Vec<Option<Time>>,
-    /// Healthy members that have raised an event about each anomalous one, ever.
+    /// For each anomalous member, which healthy members have ever raised a failure event about it.
     told: Vec<Vec<bool>>,
     full: Vec<Option<Time>>,
-    /// When the last member has taken its report back.
+    /// When the last observer saw each member return.
     back: Vec<Option<Time>>,
 }
 
@@ -165,7 +165,7 @@ impl Observer for Watch {
     }
 }
 
-/// All 128 on one machine: 50 to 200 µs from one to another, and nothing is lost.
+/// All 128 members on one machine, with 50 to 200 µs of latency and no loss.
 fn loopback() -> Quality {
     Quality {
         latency: Latency::Uniform { from: Duration::from_micros(50), to: Duration::from_micros(200) },
@@ -238,7 +238,7 @@ pub(super) fn run(rules: &Rules, fault: &Fault, seed: u64) -> Outcome {
     outcome
 }
 
-/// One anomaly, until the cluster has recovered or the time is up.
+/// Runs one anomaly, and waits until the cluster recovers or the time is up.
 fn single(world: &mut World<Watch>, anomalous: &[HostId], block: Duration) {
     for host in anomalous {
         world.block(*host, block);
@@ -253,7 +253,7 @@ fn single(world: &mut World<Watch>, anomalous: &[HostId], block: Duration) {
     });
 }
 
-/// One anomaly after another, until the time is up.
+/// Repeats the anomaly until the time is up.
 fn repeated(world: &mut World<Watch>, anomalous: &[HostId], block: Duration, between: Duration) {
     let end = world.now() + WATCHED;
     while world.now() < end {
