@@ -1,12 +1,12 @@
-//! From 64 members on, simulated nodes share what state exchanges say, which agents never do. So what holds for the one way must hold for
-//! the other: the same seeds run both ways, under all checkers, and members must come to believe the same.
+//! With 64 or more members, simulated nodes share the contents of state exchanges, which agents never do. These tests
+//! run the same seeds with and without sharing, under all checkers. Members must converge to the same views either way.
 //!
-//! `THANE_SIM_SEEDS` asks for more seeds, `THANE_SIM_BASE` for those of another number.
+//! Set `THANE_SIM_SEEDS` to run more seeds, and `THANE_SIM_BASE` to derive them from a different number.
 
 use thane_sim::Scenario;
 use thane_sim::sweep::seeds;
 
-/// Some more than 64, since members come and go.
+/// A few more than 64, since members come and go.
 const HOSTS: usize = 72;
 
 fn number(name: &str) -> Option<u64> {
@@ -27,7 +27,7 @@ fn members_believe_the_same_whether_or_not_they_share_their_lists() {
                     world.share_nothing();
                 }
             });
-            // A run ends well when all members believe what is true, and no checker has objected.
+            // A run passes if all views converge to the true state and no checker fails.
             if let Err(failure) = result {
                 panic!("with shared lists {shares}: {failure}");
             }

@@ -1,4 +1,4 @@
-//! Many user events or queries at once: what is taken from the application is heard by every member.
+//! Bursts of user events and queries. Every member must receive everything that a node accepts from its application.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use thane_sim::{HostId, Loss, Observer, ProcessId, Quality, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What each host was told, and how often.
+/// How often each host delivered each event or query.
 #[derive(Debug, Default)]
 struct Heard(BTreeMap<HostId, BTreeMap<String, u32>>);
 
@@ -48,7 +48,7 @@ fn cluster(seed: u64, size: usize, quality: Quality) -> (World<Heard>, Vec<HostI
     (world, hosts)
 }
 
-/// Several send as fast as they may. Gives how long it took.
+/// Has several hosts send as fast as they are allowed to, and returns how long that took.
 fn send_all(
     world: &mut World<Heard>,
     senders: &[HostId],
@@ -101,7 +101,7 @@ fn every_user_event_that_is_taken_is_heard_by_all() {
         (7, 3, 1, 600, 440, Quality::good()),
         (7, 45, 4, 300, 10, Quality::good()),
     ];
-    // Where packets are lost, somebody misses an event in one run of three, and has to ask for it.
+    // With packet loss, one run in three has a member that misses an event and must request it.
     let bad = (10..20)
         .flat_map(|seed| [(seed, 8, 2, 900, 10, lossy.clone()), (seed, 8, 3, 300, 440, lossy.clone())]);
     for (seed, size, senders, count, bytes, quality) in good.into_iter().chain(bad) {
@@ -128,7 +128,7 @@ fn every_query_that_is_taken_is_heard_by_all() {
     };
     let took = send_all(&mut world, &hosts[..2], 700, |node, now, name| {
         match node.query(now, name, b"", &params) {
-            // Those under way end by themselves.
+            // Queries in progress will finish by themselves.
             Err(CommandError::TooManyQueries { .. }) => {
                 Err(CommandError::NotYet { what: "queries", retry_after: Duration::from_millis(50) })
             }

@@ -1,4 +1,4 @@
-//! Peers that lie: what members make of it, and that they get over it.
+//! How members handle byzantine peers, and recover from them.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use thane_sim::{Byzantine, HostId, Lie, Observer, ProcessId, Quality, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Counts what applications were told.
+/// Counts the events delivered to applications.
 #[derive(Debug, Default)]
 struct Diary {
     suspected: u64,
     refuted: u64,
     user_events: u64,
-    /// How many had to stop.
+    /// The number of members that had to stop.
     stopped: usize,
 }
 
@@ -47,7 +47,7 @@ fn all_alive(world: &World<Diary>, hosts: &[HostId]) -> bool {
     })
 }
 
-/// Lets somebody lie to a cluster of five for a minute. Gives the world when all is well again.
+/// Runs a byzantine peer against a cluster of five for a minute, and returns the world once it has recovered.
 fn lied_to(seed: u64, encrypted: bool, has_key: bool, lie: Lie) -> World<Diary> {
     let mut world = World::observed(seed, Quality::good(), Diary::default());
     let hosts: Vec<HostId> = (0..5)
@@ -67,12 +67,12 @@ fn lied_to(seed: u64, encrypted: bool, has_key: bool, lie: Lie) -> World<Diary> 
     world.add_byzantine(liar, what);
     world.run_for(60 * SECOND);
     world.end_byzantine();
-    // The last votes are over.
+    // Wait for the last votes on name conflicts.
     world.run_for(20 * SECOND);
     let within = convergence_bound(&config("x", world.next_addr(), false), 10);
     let stopped: Vec<HostId> = hosts.iter().copied().filter(|host| world.node(*host).is_none()).collect();
     world.observer_mut().stopped = stopped.len();
-    // Whoever had to stop is started again by its operator, without what it believed.
+    // An operator restarts the members that stopped, without their state.
     let running = hosts.iter().find(|host| world.node(**host).is_some()).map(|host| world.addr(*host));
     for host in stopped {
         world.start(host);

@@ -1,4 +1,4 @@
-//! Each checker is proven: a run that keeps all rules is shown to it with one bug planted, and it must object.
+//! Tests each checker by planting one bug in the observations of a correct run. The checker must catch it.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn at(seconds: u32) -> Time {
     Time::ZERO + SECOND * seconds
 }
 
-/// Four hosts; events and tags at 15 s; the third crashes and comes back; the fourth leaves at 60 s for good.
+/// Four hosts, with events and tags at 15 s. The third crashes and restarts, and the fourth leaves permanently at 60 s.
 fn scenario() -> Scenario {
     let mut world = World::new(0, Quality::good());
     let hosts: Vec<HostId> = (0..4).map(|number| world.add_lan_host(&format!("n{number}"))).collect();
@@ -42,7 +42,7 @@ fn scenario() -> Scenario {
     Scenario { parameters, plan }
 }
 
-/// What a planted bug does to what the checkers see.
+/// A planted bug, which modifies the observations.
 trait Lie: FnMut(Time, ProcessId, &mut Observation) -> bool + Clone + Send + 'static {}
 impl<T: FnMut(Time, ProcessId, &mut Observation) -> bool + Clone + Send + 'static> Lie for T {}
 
@@ -50,7 +50,7 @@ fn run(lie: impl Lie) -> Result<Report, Box<Failure>> {
     scenario().run_with(&move |world| world.observer_mut().tamper(Box::new(lie.clone())))
 }
 
-/// Plants a bug and gives the words of the rule that it broke.
+/// Plants a bug, and returns the text of the rule that it violated.
 fn broken(lie: impl Lie) -> String {
     let failure = match run(lie) {
         Ok(report) => panic!("no checker saw the planted bug: {report:?}"),
@@ -231,7 +231,7 @@ fn whatever_the_core_itself_says_is_over_its_limit_is_caught() {
     }
 }
 
-/// Changes what host 1 believes about a member, in the end only: checkers that look on all the time shall not see it first.
+/// Changes host 1's view of a member only at the end, so that the per-step checkers do not catch it first.
 fn believes(name: &'static str, change: impl Fn(&mut thane_core::Member) + Clone + Send + 'static) -> String {
     broken(move |now, process, seen| {
         if let Observation::View(view) = seen
@@ -257,7 +257,7 @@ fn views_that_are_wrong_in_the_end_are_caught() {
     of(believes("n3", |member| member.status = Status::Alive), "n1 believes n3 alive");
     of(believes("n3", |member| member.status = Status::Failed), "opinions about n3 differ");
     of(believes("n3", |member| member.name = "ghost".into()), "n1 lists ghost, which never was");
-    // It says that it looks for it, so that it is not found to have given it up before.
+    // Report the member as sought, so that the check for abandoned members does not fire first.
     let unknown = broken(|now, process, seen| {
         match seen {
             Observation::View(view) if is_host(process, 1) && now > at(85) => {
@@ -274,7 +274,7 @@ fn views_that_are_wrong_in_the_end_are_caught() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_crash_that_is_taken_for_a_leave_is_caught() {
-    // n3 is made to have crashed: that all call it left is then wrong.
+    // Pretend that n3 crashed, so that listing it as left is wrong.
     let text = broken(|_, _, seen| {
         if let Observation::View(view) = seen {
             view.iter_mut()

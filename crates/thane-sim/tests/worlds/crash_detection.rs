@@ -1,5 +1,5 @@
-//! How soon a crash is known, to the first member and to the last, by Serf's rules and by ours, and how often a member that lives is
-//! taken for failed. `docs/concepts/failure-detection.md` says why the faster rules are safe. Here it is measured.
+//! Measures how soon the first and the last member detect a crash, and how often a live member is declared failed,
+//! under Serf's rules and Thane's. `docs/concepts/failure-detection.md` explains why the faster rules are safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,13 +7,13 @@ use std::time::Duration;
 use thane_core::{Config, Detector, Event, Output, Replay, Time};
 use thane_sim::{Crash, HostId, Loss, Observer, ProcessId, Quality, World};
 
-/// Who was declared failed, where and when.
+/// Records failure declarations.
 #[derive(Debug, Default)]
 struct Failures {
     told: Vec<(Time, HostId, String)>,
-    /// Until when members are paused.
+    /// The end of each member's pause.
     paused: BTreeMap<String, Time>,
-    /// Failures of members that were not paused when they were told.
+    /// Failure declarations about members that were not paused at the time.
     of_running: usize,
 }
 
@@ -33,7 +33,7 @@ fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// A cluster at rest in which everybody knows everybody; node `i` follows the rules that `rules` gives for it.
+/// An idle, converged cluster in which node `i` uses the detector `rules(i)`.
 fn cluster(seed: u64, nodes: usize, quality: Quality, rules: impl Fn(usize) -> Detector) -> Cluster {
     let mut world = World::observed(seed, Quality::good(), Failures::default());
     let hosts: Vec<HostId> = (0..nodes)
@@ -64,13 +64,13 @@ fn hosts(world: &Cluster, nodes: usize) -> Vec<HostId> {
     world.hosts().take(nodes).collect()
 }
 
-/// Whether all running nodes take so many for alive or suspect.
+/// Whether every running node counts `live` members as alive or suspect.
 fn all_hold(world: &Cluster, live: usize, down: &[HostId]) -> bool {
     let running = hosts(world, live + down.len()).into_iter().filter(|host| !down.contains(host));
     running.filter_map(|host| world.node(host)).all(|node| node.stats().live == live)
 }
 
-/// After how long the first and the last member knew of the crash of the last node.
+/// Crashes the last node, and returns the times until the first and the last member detect it.
 fn crash(seed: u64, nodes: usize, how: Crash, rules: impl Fn(usize) -> Detector) -> (Duration, Duration) {
     let mut world = cluster(seed, nodes, Quality::good(), rules);
     let victim = world.hosts().last().unwrap();
@@ -87,7 +87,7 @@ fn crash(seed: u64, nodes: usize, how: Crash, rules: impl Fn(usize) -> Detector)
     (after(times.iter().min()), after(times.iter().max()))
 }
 
-/// The medians, over the seeds, of the times to the first and to the last member.
+/// The median times to the first and the last detection, over all seeds.
 fn medians(
     nodes: usize,
     seeds: u64,
@@ -109,10 +109,13 @@ fn mixed(at: usize) -> Detector {
     if at.is_multiple_of(2) { Detector::lifeguard() } else { Detector::thane() }
 }
 
-/// Measured over 22 batches of other seeds each, the share of Serf's time: 0.21 ± 0.01 for 2 nodes, 0.17 ± 0.01 for 3 and 5 (of 60 seeds), 0.22 ± 0.02
-/// for 10 (of 60), 0.16 ± 0.04 for 50 (of 10) and 0.14 ± 0.03 for 100 (of 5). A quarter is to be promised, so there are as many seeds as it takes to
-/// tell these from it by four standard deviations or more. Half of them Serf's: 1.000 ± 0.002 for 2 nodes, where the one that is left
-/// follows Serf's rules, and at most 0.43 for more.
+/// Thane's detection time must be at most a quarter of Serf's. Over 22 batches with different seeds, the ratio was 0.21
+/// ± 0.01 for 2 nodes, 0.17 ± 0.01 for 3 and 5 (60 seeds), 0.22 ± 0.02 for 10 (60 seeds), 0.16 ± 0.04 for 50 (10 seeds)
+/// and 0.14 ± 0.03 for 100 (5 seeds). The seed counts are chosen to separate these ratios from the limit by at least
+/// four standard deviations.
+///
+/// If half of the nodes use Serf's rules, the ratio is 1.000 ± 0.002 for 2 nodes, where the survivor uses Serf's rules,
+/// and at most 0.43 for larger clusters.
 fn a_killed_process_is_known_to_all(nodes: usize, seeds: u64) {
     let (_, serf) = medians(nodes, seeds, Crash::Process, |_| Detector::lifeguard());
     let (_, thane) = medians(nodes, seeds, Crash::Process, |_| Detector::thane());
@@ -164,9 +167,8 @@ fn where_no_connection_is_tried_a_killed_process_is_as_silent_as_a_machine() {
     assert!(first > ms(4_000), "no suspicion may end before its shortest time: {first:?}");
 }
 
-/// How often members that live were declared failed, by anybody, in two minutes in which members are paused for 1 to 8 s or starved (paused
-/// again and again for part of a second) at random, and packets are lost. Of them, the second number are those of members that were not
-/// paused at that moment.
+/// Runs two minutes with packet loss, in which random members are paused for 1 to 8 s or starved (repeatedly paused for
+/// a fraction of a second). Returns how often live members were declared failed, in total and while not paused.
 fn false_alarms(seed: u64, loss: f64, rules: Detector) -> (usize, usize) {
     const NODES: usize = 16;
     let quality = Quality { loss: Loss::Uniform(loss), ..Quality::good() };
@@ -212,13 +214,14 @@ fn paused_and_starved_members_are_failed_no_more_often_than_by_serfs_rules() {
     }
     let [serf, thane] = sums;
     println!("all false alarms, and those of running members: Serf's rules {serf:?}, ours {thane:?}");
-    // Who is paused for longer than a suspicion lasts is failed by either, with chances that differ from run to run. Over 16 batches of other
-    // seeds ours were 0.96 to 1.14 times Serf's in all, 1.05 on average with a standard deviation of 0.05, and 0.52 to 0.72 times of running members.
+    // Both rule sets may fail a member that is paused for longer than a suspicion, with odds that vary between runs.
+    // Over 16 batches of other seeds, Thane's total was 0.96 to 1.14 times Serf's (mean 1.05, standard deviation 0.05).
+    // For running members, it was 0.52 to 0.72 times Serf's.
     assert!(thane.0 * 10 <= serf.0 * 13, "{thane:?}, by Serf's rules {serf:?}");
     assert!(thane.1 <= serf.1, "{thane:?}, by Serf's rules {serf:?}");
 }
 
-/// With its program down for a fifth of a second, a member is not failed.
+/// A member whose process is down for a fifth of a second is not declared failed.
 #[test]
 fn a_fast_restart_is_no_failure() {
     for seed in 0..20 {

@@ -1,4 +1,4 @@
-//! What is left on a host's disk, what goes wrong with it, and what the next process makes of it.
+//! Disk contents, disk faults, and recovery after a restart.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use thane_sim::{Crash, DiskFault, HostId, Observer, ProcessId, Quality, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Keeps the ends of commands and what applications were told.
+/// Records completed commands and delivered events.
 #[derive(Debug, Default)]
 struct Diary {
     done: Vec<(ProcessId, Outcome)>,
@@ -33,7 +33,7 @@ fn key(byte: u8) -> Key {
     Key::new(&[byte; 32]).unwrap()
 }
 
-/// A cluster whose hosts all have disks, and which agrees.
+/// A converged cluster whose hosts all have disks.
 fn cluster(
     seed: u64,
     size: usize,
@@ -63,7 +63,7 @@ fn live(world: &World<Diary>, host: HostId) -> usize {
     world.node(host).map_or(0, |node| node.stats().live)
 }
 
-/// How many others the snapshot on a host's disk holds for alive.
+/// The number of peers that a host's snapshot lists as alive.
 fn listed(world: &World<Diary>, host: HostId) -> usize {
     SnapshotLog::replay(world.snapshot(host).unwrap(), false).log.restored(world.name(host)).alive.len()
 }
@@ -118,7 +118,7 @@ fn what_a_full_disk_did_not_take_is_written_when_there_is_room() {
         if fault == DiskFault::Full {
             assert!(listed(&world, hosts[1]) < 11, "a full disk took it all");
         }
-        // The longest pause between two tries is 30 s.
+        // The maximum delay between attempts is 30 s.
         world.run_for(95 * SECOND);
         assert_eq!(listed(&world, hosts[1]), 11, "{fault:?}: something was not written again");
     }

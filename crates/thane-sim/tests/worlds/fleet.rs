@@ -1,4 +1,4 @@
-//! Cells under faults, and a planted bug for each of their promises.
+//! Cells under faults, and a planted bug for each of their guarantees.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -124,7 +124,7 @@ enum Bug {
     SwallowsEvents,
     GossipsTo(SocketAddr),
     WritesNothing,
-    /// Sends no packet until then, after each call.
+    /// After each call, sends no packets until this time.
     BlocksOnCalls(Time),
 }
 

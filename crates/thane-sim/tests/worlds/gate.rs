@@ -7,7 +7,7 @@ use thane_sim::{HostId, Quality, World};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
-/// Ten members that know each other and follow SWIM's rules.
+/// A formed cluster of ten members that use SWIM's rules.
 fn cluster(seed: u64) -> (World, Vec<HostId>) {
     let mut world = World::new(seed, Quality::good());
     let hosts: Vec<HostId> = (0..10)
@@ -40,7 +40,8 @@ fn suspects_of(world: &World, host: HostId) -> usize {
 fn a_blocked_member_is_accused_accuses_one_itself_and_is_taken_back() {
     let (mut world, hosts) = cluster(3);
     let blocked = hosts[4];
-    // It has just sent a ping, whose ack is under way: one that had come already would be taken first when the block ends.
+    // Block it just after it sends a ping, while the ack is in flight. An ack that had already arrived would be handled
+    // first when the block ends.
     let probes = |world: &World| world.node(blocked).unwrap().counters().probes;
     let before = probes(&world);
     while probes(&world) == before {
@@ -65,7 +66,7 @@ fn a_blocked_member_is_accused_accuses_one_itself_and_is_taken_back() {
     assert_eq!(world.tally().blocks, 1);
 }
 
-/// The tag `role` of one host's member, as another host knows it.
+/// The `role` tag of `member`, as seen by the host `at`.
 fn role_of(world: &World, member: HostId, at: HostId) -> Option<String> {
     let name = world.node(member).unwrap().local().name;
     let known = world.node(at).unwrap().member(&name)?;
@@ -77,7 +78,7 @@ fn an_exchange_of_state_brings_news_although_older_packets_wait() {
     for (block, arrives) in [(MS(4_000), "in time"), (MS(14_000), "after whoever made it has given up")] {
         let (mut world, hosts) = cluster(5);
         let (blocked, other) = (hosts[4], hosts[1]);
-        // Of the packets only the one in hand is taken up, which has come before the news.
+        // Only the packet already read is processed, and it arrived before the update.
         world.set_catch_up(blocked, MS(100_000));
         world.block(blocked, block);
         world.run_for(MS(2_000));

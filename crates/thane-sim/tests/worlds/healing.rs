@@ -1,4 +1,4 @@
-//! Divided clusters become one again, within the bound that is derived from their settings.
+//! Partitioned clusters heal within the bound that is derived from their settings.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher as _, Hasher as _};
@@ -11,7 +11,7 @@ use thane_sim::sweep::seeds;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// So many on the first side, and on the other.
+/// A partition with these numbers of hosts on its two sides.
 fn halves(here: usize, there: usize) -> Division {
     Division { seed: 1, hosts: here + there, here, lasting: HOUR, loss: 0.0, dead_seeds: 0, pace: 1 }
 }
@@ -38,7 +38,7 @@ fn clusters_heal_whatever_the_partition_lasted() {
         Division { lasting: seconds(30), loss: 0.2, ..halves(20, 20) },
         Division { lasting: seconds(600), loss: 0.3, ..halves(10, 10) },
         Division { lasting: seconds(300), loss: 0.1, ..halves(1, 99) },
-        // Nearly as long as the failed are remembered, and longer.
+        // Just under the time for which failed members are remembered, and beyond it.
         Division { lasting: HOUR * 23, pace: 10, ..halves(2, 1) },
         Division { lasting: HOUR * 25, loss: 0.1, dead_seeds: 3, pace: 100, ..halves(4, 16) },
         Division { lasting: HOUR * 72, loss: 0.3, pace: 20, ..halves(1, 1) },
@@ -46,7 +46,7 @@ fn clusters_heal_whatever_the_partition_lasted() {
     ]);
 }
 
-/// Others each time.
+/// Uses new seeds on every run.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn drawn_partitions_heal() {
@@ -77,6 +77,6 @@ fn the_bound_follows_the_settings() {
     assert!(
         healing_bound(&lan, &Division { loss: 0.3, ..halves(1, 1) }) > healing_bound(&lan, &halves(1, 1))
     );
-    // A partition is one fault of the many that the other bound is for.
+    // The general bound covers many kinds of faults, of which a partition is only one.
     assert!(healing_bound(&lan, &halves(5, 5)) < convergence_bound(&lan, 10));
 }

@@ -1,4 +1,4 @@
-//! Many members that join through one: how soon all know all.
+//! Convergence time when many members join through one seed.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ fn members_that_start_together_know_each_other_after_a_moment() {
                 world.run_for(Duration::from_millis(3));
             }
             let all_know = |world: &World| hosts.iter().all(|host| knows_all(world, *host, size));
-            // Twenty times sooner than the next exchange of state.
+            // A twentieth of the time until the next state exchange.
             let is_soon = world.run_until(Duration::from_millis(1500), all_know);
             assert!(is_soon, "{size} members, seed {seed}");
         }

@@ -1,4 +1,5 @@
-//! The store in simulated clusters: whatever happens, members end with the same, nothing deleted returns, and nothing written is lost.
+//! The store in simulated clusters. Under all faults, members converge, deleted values stay deleted, and no write is
+//! lost.
 
 mod freshness;
 
@@ -14,11 +15,11 @@ use thane_core::{Capabilities, Config, Node, Replay, Time};
 use thane_sim::check::{Seen, StoreHistory, contents, values};
 use thane_sim::{Crash, HostId, Latency, Loss, Quality, Rows, SimRng, World};
 
-/// How long before its end a member may have done something that nobody heard of. Who has been there for longer knows the rest.
+/// Writes this close to a member's crash may not have been replicated. A member that has run this long knows its peers.
 const UNHEARD: Duration = Duration::from_secs(60);
-/// How long after a cut members may take to find each other, and to compare.
+/// How long members may take to reconnect and compare their state after a partition.
 const MENDING: Duration = Duration::from_secs(90);
-/// How long a record may take to the disk, with one before it.
+/// Maximum time for a record to reach the disk, with one record queued before it.
 const UNWRITTEN: Duration = Duration::from_millis(100);
 
 fn put(key: &str, value: &str) -> Edit {
@@ -36,15 +37,15 @@ struct Cluster {
     has_disk: Vec<bool>,
     history: StoreHistory,
     seen: Vec<Seen>,
-    /// From when until when some members could not reach the others.
+    /// The start and end of the latest partition.
     cut: Option<(Time, Option<Time>)>,
-    /// Since when each member runs.
+    /// When each member started.
     begun: Vec<Time>,
     written: u64,
 }
 
 impl Cluster {
-    /// `has_disk` says it for each member.
+    /// `has_disk` has one entry per member.
     fn new(seed: u64, quality: Quality, has_disk: &[bool]) -> Self {
         let mut world: World = World::new(seed, quality);
         let add = |(at, has_disk): (usize, &bool)| {
@@ -104,7 +105,7 @@ impl Cluster {
         self.world.write_store(self.hosts[at], edits).unwrap()
     }
 
-    /// Writes another value, or deletes the key.
+    /// Writes a new value, or deletes the key.
     fn change(&mut self, at: usize, key: &str, deletes: bool) {
         if !self.is_up(at) {
             return;
@@ -138,7 +139,7 @@ impl Cluster {
             |other: &usize| *other != at && self.is_up(*other) && now.since(self.begun[*other]) > UNHEARD;
         let is_elsewhere: bool = is_whole && (0..self.hosts.len()).any(|it: usize| is_witness(&it));
         if !self.has_disk[at] && !is_elsewhere {
-            // What only its memory has would be lost for good.
+            // Data that exists only in its memory would be lost permanently.
             return;
         }
         let unsure: Duration = if self.has_disk[at] { UNWRITTEN } else { UNHEARD };
@@ -174,7 +175,7 @@ impl Cluster {
         (0..self.hosts.len()).map(|at: usize| (format!("n{at}"), contents(self.view(at)))).collect()
     }
 
-    /// Waits until all have the same; gives how long it took.
+    /// Waits until all stores are equal, and returns how long that took.
     fn settle(&mut self, most: Duration) -> Duration {
         let since: Time = self.world.now();
         let versions = |cluster: &Self, at: usize| {
@@ -212,10 +213,10 @@ fn lossy() -> Quality {
     }
 }
 
-/// Something that goes wrong, and that the checker must find.
+/// A planted bug that the checker must catch.
 type Plant = fn(&mut Cluster, usize);
 
-/// A cluster to which everything happens that can happen.
+/// Runs a cluster through a random sequence of all kinds of faults.
 fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
     let mut rng: SimRng = SimRng::new(seed, "store", 0);
     let members: usize = rng.between(3, 7);
@@ -246,10 +247,10 @@ fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
                     cluster.restart(at);
                 }
             }
-            // A disk is copied, and put back another day.
+            // Back up a disk, to restore it later.
             85 if has_disk[at] => backups[at] = Some(cluster.world.rows(cluster.hosts[at]).clone()),
             86 if has_disk[at] && backups[at].is_some() && members > 3 => {
-                // What only this disk had would be lost.
+                // Data that exists only on this disk would be lost.
                 cluster.heal();
                 cluster.world.run_for(Duration::from_secs(40));
                 if (0..members).filter(|other: &usize| cluster.is_up(*other)).count() == members {
@@ -259,7 +260,7 @@ fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
                     cluster.restart(at);
                 }
             }
-            // A virtual machine goes back to a snapshot of its memory.
+            // Snapshot a virtual machine's memory, to roll it back later.
             87 if !has_disk[at] && cluster.is_up(at) => {
                 memories[at] = Some(cluster.world.store_memory(cluster.hosts[at]));
             }
@@ -284,7 +285,7 @@ fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
     for at in 0..members {
         cluster.restart(at);
     }
-    // Who began while it was cut off knows nobody.
+    // A member that started while partitioned knows no peers.
     (0..members).for_each(|at: usize| cluster.join(at));
     cluster
 }
@@ -312,7 +313,7 @@ fn a_few_histories_end_the_same_on_every_member() {
     }
 }
 
-/// Whether the checker finds fault with one of the first seeds.
+/// Whether the checker catches the bug with any of the first seeds.
 fn is_found(plant: Plant) -> bool {
     (0..400).any(|seed: u64| {
         panic::catch_unwind(AssertUnwindSafe(|| trouble(seed, 120, Some(plant)).judge())).is_err()
@@ -326,7 +327,7 @@ fn numbers_that_are_used_twice_are_found() {
         .reuse_store_writer(cluster.hosts[at], at as u64 + 1)));
 }
 
-/// A virtual machine goes back to a snapshot of its memory and writes on. Gives what is wrong in the end.
+/// Rolls a virtual machine back to a memory snapshot, and keeps writing. Returns the violations at the end.
 fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
     let mut rng = SimRng::new(seed, "set back", 0);
     let mut cluster =
@@ -356,7 +357,7 @@ fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
     if is_blind {
         cluster.world.blind_store(host);
     }
-    // What nobody has heard of yet, and is replaced at once, nobody can tell from what was written afterwards.
+    // An unreplicated write that is immediately replaced is indistinguishable from the writes that follow.
     cluster.settle(Duration::from_secs(180));
     let memory = cluster.world.store_memory(host);
     writes(&mut cluster, 1, &mut rng, 40);
@@ -393,7 +394,7 @@ fn a_machine_that_does_not_notice_its_way_back_is_found() {
     }));
 }
 
-/// A machine is restored to snapshots of its memory while all members write. Returns what is wrong in the end.
+/// Rolls a machine back to memory snapshots while all members write. Returns the violations at the end.
 fn set_back_under_load(seed: u64) -> Vec<String> {
     let mut rng = SimRng::new(seed, "back under load", 0);
     let members = rng.between(3, 5);
@@ -402,9 +403,9 @@ fn set_back_under_load(seed: u64) -> Vec<String> {
     let keys = rng.between(2, 20);
     let write = |cluster: &mut Cluster, rng: &mut SimRng, most: usize| {
         for _ in 0..rng.below(most) {
-            // Half of all writes are those of the machine that goes back.
+            // Half of all writes come from the machine that is rolled back.
             let at = if rng.chance(0.5) { 1 } else { rng.below(members) };
-            // Until its new writer id is known, writes of others may hit its own ones, which come back then.
+            // Until its new writer ID is known, other members' writes may remove its writes, which then reappear.
             cluster.seen[1] = Seen::default();
             cluster.change(at, &format!("key/{}", rng.below(keys)), rng.chance(0.25));
             if rng.chance(0.4) {
@@ -417,7 +418,7 @@ fn set_back_under_load(seed: u64) -> Vec<String> {
         cluster.settle(Duration::from_secs(180));
         let memory = cluster.world.store_memory(cluster.hosts[1]);
         write(&mut cluster, &mut rng, 40);
-        // What only this memory had would be lost for good.
+        // Data that exists only in this memory would be lost permanently.
         cluster.settle(Duration::from_secs(180));
         cluster.world.set_store_back(cluster.hosts[1], memory);
         cluster.seen[1] = Seen::default();
@@ -438,7 +439,7 @@ fn no_acknowledged_write_is_lost_when_a_machine_goes_back() {
     }
 }
 
-/// A member takes over what another one has seen, before it has what that one has.
+/// A member adopts a peer's record of seen writes before it has the peer's data.
 #[test]
 fn what_was_seen_and_is_taken_over_too_early_is_found() {
     assert!(is_found(|cluster: &mut Cluster, at: usize| {
@@ -455,7 +456,7 @@ fn what_was_seen_and_is_taken_over_too_early_is_found() {
     }));
 }
 
-/// As in stores whose tombstones expire: a member was away, and meanwhile the others forget what was deleted.
+/// Mimics stores whose tombstones expire: while one member is away, the others forget a deletion.
 #[test]
 fn what_was_deleted_and_is_forgotten_is_found() {
     for forgets in [false, true] {
@@ -479,7 +480,7 @@ fn what_was_deleted_and_is_forgotten_is_found() {
     }
 }
 
-/// A month is nothing to a member that was away: there is nothing that expires.
+/// Deletions never expire, so a month's absence does not matter.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn who_was_away_for_a_month_brings_nothing_back() {
@@ -530,7 +531,7 @@ fn counters_sets_and_maps_have_what_both_halves_did() {
             assert!(sums[0] > 5, "seed {seed}: {sums:?}");
         }
         cluster.write(0, vec![edit("hosts", Action::Remove(text("gone")))]).unwrap();
-        // Who adds while another one removes wins.
+        // An insert wins over a concurrent remove.
         cluster.write(3, vec![edit("hosts", Action::Insert(text("kept")))]).unwrap();
         cluster.write(1, vec![edit("hosts", Action::Remove(text("kept")))]).unwrap();
         cluster.world.run_for(Duration::from_secs(20));
@@ -563,7 +564,7 @@ fn values_end_everywhere_and_long_ones_reach_everybody() {
 
 const HOUR: i64 = 3_600_000;
 
-/// Leases last as long as they should, whatever the clocks of members show, and whenever these are set.
+/// Leases last for the right time, regardless of clock skew and clock changes.
 #[test]
 fn no_clock_ends_the_leases_of_others_or_keeps_its_own() {
     let has_disk = [true, false, true, false, true];
@@ -577,7 +578,7 @@ fn no_clock_ends_the_leases_of_others_or_keeps_its_own() {
         (0..5).map(keys).collect::<Vec<_>>()
     };
     let all = ["lease/0", "lease/1", "lease/2", "lease/3", "lease/4"].map(str::to_owned).to_vec();
-    // In the first round nobody has heard of the others' clocks. Then one more lease is renewed in time.
+    // In the first round, no member knows its peers' clocks yet. After that, one more lease is renewed in time.
     for round in 0..3 {
         for at in 0..5 {
             let lease = Edit { lasts: Some(Duration::from_secs(60)), ..put(&format!("lease/{at}"), "mine") };
@@ -586,7 +587,7 @@ fn no_clock_ends_the_leases_of_others_or_keeps_its_own() {
         cluster.world.run_for(Duration::from_secs(40));
         assert_eq!(keys(&cluster), vec![all.clone(); 5], "round {round}");
     }
-    // Members that come back have wrong clocks too, one of them another one than before.
+    // Restarted members have skewed clocks too, and one has a different skew than before.
     cluster.world.set_wall_clock(cluster.hosts[0], HOUR);
     for at in [0, 1, 4] {
         cluster.crash(at, Crash::Process);
@@ -596,12 +597,12 @@ fn no_clock_ends_the_leases_of_others_or_keeps_its_own() {
     assert_eq!(keys(&cluster), vec![all; 5], "after restarts");
     cluster.world.run_for(Duration::from_secs(17));
     assert!([2, 3].iter().all(|at| cluster.view(*at).is_empty()), "{:?}", cluster.all());
-    // Who does not know how long it was away hears it from the others.
+    // A member that does not know how long it was down learns that from its peers.
     cluster.world.run_for(Duration::from_secs(30));
     assert_eq!(keys(&cluster), vec![Vec::<String>::new(); 5]);
 }
 
-/// Two halves write a lot while they are apart. They compare, and have the same.
+/// Two halves write heavily during a partition, and converge through anti-entropy afterwards.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn two_halves_with_ten_thousand_keys_each_become_one() {
@@ -625,7 +626,7 @@ fn two_halves_with_ten_thousand_keys_each_become_one() {
     assert!(took < Duration::from_secs(60), "{took:?}");
 }
 
-/// A few keys with many elements name more writes than fit one message.
+/// A few keys with many elements refer to more writes than fit in one message.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_few_sets_with_thousands_of_elements_reach_who_comes_later() {
@@ -641,7 +642,7 @@ fn a_few_sets_with_thousands_of_elements_reach_who_comes_later() {
     cluster.restart(1);
     let took = cluster.settle(Duration::from_secs(60));
     assert_eq!(cluster.view(1).len(), 15);
-    // Both sides of a comparison know the sets now, and few of their elements differ.
+    // Both sides now have the sets, and only a few elements differ.
     cluster.cut(&[0]);
     cluster.world.run_for(Duration::from_secs(10));
     let [gone, new] = ["7", "new"].map(str::to_owned);
@@ -652,7 +653,7 @@ fn a_few_sets_with_thousands_of_elements_reach_who_comes_later() {
     assert!(took < Duration::from_secs(30), "{took:?}, then {again:?}");
 }
 
-/// A thousand members, half of them Serf's. The others have a store all the same.
+/// A thousand members, half of which run Serf. The store still works on the rest.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn the_store_works_across_members_that_do_not_have_it() {

@@ -1,4 +1,4 @@
-//! What `thane sim` measures, held against what is known.
+//! Checks the measurements of `thane sim` against known results.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,9 +26,9 @@ fn where_nothing_happens_nothing_is_measured() {
             .iter()
             .all(|sample| sample.up == 20 && sample.differing == 0 && sample.wrong_entries == 0)
     );
-    // A probe a second and its answer, and the answer to somebody's: two packets of each, and nothing to gossip.
+    // Each member sends one ping and one ack per second, and has nothing to gossip.
     assert!((1.9..2.6).contains(&report.traffic.packets), "{:?}", report.traffic);
-    // One exchange in about 30 s, and each has two ends.
+    // There is an exchange about every 30 s, and both ends send.
     assert!(report.traffic.stream_bytes > 0.0 && report.traffic.busiest_bytes >= report.traffic.packet_bytes);
     let sent: u64 = report.samples.iter().map(|sample| sample.packets).sum();
     let rate = sent as f64 / 20.0 / report.seconds;
@@ -40,7 +40,7 @@ fn every_live_member_knows_of_a_crash_and_the_times_are_in_order() {
     let report = run("nodes=30, loss=2%, fault=crash 3 at 5s, watch=1, duration=60s", 2);
     assert_eq!(report.crashes.len(), 3);
     for crash in &report.crashes {
-        // Those that crashed with it know nothing any more.
+        // Members that crashed at the same time do not count.
         assert_eq!((crash.aware, crash.unaware), (27, 0), "{crash:?}");
         let times = [crash.suspected, crash.first, crash.half, crash.last].map(Option::unwrap);
         assert!(times.is_sorted() && times[0] > 0.0 && times[3] < 55.0, "{crash:?}");
@@ -91,7 +91,7 @@ fn who_is_declared_failed_while_it_stands_still_was_not_wronged() {
 
 #[test]
 fn false_alarms_are_found_where_they_must_be() {
-    // More than half of all is lost, nobody is asked for help, and a suspicion is soon over.
+    // More than half of all packets are lost, indirect probes are off, and suspicions are short.
     let report = run(
         "nodes=12, loss=60%, probe_interval=500ms, suspicion_mult=1, suspicion_max_timeout_mult=1, tcp_pings=false, \
          indirect_checks=0, detector=swim, duration=20s",
@@ -109,7 +109,7 @@ fn false_alarms_are_found_where_they_must_be() {
 fn events_queries_churn_and_restarts_are_followed() {
     let report = run("nodes=20, events=2, queries=0.5, tag_updates=0.5, duration=30s", 7);
     assert!((50..75).contains(&report.events.len()), "{}", report.events.len());
-    // The last ones may be under way still.
+    // The last events may still be in flight.
     for event in report.events.iter().filter(|event| event.at < 25.0) {
         assert_eq!((event.members, event.reached), (20, 20), "{event:?}");
         assert!(event.delays[0] < 0.001 && event.half <= event.nearly_all && event.nearly_all <= event.all);
@@ -132,7 +132,7 @@ fn a_cluster_that_starts_is_followed_from_the_first_member_on() {
         let report = run(setup, 10);
         let start = report.start.unwrap();
         let (last, complete) = (start.last.unwrap(), start.complete.unwrap());
-        // The last member cannot know all others at the very moment when it starts.
+        // The last member cannot know all its peers at the instant that it starts.
         assert!(starts.contains(&last) && last < complete && complete < 60.0, "{setup}: {start:?}");
         assert!(report.formed_before.is_none() && report.view_sizes > 1 && report.views_wrong_at_end == 0);
         assert!(report.seconds < 60.0, "{setup}: it ends when all agree");
@@ -159,7 +159,7 @@ fn the_same_seed_gives_the_same_run_on_any_number_of_threads() {
     assert_eq!(one.reports, three.reports);
     assert_eq!(one.seeds(), [1, 2, 3]);
     assert_ne!(one.reports[0].trace, one.reports[1].trace);
-    // The command that runs it again makes the same setup.
+    // The reproduction command must describe the same setup.
     assert_eq!(setup.arguments(), "-duration 30s -set events=1 -loss 5% -nodes 15 -fault 'crash 2 at 5s'");
 }
 
@@ -232,12 +232,12 @@ fn it_does_not_matter_in_which_order_things_are_said() {
             [one, other].map(|text| Setup::parse(text).unwrap_or_else(|wrong| panic!("{text}: {wrong}")));
         assert_eq!(format!("{one:?}"), format!("{other:?}"));
     }
-    // The scenario's own faults are more than there are members, until others are said.
+    // The scenario's own faults affect more members than there are, until they are overridden.
     assert_eq!(Setup::parse("crash, nodes=3, fault=crash 1 at 5s").unwrap().faults.len(), 1);
     let file = "faults = [\"crash 150 at 10s\"]\n[cluster]\nnodes = 200\n";
     let setup = Setup::default().with_toml(file).unwrap();
     assert_eq!((setup.complete(), setup.nodes), (Ok(()), 200));
-    // Who gives a matrix means it in place of the scenario's zones.
+    // An explicit matrix replaces the scenario's zones.
     let placed = Setup::parse("wan, matrix=azure").unwrap();
     assert!(matches!(placed.topology, thane_sim::Topology::Matrix { .. }));
 }
@@ -250,7 +250,7 @@ fn a_member_that_returns_joins_whoever_is_there() {
             13,
         );
         assert_eq!((report.samples.last().unwrap().up, report.views_wrong_at_end), (6, 0), "{start}");
-        // The first one, too, has found the others at once, not only when they looked for it.
+        // The first member also rejoined immediately, without waiting for its peers to retry it.
         let returns = report.agreements.iter().filter(|it| it.what == "return of members");
         for it in returns {
             assert!(it.after.is_some_and(|after| after < 8.0), "{start}: {it:?}");
@@ -261,7 +261,7 @@ fn a_member_that_returns_joins_whoever_is_there() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn news_of_those_that_were_cut_off_is_late_and_not_wrong() {
-    // For so long that the others declare it failed about when it is over: some before, some after.
+    // Choose durations that end about when peers declare the member failed, some before and some after.
     for fault in ["mute", "deaf"] {
         let alarms = (50..80).step_by(3).map(|tenths| {
             let millis = tenths * 100;
@@ -274,7 +274,7 @@ fn news_of_those_that_were_cut_off_is_late_and_not_wrong() {
         let (before, after) = alarms.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         assert!(before > 0 && after > 0, "{fault}: {before} declared it failed before, {after} after");
     }
-    // Of one that was cut off nothing follows for the others: a false alarm about those is one.
+    // One member being cut off does not excuse false alarms about the others.
     let lossy = "nodes=12, probe_interval=500ms, suspicion_mult=1, suspicion_max_timeout_mult=1, tcp_pings=false, \
                  indirect_checks=0, detector=swim, loss=60%, duration=30s";
     let report = run(&format!("{lossy}, fault=mute node-12 at 1s for 1s"), 6);
@@ -320,7 +320,7 @@ fn who_has_the_key_is_believed_for_a_while_and_who_has_not_is_refused() {
             ),
             20,
         );
-        // Whatever was believed, it is over once the liar is gone, and no rule is broken that liars cannot break.
+        // Views recover once the byzantine peer is gone, and the rules that survive forgery still hold.
         assert_eq!((&report.broken_rule, report.views_wrong_at_end), (&None, 0), "{without}");
         assert!(report.seconds > 45.0 && report.seconds < 500.0, "{without}: {} s", report.seconds);
         let [mark] = &report.faults[..] else { panic!("{:?}", report.faults) };
@@ -366,26 +366,26 @@ fn a_member_with_a_snapshot_finds_the_others_by_itself_unless_its_disk_was_full(
     };
     let at_once = back("fault=crash node-3 at 60s for 20s");
     assert!(at_once < 3.0, "{at_once} s");
-    // Nothing was on the disk: somebody has to tell it whom to join.
+    // Its snapshot is empty, so it must be given an address to join.
     let later = back("fault=join 1 at 5s, fault=disk-full node-9 at 5s, fault=crash node-9 at 60s for 20s");
     assert!(later > 4.0, "{later} s");
 }
 
 #[test]
 fn clocks_that_go_wrong_show_in_what_a_member_does() {
-    // Who moves tells where it is: without coordinates only the clocks make a difference.
+    // Coordinate updates cause traffic. Without them, only the clocks make a difference.
     let packets =
         |setup: &str| run(&format!("nodes=10, coordinates=false, duration=5m, {setup}"), 19).traffic;
     let (right, wrong) = (packets("loss=0"), packets("clock_drift=50%"));
     let spread = |it: lab::Traffic| it.busiest_bytes / (it.packet_bytes + it.stream_bytes);
-    // Who is fast sends more than the others.
+    // A member with a fast clock sends more than the others.
     assert!(spread(right) < 1.1 && spread(wrong) > 1.1, "{right:?} {wrong:?}");
 }
 
 #[test]
 fn user_events_are_sent_to_the_end_at_the_rate_that_was_asked_for() {
     let report = run("nodes=2, events=400, event_bytes=0, duration=8s", 16);
-    // Spreads are kept of the first two thousand only; the bytes tell of the others.
+    // Only the first 2,000 events are tracked, but the traffic shows that the rest were sent.
     assert_eq!(report.events.len(), 2000);
     let samples = &report.samples;
     let bytes = |from: f64, to: f64| -> u64 {
@@ -398,7 +398,7 @@ fn user_events_are_sent_to_the_end_at_the_rate_that_was_asked_for() {
 #[test]
 fn members_that_were_never_told_are_among_those_who_should_know() {
     let measure = |key: &str| MEASURES.iter().find(|measure| measure.key == key).unwrap();
-    // Ten see the crash of the eleventh; ten who are cut off from it do not.
+    // Ten members detect the crash, and ten that are cut off do not.
     let crash = Crash {
         member: "node-21".to_owned(),
         at: 1.0,
@@ -416,7 +416,8 @@ fn members_that_were_never_told_are_among_those_who_should_know() {
     let of = |key: &str, report: &Report| (measure(key).of)(report);
     assert_eq!((of("crash_half", &report), of("crash_last", &report)), (Some(11.0), None));
     assert_eq!((of("crash_known_p90", &report), of("crash_slowest", &report)), (None, Some(11.0)));
-    // A second one of which all knew makes no difference to the last of the first; a third does to the median.
+    // A second crash that every member detected does not change the first crash's result, but a third changes the
+    // median.
     let known = Crash { unaware: 0, aware: 10, last: Some(11.0), ..crash.clone() };
     report.crashes = vec![crash, known.clone(), known];
     assert_eq!((of("crash_last", &report), of("crash_known_p90", &report)), (Some(11.0), None));
@@ -444,7 +445,7 @@ fn better_in_every_run_needs_every_run() {
     assert!(!some.contains("every run"), "{some}");
 }
 
-/// With each key everything is applied anew, and a matrix may be large.
+/// Every new key reapplies all keys, and a matrix may be large.
 #[test]
 fn a_matrix_is_read_once_whatever_follows_it() {
     static READ: AtomicUsize = AtomicUsize::new(0);
@@ -467,7 +468,7 @@ fn values_of_a_file_mean_what_they_say() {
     {
         assert_eq!(read(file).unwrap().nodes, nodes, "{file}");
     }
-    // Nothing goes wrong, whatever the scenario has.
+    // An empty list overrides the scenario's faults.
     assert_eq!(read("scenario = \"crash\"\nfaults = []").unwrap().faults, []);
     for (file, says) in [
         ("nodes = [5, 10]", "line 1: nodes takes one value, and this is a list"),
@@ -604,25 +605,25 @@ fn the_page_needs_nothing_from_outside_and_has_what_was_measured() {
         for tag in ["div", "table", "section", "figure", "details", "ul"] {
             let (open, close) =
                 (page.matches(&format!("<{tag}")).count(), page.matches(&format!("</{tag}>")).count());
-            // The script has some of them in its texts, in pairs too.
+            // The script's strings contain some of these tags, also in pairs.
             assert_eq!(open, close, "{tag}");
         }
     }
-    // Half as patient, and so faster: the comparison says so.
+    // Halving the timeout speeds up detection, and the comparison must show that.
     let table = text::comparison(&both);
     let row = table.lines().find(|line| line.contains("first member knows after")).unwrap();
     assert!(row.contains("  -"), "{table}");
     assert!(text::table(&one).lines().all(|line| line.chars().count() <= 84), "{}", text::table(&one));
 }
 
-/// Each rule that a topic can have brings messages to all in the end, at its own price.
+/// Every stop rule eventually delivers messages to all members, but at a different cost.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn rules_that_end_gossip_are_compared_by_what_they_cost() {
     let gossip = |stop: &str| {
         let report = run(&format!("gossip, nodes=60, loss=10%, duration=20s, stop={stop}"), 3);
         assert!(report.messages.len() >= 20, "{stop}: {} messages", report.messages.len());
-        // The last ones may still be on their way.
+        // The last messages may still be in flight.
         let early = report.messages.iter().filter(|message| message.at < 12.0);
         for message in early {
             assert_eq!((message.members, message.reached), (60, 60), "{stop}, sent at {}", message.at);
@@ -652,7 +653,7 @@ fn a_range_of_latencies_may_have_two_dots_or_three() {
     assert!(latency("20ms...10ms").unwrap_err().to_string().contains("ends before it begins"));
 }
 
-/// Packets take a fifth of a second here, so that an event of the last moment has not reached all.
+/// Packets take a fifth of a second here, so the last event has not reached all members when the run ends.
 #[test]
 fn an_event_that_is_under_way_at_the_end_is_not_told_as_missed() {
     let setup = Setup::parse("nodes=8, events=5, latency=200ms, duration=20s").unwrap();

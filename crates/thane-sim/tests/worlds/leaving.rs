@@ -1,5 +1,5 @@
-//! A graceful leave must look like one: whoever hears a goodbye should have the leave intent by then, or it takes the member for
-//! failed until the intent arrives.
+//! A graceful leave must not look like a failure. A member should have the leave intent by the time that it receives
+//! the leave message, or it lists the leaver as failed until the intent arrives.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ const SECOND: Duration = Duration::from_secs(1);
 struct Seen {
     failed: u32,
     left: u32,
-    /// Of those that saw it leave, how many had not heard its intent. Serf would have reported a failure.
+    /// How many of the members that saw the leave had not received its intent. Serf would have reported a failure.
     without_intent: u32,
 }
 
 #[derive(Debug, Default)]
 struct Watch {
-    /// The name of the one that leaves, and the Lamport time of its intent.
+    /// The leaver's name, and the Lamport time of its intent.
     leaver: Option<(String, u64)>,
     seen: Seen,
 }
@@ -31,7 +31,7 @@ impl Observer for Watch {
             Event::Failed(change) if *change.member.name == **name => self.seen.failed += 1,
             Event::Left(change) if *change.member.name == **name => {
                 self.seen.left += 1;
-                // An exchange of states tells both at once; Serf reads the goodbye first there, and nobody can help it.
+                // A state exchange carries both messages, and Serf unavoidably processes the leave message first.
                 let by_gossip = matches!(change.cause, Cause::SaidGoodbye { via: Path::Packet(_) });
                 let unheard = change.member.status_ltime < *ltime;
                 self.seen.without_intent += u32::from(by_gossip && unheard);
@@ -41,7 +41,7 @@ impl Observer for Watch {
     }
 }
 
-/// Lets one of `members` leave, `count` times, each time with a seed of its own.
+/// Runs `count` clusters with different seeds, and has one member leave each.
 fn leaves(members: usize, loss: f64, count: u64) -> Seen {
     let mut total = Seen::default();
     for seed in 0..count {
@@ -64,7 +64,7 @@ fn leaves(members: usize, loss: f64, count: u64) -> Seen {
             world.hosts().all(|host| alive_at(host) == members)
         };
         assert!(world.run_until(60 * SECOND, all_there), "seed {seed}");
-        // What the start has to tell is told, and the leave begins at some moment between two rounds of gossip.
+        // Let the startup gossip finish, and start the leave at a varying point between two gossip rounds.
         world.run_for(2 * SECOND + Duration::from_millis(seed % 500));
         world.network_mut().quality.loss = Loss::Uniform(loss);
         let ltime = world.node(hosts[1]).unwrap().stats().member_time;
@@ -80,18 +80,19 @@ fn leaves(members: usize, loss: f64, count: u64) -> Seen {
     total
 }
 
-/// The local profile sends each message twice, so that in a cluster this small an intent often misses somebody. While the goodbye
-/// travelled alone, one in eighteen of four members (some 50 of 900), and one in five of eight (210 of 1,050), saw a failure.
+/// The local profile sends each message only twice, so an intent often misses a member of a small cluster. If the leave
+/// message travels without the intent, one observer in 18 sees a failure with four members (about 50 of 900), and one
+/// in five with eight (210 of 1,050).
 ///
-/// Measured over 41 batches of these sizes, each of other seeds: among four members 0 or 1 failed or unheard in a batch, 0.02 to 0.15 on average;
-/// among eight 2 to 16 failed, 7.7 on average with a standard deviation of 3.3, and 0 to 3 unheard. The limits are far above all that luck
-/// does, and far below what the rule prevents.
+/// We measured 41 batches of these sizes with different seeds. With four members, a batch had 0 or 1 failures or missed
+/// intents (mean 0.02 to 0.15). With eight, it had 2 to 16 failures (mean 7.7, standard deviation 3.3) and 0 to 3
+/// missed intents. The limits are far above this noise, and far below the figures without the rule.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_leave_is_seen_as_a_leave_with_few_retransmissions_and_loss() {
     for (members, loss, count, at_most) in [(4, 0.0, 300, 12), (4, 0.05, 300, 12), (8, 0.0, 150, 60)] {
         let seen = leaves(members, loss, count);
-        // Whom the goodbye itself does not reach finds the member failed by its probes. That is all that is left.
+        // The only remaining failures are at members that miss the leave message itself, and then probe the leaver.
         assert!(seen.failed <= at_most, "{members} members, {loss} lost: {seen:?}");
         assert!(seen.without_intent <= at_most, "{members} members, {loss} lost: {seen:?}");
         assert_eq!(u64::from(seen.left), count * (members as u64 - 1), "all hear of it in the end");

@@ -1,4 +1,4 @@
-//! Tests in simulated worlds. They are one program, since each program would compile the generic world anew.
+//! Tests in simulated worlds. They share one binary, so that the generic world is compiled only once.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 #![allow(clippy::print_stdout, reason = "a test names its seeds, and tells what it measured")]

@@ -1,6 +1,6 @@
-//! A host that is made anew at another address, and two that bear one name, over many seeds.
+//! Hosts that are re-created at a new address, and hosts that share a name, over many seeds.
 //!
-//! `THANE_SIM_BASE` repeats the seeds of a number that was printed.
+//! To repeat a run, set `THANE_SIM_BASE` to the number that it printed.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher as _, Hasher as _};
@@ -14,13 +14,13 @@ use thane_sim::{Crash, HostId, ProcessId, Quality, Saboteur, World};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
-/// The time within which everybody must have found a member that has moved.
+/// Maximum time for all members to find a member that has moved.
 const BACK_WITHIN: Duration = Duration::from_secs(5);
-/// The same for a member that everybody had forgotten. It comes like any newcomer: somebody may miss the gossip about it, and learns of it by the
-/// next exchange of state.
+/// The limit for a member that has been reaped everywhere. It joins as a newcomer, so a peer that misses the gossip
+/// learns of it only in the next state exchange.
 const NEW_WITHIN: Duration = Duration::from_secs(40);
 
-/// Numbers that nobody has tried yet, unless some are asked for.
+/// Fresh random seeds, unless `THANE_SIM_BASE` is set.
 fn some_seeds(count: usize) -> Vec<u64> {
     let given = std::env::var("THANE_SIM_BASE").ok().map(|text| text.parse().unwrap());
     let base = given.unwrap_or_else(|| RandomState::new().build_hasher().finish() >> 24);
@@ -38,7 +38,7 @@ fn cluster(seed: u64) -> (World, Vec<HostId>) {
     let mut world = World::new(seed, Quality::good());
     let hosts: Vec<HostId> = (0..3 + seed as usize % 16)
         .map(|number| {
-            // The planted bug reads what is sent.
+            // The planted bug inspects outgoing packets.
             let config = Config::lan(format!("n{number}"), world.next_addr());
             world.add_host(Config { compression: false, ..config })
         })
@@ -57,7 +57,7 @@ fn cluster(seed: u64) -> (World, Vec<HostId>) {
     (world, hosts)
 }
 
-/// Whether all who run hold the member for alive where it is.
+/// Whether all running members list the member as alive at its current address.
 fn is_found(world: &World, moved: HostId) -> bool {
     let (name, at) = (world.name(moved), world.addr(moved));
     world.hosts().filter_map(|host| world.node(host)).all(|node| {
@@ -65,8 +65,8 @@ fn is_found(world: &World, moved: HostId) -> bool {
     })
 }
 
-/// Crashes the second host and makes it anew elsewhere, before its death is noticed or after it. Gives how long it took until it was found,
-/// and whatever went wrong.
+/// Crashes the second host and re-creates it at a new address, before or after the crash is detected. Returns the time
+/// until it was found, or what went wrong.
 fn recreate(seed: u64, bug: Option<fn() -> Box<dyn Saboteur>>) -> Result<Duration, String> {
     let (mut world, hosts) = cluster(seed);
     let moved = hosts[1];
@@ -122,13 +122,13 @@ impl Saboteur for Boxed {
     }
 }
 
-/// Announces itself without the goodbye that frees its name.
+/// Announces itself without the leave message that frees its name.
 #[derive(Debug)]
 struct Rude;
 
 impl Saboteur for Rude {
     fn puts_out(&mut self, _: Time, _: ProcessId, output: Output) -> Vec<Output> {
-        // `From` is the first word of a goodbye, and of no announcement.
+        // `From` is the first field of a leave message, and never of an announcement.
         let says_goodbye = |bytes: &[u8]| bytes.windows(6).any(|part| part == b"\x83\xa4From");
         match &output {
             Output::Send { packet, .. } if says_goodbye(packet) => Vec::new(),
@@ -138,20 +138,20 @@ impl Saboteur for Rude {
     }
 }
 
-/// Whether a list of members has one that has left.
+/// Whether an encoded member list contains a member that has left.
 fn left_in(bytes: &Bytes) -> bool {
     bytes.windows(7).any(|part| part == b"\xa5State\x03")
 }
 
 #[test]
 fn a_member_that_does_not_free_its_name_is_found_out() {
-    // Before its death is noticed, by all of 18 hosts: nothing but the goodbye can help.
+    // With these seeds, it returns to a cluster of 18 before its crash is detected, so only the leave message can help.
     let seeds = (0..20).map(|n| 128 * n + 15);
     let wrong = seeds.filter(|seed| recreate(*seed, Some(|| Box::new(Rude))).is_err()).count();
     assert!(wrong > 10, "only {wrong} of 20 runs with the bug are found wrong");
 }
 
-/// Two living hosts of one name: one stays, the other stops, and nobody else is disturbed.
+/// If two live hosts share a name, one stays and the other stops, without disturbing the rest of the cluster.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn of_two_namesakes_one_stays() {
@@ -162,7 +162,7 @@ fn of_two_namesakes_one_stays() {
         world.start(twin);
         join(&mut world, twin, hosts[0]);
         if seed & 32 == 0 {
-            // The one that was there stands still just then.
+            // The original holder of the name is paused at that moment.
             world.pause(hosts[1], MS * (seed as u32 % 6_000));
         }
         let ended = world.run_until(SECOND * 60, |world| {

@@ -1,4 +1,4 @@
-//! Near peers first: what it saves between regions, and that nobody hears later.
+//! Gossiping to nearby peers first reduces traffic between regions without delaying any member.
 
 use thane_sim::lab::{self, MEASURES, Report, Setup};
 use thane_sim::{Matrix, Topology};

@@ -1,4 +1,4 @@
-//! Small clusters in the test network: each story once, without chance in it where possible.
+//! Small clusters on the simulated network. Each scenario runs once, with as little randomness as possible.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use thane_sim::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Keeps what applications were told.
+/// Records the events delivered to applications.
 #[derive(Debug, Default)]
 struct Diary(Vec<(Time, ProcessId, Event)>);
 
@@ -32,7 +32,7 @@ impl Observer for Diary {
 }
 
 impl Diary {
-    /// When `holder` was first told of something.
+    /// When `holder` first delivered a matching event.
     fn first(&self, holder: HostId, what: impl Fn(&Event) -> bool) -> Option<Time> {
         self.0.iter().find(|(_, process, event)| process.host == holder && what(event)).map(|(at, _, _)| *at)
     }
@@ -141,7 +141,7 @@ fn a_graceful_leave_is_left_everywhere_and_never_failed() {
 #[test]
 fn a_short_pause_fails_nobody() {
     let (mut world, hosts) = cluster(6, 5, Quality::good());
-    // Less than the shortest suspicion: whoever is accused has time to speak up.
+    // This is less than the shortest suspicion, so the member has time to refute.
     world.pause(hosts[3], 3 * SECOND);
     world.run_for(120 * SECOND);
     assert!(all_alive(&world, &hosts));
@@ -171,7 +171,7 @@ fn a_long_partition_heals_by_itself() {
         })
     };
     assert!(world.run_until(120 * SECOND, split), "the sides did not take each other for failed");
-    // Longer than anybody gossips to the dead.
+    // Longer than dead members are gossiped to.
     world.run_for(300 * SECOND);
     world.network_mut().heal();
     let within = bound(&world, &hosts);
@@ -255,7 +255,7 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
     assert_ne!(run(12), run(13));
 }
 
-/// Admits only names that begin as its own does.
+/// Admits only names with the given prefix.
 #[derive(Debug)]
 struct OneFamily(&'static str);
 
@@ -269,7 +269,7 @@ impl Delegate for OneFamily {
     }
 }
 
-/// The application's say is a part of the node: it takes part in a simulation, which repeats bit for bit.
+/// The application's delegate is part of the node, so it runs in the simulation, which stays reproducible bit for bit.
 #[test]
 fn two_clusters_whose_applications_admit_no_strangers_stay_apart() {
     let run = || {
@@ -284,7 +284,7 @@ fn two_clusters_whose_applications_admit_no_strangers_stay_apart() {
         let addrs: Vec<_> = hosts.iter().map(|host| world.addr(*host)).collect();
         for &host in &hosts {
             world.start(host);
-            // By mistake everybody joins everybody.
+            // By mistake, every member joins every other member.
             world.command(host, |node, now| node.join(now, &addrs, Replay::Ignore).unwrap()).unwrap();
             world.run_for(SECOND);
         }
@@ -333,14 +333,14 @@ fn a_slow_process_answers_one_after_the_other_and_forgets_what_its_buffer_does_n
     assert!(world.tally().inputs_queued > 0, "nothing ever waited");
     assert_eq!(world.tally().slowdowns, 1);
     assert!(all_alive(&world, &hosts), "50 ms each are fast enough");
-    // Two inputs a second are not: probes alone are more.
+    // Two inputs per second are not enough even for the probes.
     world.slow(hosts[1], Duration::from_millis(500), 60 * SECOND);
     let before = delivered(&world);
     world.run_for(60 * SECOND);
     assert!(delivered(&world) > before);
     let accused = |event: &Event| matches!(event, Event::Suspected(it) if &*it.member.name == "n1");
     assert!(world.observer().count(accused) > 0, "nobody noticed how slow it is");
-    // With its speed back it is as good as new.
+    // It recovers fully once its speed is restored.
     let within = bound(&world, &hosts);
     assert!(world.run_until(within, |world| all_alive(world, &hosts)));
 }
@@ -365,7 +365,7 @@ fn packets_that_are_too_large_for_the_way_are_lost_and_streams_bring_what_they_c
     let (mut world, hosts) = cluster(21, 6, Quality::good());
     world.network_mut().quality.mtu = Some(576);
     for number in 0..5 {
-        // Bytes that no compression makes shorter.
+        // An incompressible payload.
         let mut rng = SimRng::new(number, "payload", 0);
         let payload: Vec<u8> = (0..400).map(|_| rng.below(256) as u8).collect();
         world.command(hosts[2], |node, now| node.user_event(now, "deploy", &payload, false).unwrap());
@@ -385,7 +385,8 @@ fn what_one_half_says_reaches_the_other_over_a_host_that_reaches_both() {
     let (mut world, hosts) = cluster(22, 7, Quality::good());
     world.fault_for(LinkFault::partition(hosts[..3].to_vec(), hosts[3..6].to_vec()), 50 * SECOND);
     world.run_for(SECOND);
-    // Each is sent a few times only, and half of what the bridge sends goes back to where it came from: more than one is tried.
+    // Send several events, because each has few retransmissions, and the bridge sends half of them back toward the
+    // source.
     for number in 0..5_u8 {
         world.command(hosts[0], |node, now| node.user_event(now, "deploy", &[number], false).unwrap());
         world.run_for(SECOND);

@@ -1,6 +1,8 @@
-//! Topics with one order for everybody, behind the authority: what it has decided reaches all members in that order, whatever the network does.
+//! Totally ordered topics, downstream of the authority. All members must deliver messages in the decided order, under
+//! any network faults.
 //!
-//! Who decides, and how, is tried in the crate `thane-order`. Here the test itself decides, and tells the members that would be its voters.
+//! Consensus itself is tested in `thane-order`. Here, the test decides the order and passes it to the members that act
+//! as voters.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -86,7 +88,8 @@ impl Cluster {
         }
     }
 
-    /// A member publishes, and the voters have decided. The first one of `order` tells the others, if it is still there.
+    /// Publishes from a member, and commits the messages on the voters. The leader, if it is still running, spreads
+    /// them.
     fn publish(&mut self, at: usize, messages: usize, bytes: usize, leader: Option<usize>) {
         let filler: String = " ".repeat(bytes);
         let texts: Vec<String> =
@@ -163,7 +166,7 @@ fn all_members_are_told_what_was_decided_in_one_order() {
         let start: &str = if seed % 3 == 0 { "optimistic" } else { "committed" };
         let mut cluster: Cluster = Cluster::new(seed, quality, &[("start", start)]);
         for _ in 0..30 {
-            // Sometimes the leader dies when all have decided, and has told nobody else.
+            // Sometimes the leader dies after the commit, before it has spread the messages.
             let leader: Option<usize> = Some(rng.below(VOTERS)).filter(|_| rng.chance(0.9));
             let (at, messages): (usize, usize) = (rng.below(MEMBERS), rng.between(1, 5));
             let bytes: usize = if rng.chance(0.2) { 20_000 } else { 10 };
@@ -179,7 +182,7 @@ fn all_members_are_told_what_was_decided_in_one_order() {
     }
 }
 
-/// What travels ahead need not travel again.
+/// A payload that is sent ahead of the commit need not be sent again.
 #[test]
 fn a_long_message_that_travels_ahead_is_sent_once() {
     let sent = |start: &str| {
@@ -193,7 +196,7 @@ fn a_long_message_that_travels_ahead_is_sent_once() {
         let before: u64 = bytes(&cluster);
         for _ in 0..5 {
             cluster.publish(8, 1, 200_000, Some(0));
-            // It has travelled before it is decided.
+            // The payload spreads before it is committed.
             cluster.world.run_for(Duration::from_secs(2));
         }
         let each: u64 = (bytes(&cluster) - before) / 5;
@@ -201,6 +204,6 @@ fn a_long_message_that_travels_ahead_is_sent_once() {
         each
     };
     let (committed, optimistic): (u64, u64) = (sent("committed"), sent("optimistic"));
-    // Voters have it from each other. Who gets it ahead does not get it with the release again: that would be twice as much.
+    // Voters get the payload from each other. Resending it to members that got it in advance would double the traffic.
     assert!(committed < 11 * 200_000 && optimistic < 14 * 200_000, "{committed} {optimistic}");
 }

@@ -8,7 +8,7 @@ use thane_sim::{Crash, HostId, Quality, World};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Hosts of one cluster that all joined through the first, divided into those before and those from `at` on.
+/// A cluster whose hosts all joined through the first, to be partitioned at index `at`.
 struct Divided {
     world: World,
     hosts: Vec<HostId>,
@@ -16,9 +16,9 @@ struct Divided {
 }
 
 impl Divided {
-    /// `pace`: how many times slower than a LAN's the detector and its gossip are. Days of the LAN's rhythm cost minutes with many
-    /// members, and show nothing that a slower rhythm does not: what is remembered, for how long, and who is asked how often, is
-    /// not slowed down.
+    /// `pace` is the factor by which failure detection and gossip are slower than in the LAN profile. With many
+    /// members, simulating days at LAN speed takes minutes and reveals nothing new. The factor does not affect how long
+    /// members are remembered or how often they are retried.
     fn new(seed: u64, size: usize, at: usize, pace: u32) -> Self {
         let mut world = World::new(seed, Quality::good());
         let mut hosts = Vec::new();
@@ -64,7 +64,7 @@ impl Divided {
         true
     }
 
-    /// Divides the cluster, and waits until neither side has any memory of the other in its list.
+    /// Partitions the cluster, and waits until each side has reaped the other.
     fn divide(&mut self, for_how_long: Duration) {
         let at = self.at;
         self.world.partition(&self.hosts[..at]);
@@ -82,7 +82,7 @@ impl Divided {
         self.world.network_mut().heal();
         let healed = self.world.now();
         let running = self.hosts.iter().filter(|host| self.world.node(**host).is_some()).count();
-        // Each side asks for the lost about once in four intervals; by chance a few times in vain, if some of them are gone.
+        // Each side retries reaped members about every fourth interval, and may first pick some that are really gone.
         let within = self.world.node(*self.hosts.last().unwrap()).unwrap().config().reconnect_interval * 40
             + self.bound();
         assert!(self.until(within, |it| it.all_see(running)), "it did not heal within {within:?}");
@@ -90,7 +90,7 @@ impl Divided {
         println!("{} hosts, divided at {}: healed after {took:?}", self.hosts.len(), self.at);
     }
 
-    /// Whether every running node holds so many members for alive.
+    /// Whether every running node lists exactly `count` members as alive.
     fn all_see(&self, count: usize) -> bool {
         self.hosts.iter().filter_map(|host| self.world.node(*host)).all(|node| {
             let alive = node.members().filter(|it| it.status == Status::Alive && it.state == State::Alive);
@@ -119,7 +119,7 @@ fn sf_605_fifty_nodes_find_each_other_after_three_days() {
     }
 }
 
-/// Through whom they joined once is long gone, and so are some others.
+/// The original seed and some other members are long gone.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_605_no_seed_needs_to_be_alive() {
@@ -133,7 +133,7 @@ fn sf_605_no_seed_needs_to_be_alive() {
     }
 }
 
-/// One side was started anew and knows nobody: the other side finds each of them, be it the small side or the large one.
+/// One side restarts without state. The other side must find all its members, whichever side is larger.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_605_one_side_that_remembers_is_enough() {
@@ -148,7 +148,7 @@ fn sf_605_one_side_that_remembers_is_enough() {
     }
 }
 
-/// Longer than a month, after which the lost are asked rarer, but not given up.
+/// After a month, reaped members are retried less often, but never abandoned.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_605_forty_days_are_not_too_long() {

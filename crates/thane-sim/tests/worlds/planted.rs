@@ -1,5 +1,6 @@
-//! Each checker is proven on real runs: one host's processes get a bug, everything else is as always, and exactly the rule that the bug
-//! breaks must be found broken. (`checkers.rs` does the same with what the checkers see, for what no bug of a process alone brings about.)
+//! Tests each checker on real runs. One host's processes get a bug, and the checkers must report exactly the rule that
+//! the bug violates. `checkers.rs` covers the violations that a process bug alone cannot cause, by tampering with
+//! observations.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,9 +19,9 @@ use thane_wire::packet::{Checksum, Codec, CodecConfig};
 use thane_wire::serf::{KeyRequest, QUERY_FLAG_NO_BROADCAST, Query, SerfMessage};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Whose processes get the bug.
+/// The host whose processes get the bug.
 const BROKEN: usize = 1;
-/// Who leaves for good.
+/// The host that leaves permanently.
 const LEAVER: usize = 3;
 
 fn at(seconds: u32) -> Time {
@@ -35,7 +36,8 @@ fn addr(number: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, number as u8 + 1], 7946))
 }
 
-/// Five hosts in good order until 20 s; events and new tags at 25 s; the third crashes and is back later; the fourth leaves for good.
+/// Five hosts, healthy until 20 s, with events and new tags at 25 s. The third crashes and restarts, and the fourth
+/// leaves permanently.
 fn scenario() -> Scenario {
     let mut world = World::new(0, Quality::good());
     let hosts: Vec<HostId> = (0..5).map(|number| world.add_lan_host(&name(number))).collect();
@@ -62,7 +64,7 @@ fn scenario() -> Scenario {
     Scenario { parameters, plan }
 }
 
-/// The words of the rule that a run breaks, or of what was not agreed upon.
+/// Runs a scenario. On failure, returns the violated rule or the subject of the disagreement.
 fn found(scenario: &Scenario, prepare: impl Fn(&mut World<Watch>)) -> Result<(), String> {
     match scenario.run_with(&prepare) {
         Ok(_) => Ok(()),
@@ -76,7 +78,7 @@ fn found(scenario: &Scenario, prepare: impl Fn(&mut World<Watch>)) -> Result<(),
     }
 }
 
-/// Runs it with the bug in one host, and gives the words of the rule that was broken.
+/// Runs the scenario with the bug in one host, and returns the violated rule.
 fn broken_by(bug: &(impl Saboteur + Clone + 'static)) -> String {
     let prepare = |world: &mut World<Watch>| {
         let host = world.hosts().nth(BROKEN).unwrap();
@@ -85,7 +87,7 @@ fn broken_by(bug: &(impl Saboteur + Clone + 'static)) -> String {
     found(&scenario(), prepare).expect_err("no checker saw the planted bug")
 }
 
-/// Replaces the node by a new one, which goes on from `what` the old one remembers.
+/// Creates a replacement node from the old node's state, as modified by `what`.
 fn reborn(node: &Node, now: Time, what: impl FnOnce(&mut thane_core::snapshot::Restored)) -> Node {
     let mut restored = node.to_restore();
     what(&mut restored);
@@ -99,7 +101,7 @@ fn the_same_run_without_a_bug_keeps_every_rule() {
     assert_eq!(found(&scenario(), |_| {}), Ok(()));
 }
 
-/// What a node does with its outputs.
+/// A bug that rewrites a node's outputs.
 #[derive(Debug, Clone)]
 struct Outputs(fn(Time, Output) -> Vec<Output>);
 
@@ -109,7 +111,7 @@ impl Saboteur for Outputs {
     }
 }
 
-/// What a node does to itself after an input; the count is kept between calls.
+/// A bug that modifies a node after each input. The counter persists between calls.
 #[derive(Debug, Clone)]
 struct Meddles(fn(&mut u32, Time, &mut Node), u32);
 
@@ -166,7 +168,7 @@ fn a_node_that_forgets_its_clocks_is_found() {
 fn a_node_whose_incarnation_falls_is_found() {
     let rule = broken_by(&Meddles(
         |done, now, node| {
-            // Its new tags raised it.
+            // Its tag update raised the incarnation.
             if *done == 0 && now > at(40) {
                 *done = 1;
                 let incarnation = node.local().incarnation;
@@ -207,7 +209,7 @@ fn a_node_that_forgets_whom_it_knew_is_found() {
     );
 }
 
-/// Tells the node something that nobody said, as if it came from that member.
+/// Injects a forged message that appears to come from the member `from`.
 fn forge(node: &mut Node, now: Time, from: usize, message: &[u8]) {
     let codec = Codec::new(CodecConfig {
         label: String::new(),
@@ -248,7 +250,7 @@ fn a_departed_member_that_comes_back_by_hearsay_is_found() {
     assert_eq!(rule, "a member that left gracefully is not alive again without its own restart");
 }
 
-/// It goes on believing the worst of another, whatever that one says.
+/// The node keeps accusing a member, however often that member refutes it.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_node_that_never_believes_a_refutation_is_found() {
@@ -278,7 +280,7 @@ fn a_node_that_stops_without_reason_is_found() {
     assert_eq!(rule, "a node does not stop itself while its name is its own");
 }
 
-/// Hears no packet and opens no stream for a while, before there are any faults.
+/// Drops all incoming packets and opens no streams for a while, before any faults begin.
 #[derive(Debug, Clone)]
 struct Deaf;
 
@@ -300,7 +302,7 @@ fn a_node_that_accuses_members_in_peace_is_found() {
     assert_eq!(broken_by(&Deaf), "while there is no fault nobody who runs is suspected or failed");
 }
 
-/// A query in the end is asked by whoever sent a user event then; all hosts have the bug, so that it has it too.
+/// Plants the bug in all hosts, because the final query comes from a random host.
 fn query_broken_by(bug: fn(Time, Output) -> Vec<Output>) -> String {
     let prepare = |world: &mut World<Watch>| {
         let hosts: Vec<HostId> = world.hosts().collect();
@@ -336,7 +338,7 @@ fn a_query_that_hears_a_member_twice_or_never_ends_or_goes_unanswered_is_found()
     assert_eq!(unanswered, "a query: n1 did not acknowledge and answer");
 }
 
-/// A process whose ring gets a key back that was removed.
+/// A process re-adds a removed key to its keyring.
 #[test]
 fn a_key_that_stays_in_one_ring_is_found() {
     let text = broken_by(&Meddles(
@@ -371,7 +373,7 @@ fn a_key_that_stays_in_one_ring_is_found() {
     assert!(text.starts_with("keys: n1 holds"), "{text}");
 }
 
-/// A queue without a limit: a node that floods itself.
+/// A node floods its own queue, which has no limit.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_queue_that_grows_without_limit_is_found() {
@@ -379,9 +381,9 @@ fn a_queue_that_grows_without_limit_is_found() {
     struct Unlimited;
     impl Saboteur for Unlimited {
         fn meddles(&mut self, now: Time, _: ProcessId, node: &mut Node) {
-            // At once, before it knows anybody.
+            // Do this immediately, before it knows any peers.
             if node.config().max_queue_depth == 4096 {
-                // It remembers so many events that it may send as many as it likes.
+                // An event buffer this large disables rate limiting.
                 let config =
                     Config { max_queue_depth: 1 << 20, event_buffer_size: 1 << 20, ..node.config().clone() };
                 *node = Node::new(config, Seed([9; 32]), now).unwrap();

@@ -1,9 +1,10 @@
-//! User events around restarts: SF-448, SF-465 and SF-692. Nodes crash, leave, come back with and without their snapshot, join
-//! again and again, and are cut off for a while; events go out in bursts over a network that loses, doubles and reorders.
+//! User events across restarts: SF-448, SF-465 and SF-692. Nodes crash, leave, restart with and without their snapshot,
+//! rejoin repeatedly and are partitioned. Events are sent in bursts over a network that drops, duplicates and reorders
+//! packets.
 //!
-//! The promise that is checked: a member delivers an event at most once in all its lives, and at least once if any node that runs
-//! in the end has delivered it and the member did not decline it. The only excuse is what a disk did not have yet: up to half a
-//! second before a crash.
+//! A member must deliver an event at most once across all its runs. It must deliver it at least once if any node that
+//! is running at the end has delivered it, unless the member declined it. The only exception is the last half second
+//! before a crash, which may not have reached the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,9 +14,9 @@ use thane_core::{Event, Node, Outcome, Output, Replay, Status, Time};
 use thane_sim::{Crash, Ending, HostId, Loss, Observer, ProcessId, Quality, SimRng, World};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// What a crash may cost: lines wait this long before they are written.
+/// How long lines are buffered before they are written, and therefore how much a crash may lose.
 const UNWRITTEN: Duration = Duration::from_millis(500);
-/// Five that keep a snapshot and never leave, one that keeps one and leaves, one that keeps none.
+/// Five hosts keep a snapshot and never leave, one keeps a snapshot and leaves, and one has no snapshot.
 const FAITHFUL: usize = 5;
 const LEAVER: usize = 5;
 const FORGETFUL: usize = 6;
@@ -26,7 +27,7 @@ const HOSTS: usize = 7;
 struct Disk {
     log: SnapshotLog,
     file: Vec<u8>,
-    /// Length of the file at each moment it grew.
+    /// The time of each append, and the file's length after it.
     lengths: Vec<(Time, usize)>,
 }
 
@@ -44,13 +45,13 @@ impl Disk {
     }
 }
 
-/// Writes the snapshots and keeps what was delivered.
+/// Writes the snapshots, and records deliveries.
 #[derive(Debug, Default)]
 struct Watch {
     disks: BTreeMap<HostId, Disk>,
     delivered: Vec<(Time, ProcessId, String)>,
     crashed: BTreeMap<ProcessId, Time>,
-    /// Whose join reached somebody.
+    /// The processes whose join reached at least one peer.
     joined: BTreeSet<ProcessId>,
 }
 
@@ -82,20 +83,20 @@ impl Observer for Watch {
     }
 }
 
-/// What a run may contain.
+/// The kinds of faults that a run may contain.
 #[derive(Debug, Clone, Copy)]
 #[allow(
     clippy::struct_excessive_bools,
     reason = "each is a thing that may happen or not, apart from the others"
 )]
 struct Story {
-    /// Running members join others without replay, and so do those that come back.
+    /// Running and restarted members join their peers without replay.
     joins: bool,
-    /// Some are cut off for a while.
+    /// Some members are temporarily partitioned.
     partitions: bool,
-    /// The leaver leaves and returns, the forgetful one crashes and returns.
+    /// The leaver leaves and returns, and the host without a snapshot crashes and returns.
     others: bool,
-    /// The restarted are told the newest time only, as by a file of Serf. This must be caught.
+    /// Restarted members get only the latest Lamport time, as from a Serf snapshot. The checker must catch this.
     as_serf: bool,
 }
 
@@ -106,9 +107,9 @@ struct Run {
     story: Story,
     sent: u32,
     sent_at: BTreeMap<String, Time>,
-    /// When each life began to follow the events of the cluster.
+    /// When each process began to follow the cluster's events.
     follows_from: BTreeMap<ProcessId, Time>,
-    /// Who comes back when.
+    /// When each stopped host restarts.
     returns: BTreeMap<HostId, Time>,
     heals: Option<Time>,
 }
@@ -137,7 +138,7 @@ impl Run {
             heals: None,
         };
         assert!(run.world.run_until(90 * SECOND, all_alive), "seed {seed}: no cluster");
-        // Whoever crashes before the first lines are written comes back as somebody who never was a member.
+        // A member that crashes before its first lines are written restarts as if it had never joined.
         run.world.run_for(2 * UNWRITTEN);
         for &host in &run.hosts {
             run.follows_from.insert(run.world.process(host).unwrap(), run.world.now());
@@ -153,7 +154,7 @@ impl Run {
         self.hosts.iter().copied().filter(|host| self.world.node(*host).is_some()).collect()
     }
 
-    /// One thing after another for so long; then everything is mended, and time passes until nothing can be on its way.
+    /// Runs random actions for `span`, then ends all faults and waits until nothing can be in flight.
     fn play(&mut self, span: Duration) {
         let end = self.world.now() + span;
         while self.world.now() < end {
@@ -190,7 +191,7 @@ impl Run {
         }
     }
 
-    /// Some events at nearly the same time, from several nodes: some of them get one Lamport time.
+    /// Sends events from several nodes almost simultaneously, so that some share a Lamport time.
     fn burst(&mut self, running: &[HostId]) {
         for _ in 0..self.rng.between(1, 5) {
             let host = *self.rng.pick(running).unwrap();
@@ -220,7 +221,7 @@ impl Run {
         }
     }
 
-    /// Of the last half second the file has only a part.
+    /// Truncates the file at a random point in its last half second of writes.
     fn tear(&mut self, host: HostId) {
         let now = self.world.now();
         let cut = self.rng.unit();
@@ -267,7 +268,7 @@ impl Run {
         }
         self.world.run_for(5 * SECOND);
         if let Some(life) = self.world.process(host) {
-            // Whoever joins in vain is joined by others later, and begins to follow then; nothing is asked of it.
+            // If the join failed, peers find the member later, and it starts following then. Nothing is required of it.
             let has_company = self.world.node(host).is_some_and(|node| node.stats().live > 1);
             if has_company {
                 self.follows_from.insert(life, self.world.now());
@@ -275,7 +276,7 @@ impl Run {
         }
     }
 
-    /// What is wrong with what was delivered.
+    /// Returns the violations of the delivery guarantee.
     fn faults(&self) -> Vec<String> {
         let watch = self.world.observer();
         let mut wrong = Vec::new();
@@ -289,7 +290,7 @@ impl Run {
                 wrong.push(format!("{process} delivered {event} again, which {life} had at {then}"));
             }
         }
-        // What those that run have delivered in this life they tell everybody.
+        // Running processes spread every event that they have delivered since they started.
         let current: BTreeSet<ProcessId> =
             self.hosts.iter().filter_map(|host| self.world.process(*host)).collect();
         let told = watch.delivered.iter().filter(|(_, process, _)| current.contains(process));
@@ -313,7 +314,7 @@ impl Run {
             return wrong;
         }
         for (_, life, event) in &watch.delivered {
-            // Who joined in vain has declined nothing; others find it, and tell it all.
+            // A member whose join failed has declined nothing. Peers find it and send it all events.
             let has_declined = life.host.index() == FORGETFUL && watch.joined.contains(life);
             let Some(from) = self.follows_from.get(life).filter(|_| has_declined) else { continue };
             if self.sent_at[event] + 60 * SECOND < *from {
@@ -326,7 +327,7 @@ impl Run {
     }
 }
 
-/// What a file of Serf says of events: the newest time, and that nothing up to it is wanted.
+/// Reduces the state to what a Serf snapshot holds: the latest event time, up to which all events are declined.
 fn as_serf_would(restored: Restored) -> Restored {
     let marks = Marks { declined: restored.marks.event, ..restored.marks };
     Restored { marks, seen: Vec::new(), ..restored }
@@ -340,7 +341,7 @@ fn all_alive(world: &World<Watch>) -> bool {
     })
 }
 
-/// Plays the story with many seeds. Gives what went wrong.
+/// Runs the story with many seeds, and returns the violations.
 fn faults_of(story: Story, seeds: std::ops::Range<u64>) -> Vec<String> {
     let mut wrong = Vec::new();
     let (mut sent, mut crashes, mut starts) = (0, 0, 0);
@@ -381,7 +382,7 @@ fn sf_692_who_returns_takes_what_it_missed_and_who_knows_nothing_takes_no_histor
     holds(Story { joins: true, others: true, ..CRASHES }, 201..221);
 }
 
-/// The checker is worth something: it catches what a snapshot with the newest time alone does.
+/// Validates the checker: it must catch the effects of a snapshot that has only the latest time.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_snapshot_that_knows_only_the_newest_time_is_caught() {

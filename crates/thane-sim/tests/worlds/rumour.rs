@@ -1,11 +1,11 @@
-//! The rules that end gossip, compared with their known figures.
+//! Compares the gossip stop rules with their reference figures.
 
 use thane_core::topics::stop::{Rule, named};
 use thane_sim::Estimate;
 use thane_sim::rumour::{Cluster, Figures, Run, SERF, measure, spread};
 use thane_sim::sweep::seeds;
 
-/// Runs of each rule, here and where the known figures come from.
+/// Runs per rule, both here and in the reference.
 const RUNS: usize = 300;
 const MEMBERS: usize = 1000;
 
@@ -16,7 +16,7 @@ fn measured(name: &str, loss: f64) -> Figures {
     figures
 }
 
-/// The share that gossip misses, in percent with its own standard error, and the copies that a member sends.
+/// Each row has the percentage that gossip misses, its standard error, and the copies sent per member.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn the_rules_miss_and_cost_what_is_known_of_them() {
@@ -34,7 +34,7 @@ fn the_rules_miss_and_cost_what_is_known_of_them() {
         ("push-pull", 0.25, 0.05, 0.004, 1.33),
     ] {
         let figures: Figures = measured(name, loss);
-        // One member more or less in all runs together.
+        // The error is at least one member across all runs.
         let one_member: f64 = 1.0 / (MEMBERS * RUNS) as f64;
         let error: f64 = figures.missed.error.max(one_member).hypot(missed_error / 100.0);
         let ours: Estimate = Estimate { error, ..figures.missed };

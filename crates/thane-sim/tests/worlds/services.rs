@@ -1,5 +1,5 @@
-//! The directory of services in simulated clusters: what an owner says of its services is the same everywhere in the end, nobody else can
-//! change it, and a check that flaps floods nobody.
+//! The service directory in simulated clusters. Every member converges to each owner's records, only the owner can
+//! change them, and a flapping check does not flood the cluster.
 
 mod freshness;
 
@@ -18,16 +18,16 @@ use thane_core::services::{Change, Memory, NUMBER, Services};
 use thane_core::{Config, Event, Node, Replay, Status, StreamId, Time};
 use thane_sim::{Crash, HostId, Latency, Loss, Quality, Rows, SimRng, World};
 
-/// How long a record may take to the disk, with one before it.
+/// Maximum time for a record to reach the disk, with one record queued before it.
 const UNWRITTEN: Duration = Duration::from_millis(100);
 /// How long failed members are remembered.
 const REMEMBERED: Duration = Duration::from_secs(600);
-/// The most time until all have the same, once all can reach each other.
+/// Maximum time to converge once all members can reach each other.
 const SETTLED_MAX: Duration = Duration::from_secs(180);
 
 type Records = BTreeMap<Arc<str>, Bytes>;
 
-/// The catalog of one member, from the changes that its view tells.
+/// One member's catalog, built from the changes that its view reports.
 #[derive(Debug, Clone, Default)]
 struct Catalog {
     members: BTreeMap<Arc<str>, Status>,
@@ -63,9 +63,9 @@ struct Cluster {
     world: World,
     hosts: Vec<HostId>,
     has_disk: Vec<bool>,
-    /// What each owner says, and when it last changed that.
+    /// Each owner's records, and when it last changed them.
     said: Vec<(Records, Time)>,
-    /// Whether the disk of each ended process has all that it said.
+    /// For each stopped process, whether all its records reached the disk.
     is_kept: Vec<bool>,
     catalogs: Vec<Catalog>,
     written: u64,
@@ -143,7 +143,7 @@ impl Cluster {
         *changed = self.world.now();
     }
 
-    /// Registers a service with another record, a short or a long one, or removes it.
+    /// Registers a service with a new short or long record, or removes it.
     fn change(&mut self, at: usize, rng: &mut SimRng) {
         if !self.is_up(at) {
             return;
@@ -165,7 +165,7 @@ impl Cluster {
         self.catalogs[at] = Catalog::default();
     }
 
-    /// Starts a process, and takes what it has found on the disk for what this owner says.
+    /// Restarts a process, and treats the records on its disk as the owner's current records.
     fn restart(&mut self, at: usize) {
         if self.is_up(at) {
             return;
@@ -206,7 +206,7 @@ impl Cluster {
         self.catalogs[at].apply(changes);
     }
 
-    /// What all owners say, without those who have nothing.
+    /// The records of all owners that have any.
     fn all_said(&self) -> BTreeMap<Arc<str>, Records> {
         let said = self.said.iter().enumerate().filter(|(_, (records, _))| !records.is_empty());
         said.map(|(at, (records, _))| (format!("n{at}").into(), records.clone())).collect()
@@ -220,7 +220,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until each catalog has what the owners say, and nothing else. Returns how long that took.
+    /// Waits until every catalog has exactly the owners' records, and returns how long that took.
     fn settle(&mut self, most: Duration) -> Duration {
         let since = self.world.now();
         while !self.is_settled() {
@@ -241,7 +241,7 @@ impl Cluster {
     }
 }
 
-/// The beginning of each record, for a message that people can read.
+/// A prefix of each record, for readable failure messages.
 fn short(catalog: &Catalog) -> Vec<String> {
     let records =
         catalog.records.iter().flat_map(|(owner, records)| records.iter().map(move |it| (owner, it)));
@@ -258,7 +258,7 @@ fn lossy() -> Quality {
     }
 }
 
-/// A cluster to which everything happens that can happen. `plant` gives its processes a bug.
+/// Runs a cluster through a random sequence of all kinds of faults. `plant` adds a bug to its processes.
 fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
     let mut rng = SimRng::new(seed, "services", 0);
     let members = rng.between(3, 7);
@@ -286,7 +286,7 @@ fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
             65..=69 => cluster.crash(at, if rng.chance(0.5) { Crash::Process } else { Crash::Machine }),
             70..=76 => cluster.restart(at),
             77 => cluster.leave(at),
-            // A disk is copied, and put back another day.
+            // Back up a disk, to restore it later.
             78 if has_disk[at] => backups[at] = Some(cluster.world.rows(host).clone()),
             79 if backups[at].is_some() => {
                 cluster.crash(at, Crash::Process);
@@ -294,7 +294,7 @@ fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
                 cluster.is_kept[at] = false;
                 cluster.restart(at);
             }
-            // A virtual machine goes back to a snapshot of its memory.
+            // Snapshot a virtual machine's memory, to roll it back later.
             80..=81 if cluster.is_up(at) => {
                 let said = cluster.own(at);
                 memories[at] = Some((cluster.world.services(host).memory(), said));
@@ -306,7 +306,7 @@ fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
                     cluster.catalogs[at] = Catalog::default();
                 }
             }
-            // A member is wrong about another one.
+            // A member makes a false claim about another member.
             84..=85 if cluster.is_up(at) => {
                 let other = format!("n{}", rng.below(members));
                 if other != format!("n{at}") {
@@ -323,7 +323,7 @@ fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
     }
     cluster.world.network_mut().heal();
     (0..members).for_each(|at| cluster.restart(at));
-    // Who began while it was cut off knows nobody.
+    // A member that started while partitioned knows no peers.
     (0..members).for_each(|at| cluster.join(at));
     cluster
 }
@@ -368,7 +368,7 @@ fn nobody_but_the_owner_can_change_a_record() {
         cluster.settle(Duration::from_secs(2));
         for wrong in ["web", "db"] {
             cluster.world.services(cluster.hosts[1]).claim("n0", wrong, "red".into());
-            // Its next news has it compare.
+            // Its next update triggers a comparison.
             cluster.write(1, "other", Some(wrong.into()));
             cluster.settle(Duration::from_secs(10));
         }
@@ -436,7 +436,7 @@ fn who_comes_and_who_comes_back_is_complete_at_once() {
     }
 }
 
-/// Nobody notices an end that is so short, so nobody greets the member when it is back.
+/// The outage is too short to be detected, so peers do not notice the member's return.
 #[test]
 fn who_has_nothing_and_is_started_anew_at_once_knows_the_others_at_once() {
     for seed in seeds(5) {
@@ -499,7 +499,7 @@ fn a_failed_member_is_told_at_once_and_keeps_its_records() {
     assert_eq!(cluster.catalogs[0].members["n0"], Status::Alive, "its own member is told too");
 }
 
-/// Bytes that a cluster of 10 sends while one check changes its state a thousand times, within 100 seconds.
+/// The bytes that a cluster of 10 sends while one check changes state 1,000 times in 100 seconds.
 fn flap(plant: fn(&mut Services)) -> u64 {
     let mut cluster = Cluster::new(1, Quality::good(), &[false; 10]);
     cluster.world.run_for(Duration::from_secs(5));
@@ -518,13 +518,13 @@ fn flap(plant: fn(&mut Services)) -> u64 {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_check_that_flaps_floods_nobody() {
-    // For each of 10 members and 100 seconds.
+    // A budget per member and second, for 10 members and 100 seconds.
     let most = 2500 * 10 * 100;
     let (found, planted) = (flap(|_| {}), flap(Services::publish_everything));
     assert!(found < most && planted > most, "{found} and {planted} bytes, of {most}");
 }
 
-/// The directory of a member, and how many bytes it has said in exchanges of state.
+/// Wraps a member's service directory, and counts the bytes that it sends in state exchanges.
 #[derive(Debug)]
 struct Overheard(Services, Arc<AtomicUsize>);
 

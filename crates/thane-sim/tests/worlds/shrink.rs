@@ -1,4 +1,4 @@
-//! A failing run is made small before it is shown.
+//! A failing run is minimized before it is reported.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,7 +9,7 @@ use thane_sim::shrink::shrink;
 use thane_sim::sweep::{News, sweep_with};
 use thane_sim::{FailureCause, ProcessId, Saboteur, Scenario, World};
 
-/// Tells its application each user event twice, as soon as it knows three members.
+/// Delivers each user event twice, once it knows three members.
 #[derive(Debug, Default)]
 struct Repeats {
     known: usize,
@@ -28,13 +28,13 @@ impl Saboteur for Repeats {
     }
 }
 
-/// A bug of the last host, whoever that is.
+/// Plants the bug in whichever host is last.
 fn prepare(world: &mut World<Watch>) {
     let last = world.hosts().last().unwrap();
     world.sabotage(last, Repeats::default());
 }
 
-/// A drawn mix of at least this many hosts and steps that fails by the planted bug while there are faults.
+/// Finds a large generated scenario that fails because of the planted bug while faults are active.
 fn large_failure() -> Box<thane_sim::Failure> {
     for seed in 0.. {
         let scenario = Scenario::draw(seed);
@@ -58,14 +58,14 @@ fn a_planted_bug_in_a_large_mix_shrinks_to_a_few_hosts_and_steps() {
     let small = &shrunk.smallest.scenario;
     assert!(small.parameters.hosts <= 4, "{} hosts", small.parameters.hosts);
     assert!(small.plan.len() <= 8, "{:#?}", small.plan);
-    // Fewer hosts and steps come first: what is left of them may take as long as the whole did, never longer.
+    // Removing hosts and steps takes priority, so the result may last as long as the original, but never longer.
     assert!(small.parameters.faults_until <= shrunk.original.scenario.parameters.faults_until);
     let FailureCause::Violation(violation) = &shrunk.smallest.cause else {
         panic!("{:?}", shrunk.smallest.cause)
     };
     assert_eq!(violation.rule, "each process delivers each user event at most once");
 
-    // The line of text that is shown gives the same failure again, and shows all that a reader needs.
+    // The printed plan must reproduce the failure, and the report must contain everything needed to do so.
     let again = Scenario::from_json(&small.to_json()).unwrap().run_with(&prepare).unwrap_err();
     assert_eq!(again, shrunk.smallest);
     let shown = shrunk.to_string();

@@ -1,4 +1,5 @@
-//! Members that answer only now and then, in clusters in which some members follow Serf's rules; and the standard mix of faults by these rules.
+//! The steady rules: intermittently responsive members in clusters that partly use Serf's rules, and the standard fault
+//! mix.
 
 use std::time::Duration;
 
@@ -12,13 +13,14 @@ fn detector(number: usize) -> Detector {
     if number.is_multiple_of(2) { Detector::steady() } else { Detector::lifeguard() }
 }
 
-/// Whether a host holds another for failed.
+/// Whether `host` lists `other` as failed.
 fn fails(world: &World, host: HostId, other: HostId) -> bool {
     let node = world.node(host).expect("it runs");
     node.members().any(|member| &*member.name == world.name(other) && member.status == Status::Failed)
 }
 
-/// Complaints say nothing to Serf's members, so only those that follow the rule need to find the member out, and nobody's list may suffer.
+/// Members with Serf's rules ignore complaints, so only the others must detect the member. No member's list may be
+/// corrupted.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn half_of_a_cluster_fails_an_unsteady_member_and_all_agree_once_it_is_well() {
@@ -56,7 +58,7 @@ fn half_of_a_cluster_fails_an_unsteady_member_and_all_agree_once_it_is_well() {
     }
 }
 
-/// Fixed seeds, of clusters that are large enough for anybody to complain.
+/// Uses fixed seeds whose clusters are large enough for members to complain.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn the_standard_mix_of_faults_keeps_every_rule_by_other_rules_too() {

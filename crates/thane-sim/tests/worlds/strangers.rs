@@ -1,6 +1,7 @@
-//! Two clusters without keys on one network, where the address of a host that is gone passes to a host of the other cluster.
+//! Two unencrypted clusters share a network, and the address of a dead host is reassigned to a host of the other
+//! cluster.
 //!
-//! `THANE_SIM_BASE` repeats the seeds of a number that was printed.
+//! To repeat a run, set `THANE_SIM_BASE` to the number that it printed.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher as _, Hasher as _};
@@ -14,7 +15,7 @@ use thane_sim::{Crash, HostId, ProcessId, Quality, Saboteur, World};
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Numbers that nobody has tried yet, unless some are asked for.
+/// Fresh random seeds, unless `THANE_SIM_BASE` is set.
 fn some_seeds(count: usize) -> Vec<u64> {
     let given = std::env::var("THANE_SIM_BASE").ok().map(|text| text.parse().unwrap());
     let base = given.unwrap_or_else(|| RandomState::new().build_hasher().finish() >> 24);
@@ -22,7 +23,7 @@ fn some_seeds(count: usize) -> Vec<u64> {
     seeds(base, count)
 }
 
-/// A cluster of this name whose members know each other.
+/// Starts a formed cluster with this name.
 fn cluster(world: &mut World<Watch>, name: &str, size: usize) -> Vec<HostId> {
     let hosts: Vec<HostId> = (0..size)
         .map(|number| {
@@ -50,7 +51,7 @@ fn live(world: &World<Watch>, host: HostId) -> usize {
     world.node(host).map_or(0, |node| node.stats().live)
 }
 
-/// Lets the address of a host of one cluster pass to a host of the other, and gives the rule that was broken then.
+/// Reassigns an address from one cluster to the other, and returns the violated rule, if any.
 fn reuse(seed: u64, bug: Option<JoinsWhoeverIsThere>) -> Option<String> {
     let mut world = World::observed(seed, Quality::good(), Watch::default());
     let shop = cluster(&mut world, "shop", 3 + seed as usize % 6);
@@ -64,7 +65,8 @@ fn reuse(seed: u64, bug: Option<JoinsWhoeverIsThere>) -> Option<String> {
     let crash = if seed & 8 == 0 { Crash::Process } else { Crash::Machine };
     world.crash(gone, crash);
     world.run_for(SECOND * 5 + SECOND * (seed as u32 % 120));
-    // Until its death is noticed it gets gossip, and the heir cannot tell that from the gossip of its own cluster.
+    // Gossip goes to the address until the crash is detected, and the new owner could not tell it from its own
+    // cluster's.
     let is_noticed =
         |world: &World<Watch>| shop.iter().all(|host| *host == gone || live(world, *host) == shop.len() - 1);
     assert!(world.run_until(SECOND * 60, is_noticed), "seed {seed}: nobody notices the death");
@@ -72,14 +74,14 @@ fn reuse(seed: u64, bug: Option<JoinsWhoeverIsThere>) -> Option<String> {
     let heir = world.add_host(Config::lan("blog/heir", free));
     world.start(heir);
     join(&mut world, heir, blog[0]);
-    // What the others have to tell must not reach it.
+    // The old cluster's updates must not reach the new owner.
     let tags = Tags::from([("release".to_owned(), "2".to_owned())]);
     for host in &shop[2..] {
         world.run_for(MS * 700);
         world.command(*host, |node, now| node.set_tags(now, tags.clone()).unwrap());
     }
     if seed & 16 == 0 {
-        // Its snapshot has the address from before.
+        // Its snapshot still contains the old address.
         world.crash(shop[2], Crash::Process);
         world.run_for(SECOND);
         world.restart(shop[2]);
@@ -104,7 +106,7 @@ fn clusters_stay_apart_when_an_address_passes_from_one_to_the_other() {
     }
 }
 
-/// Exchanges state with whoever is at the address of a failed member.
+/// Exchanges state with any process at the address of a failed member.
 #[derive(Debug, Clone, Copy, Default)]
 struct JoinsWhoeverIsThere {
     next: Time,

@@ -1,7 +1,7 @@
-//! Many seeds of the standard mix of faults, under all checkers.
+//! Runs the standard fault mix for many seeds, under all checkers.
 //!
-//! Four hundred seeds by default, others each time, drawn from a number that is printed. `THANE_SIM_SEEDS` asks for more,
-//! `THANE_SIM_BASE` for those of that number again, and `THANE_SIM_SEED` for one only.
+//! By default, each run uses 400 new seeds, derived from a base number that it prints. Set `THANE_SIM_SEEDS` to run
+//! more, `THANE_SIM_BASE` to repeat a run, or `THANE_SIM_SEED` to run a single seed.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher as _, Hasher as _};
@@ -15,7 +15,7 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is {text:?}, but it must be a number")))
 }
 
-/// A number that nobody has tried yet: the chance that the standard library seeds its tables with.
+/// A fresh random number, taken from the standard library's hash seed.
 fn fresh() -> u64 {
     RandomState::new().build_hasher().finish() >> 24
 }
@@ -46,7 +46,7 @@ fn keeps_every_rule(count: usize) {
     println!("base {base}: thane sim sweep -seeds {count} -base {base}");
     let summary = sweep(&seeds(base, count), 2, |news| {
         if let News::Failed(failure) = news {
-            // Past the test's capture of what it prints: should shrinking never end, this is all that is known of it.
+            // Bypass the test's output capture, so that the seed is visible even if shrinking never finishes.
             let seed = failure.scenario.parameters.seed;
             let told = format!("seed {seed} FAILED at {}: thane sim sweep -seed {seed}", failure.at);
             _ = writeln!(std::io::stderr().lock(), "{told}\n{}", failure.cause);
@@ -62,7 +62,7 @@ fn keeps_every_rule(count: usize) {
     }
 }
 
-/// A sweep in which a fault never happened, or some rules were never in force, would prove nothing about them.
+/// A sweep proves nothing about faults that never happened, or rules that were never used.
 fn each_fault_fired(summary: &Summary) {
     for (what, count) in summary.tally.iter() {
         assert!(count > 0, "no {what} in the whole sweep");

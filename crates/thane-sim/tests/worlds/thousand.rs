@@ -8,13 +8,13 @@ use thane_sim::{HostId, Quality, World};
 
 const NODES: usize = 1000;
 
-/// The hash of the run and the virtual time that it took until every node knew all.
+/// Returns the run's hash, and the virtual time until every node knew all members.
 fn bootstrap(seed: u64) -> (u64, Duration) {
     let mut world = World::new(seed, Quality::good());
     let hosts: Vec<HostId> = (0..NODES)
         .map(|number| {
             let mut config = Config::lan(format!("node-{number}"), world.next_addr());
-            // Compression costs more processor time here than it saves: virtual bytes are free.
+            // Bandwidth is free in a simulation, so compression only costs CPU time.
             config.compression = false;
             world.add_host(config)
         })
@@ -27,7 +27,7 @@ fn bootstrap(seed: u64) -> (u64, Duration) {
         }
         world.run_for(Duration::from_millis(10));
     }
-    // Gossip reaches nearly all at once; who missed a thing hears it in the next exchange of its own, or the one after.
+    // Gossip quickly reaches nearly all nodes. The rest catch up within their next two state exchanges.
     let at_most = push_pull_interval(&Config::lan("a", first), NODES) * 2;
     let knows_all = |world: &World| {
         hosts.iter().all(|host| {
@@ -40,7 +40,7 @@ fn bootstrap(seed: u64) -> (u64, Duration) {
     let converged = world.run_until(at_most, knows_all);
     let least = hosts.iter().filter_map(|host| world.node(*host)).map(|node| node.stats().live).min();
     assert!(converged, "after {at_most:?} some node knows only {least:?} of {NODES} members");
-    // It stays so: nobody is accused.
+    // The cluster stays converged, with no accusations.
     let took = world.now().since_start();
     world.run_for(Duration::from_secs(10));
     assert!(knows_all(&world), "the cluster did not stay whole");

@@ -1,4 +1,4 @@
-//! Topics in simulated clusters: whatever the network does, members are told what the topic promises.
+//! Topics in simulated clusters. Their delivery guarantees must hold under any network faults.
 
 mod cluster;
 mod cursors;
@@ -30,7 +30,7 @@ fn every_order_holds_where_packets_are_lost_and_members_crash() {
                 cluster.publish(at, &[format!("{number}"), "x".repeat(long)]);
                 cluster.world.run_for(Duration::from_millis(rng.below(60) as u64));
                 if number == 30 {
-                    // What it has just said is heard before it is gone.
+                    // Let its latest messages spread before it crashes.
                     cluster.world.run_for(Duration::from_secs(1));
                     cluster.world.crash(cluster.hosts[3], Crash::Process);
                     cluster.start(3);
@@ -98,7 +98,7 @@ fn who_comes_later_gets_what_is_kept_and_long_messages_are_fetched_once() {
         cluster.world.run_for(Duration::from_millis(100));
     }
     let before = stream_bytes(&cluster);
-    // Nothing that compression would make shorter.
+    // An incompressible payload.
     let mut rng = SimRng::new(3, "long", 0);
     let long = (0..1 << 20).map(|_| char::from(rng.below(94) as u8 + 33)).collect();
     cluster.publish(1, std::slice::from_ref(&long));
@@ -112,7 +112,7 @@ fn who_comes_later_gets_what_is_kept_and_long_messages_are_fetched_once() {
     assert!(told.iter().all(|item: &Delivery| before.contains(item)), "history begins without a gap");
 }
 
-/// Without an order nothing shows that a message is missing, but that others have it.
+/// In an unordered topic, the only sign of a missing message is that other members have it.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn who_was_cut_off_catches_up_while_others_go_on_publishing() {
@@ -145,7 +145,7 @@ fn stream_bytes(cluster: &Cluster) -> u64 {
     cluster.hosts.iter().map(of_host).sum()
 }
 
-/// What a member with a bug would tell its application.
+/// Feeds the checker the deliveries that a buggy member would make.
 #[test]
 fn the_checker_catches_each_broken_promise() {
     let mut cluster = Cluster::new(5, Quality::good(), 3);
@@ -188,7 +188,7 @@ fn the_checker_catches_each_broken_promise() {
     }
 }
 
-/// A member without a disk has another key after each start. The others tell it its own earlier messages all the same.
+/// A member without a disk has a new key after each start, but still gets its own earlier messages from its peers.
 #[test]
 fn a_member_that_starts_anew_gets_its_own_messages_back() {
     for seed in 0..5 {
@@ -221,7 +221,7 @@ fn nothing_is_kept_for_longer_than_it_may_even_if_nothing_new_comes() {
     assert!(cluster.all_told().values().all(Vec::is_empty));
     let rows = cluster.world.rows(cluster.hosts[1]).of(topics::NUMBER);
     assert!(rows.keys().all(|key| key[0] != b'e'), "nor on the disk");
-    // Whoever has read that far gets what comes after a restart.
+    // A reader at this cursor gets the messages that are published after a restart.
     cluster.world.crash(cluster.hosts[1], Crash::Machine);
     cluster.restart(1);
     cluster.publish(0, &["new".to_owned()]);
@@ -229,7 +229,7 @@ fn nothing_is_kept_for_longer_than_it_may_even_if_nothing_new_comes() {
     assert_eq!(payloads(&read_all(&mut cluster, 1, &mut from, 99)), ["new"]);
 }
 
-/// Each record costs a sync of the disk.
+/// Each record costs an fsync.
 #[test]
 fn a_comparison_that_brings_nothing_writes_no_record() {
     let equip = |world: &mut World, host: HostId| world.add_disk(host, false);
@@ -239,7 +239,7 @@ fn a_comparison_that_brings_nothing_writes_no_record() {
     cluster.world.run_for(Duration::from_secs(1));
     cluster.publish(0, &["old".to_owned()]);
     cluster.world.run_for(Duration::from_secs(10));
-    // Each record has the time.
+    // Every record includes the time, so any write would change the rows.
     let before = cluster.world.rows(cluster.hosts[0]).of(topics::NUMBER).clone();
     cluster.start(2);
     cluster.world.run_for(Duration::from_secs(10));
@@ -247,14 +247,14 @@ fn a_comparison_that_brings_nothing_writes_no_record() {
     assert!(*cluster.world.rows(cluster.hosts[0]).of(topics::NUMBER) == before);
 }
 
-/// A virtual machine goes back to a snapshot of its memory, and publishes before or after it has heard of the others.
+/// A virtual machine is rolled back to a memory snapshot, and publishes before or after it has synced with its peers.
 #[test]
 fn a_member_that_goes_back_in_time_loses_nothing_that_it_publishes() {
     for (seed, hears_first) in [(0, false), (1, true), (2, false), (3, true)] {
         let mut cluster = Cluster::new(seed, Quality::good(), 4);
         cluster.create(&[]);
         cluster.world.run_for(Duration::from_secs(1));
-        // The same seed and the same inputs: the same state.
+        // The same seed and inputs reproduce the same state.
         let go_back = |cluster: &mut Cluster| {
             let host = cluster.hosts[1];
             cluster.world.command(host, |node, now| {

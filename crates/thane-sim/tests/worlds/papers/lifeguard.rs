@@ -5,7 +5,7 @@ use std::time::Duration;
 use thane_sim::papers::Options;
 use thane_sim::papers::lifeguard::{BY_MEMBERS, Collected, Fault, Grid, REPEATS, ROWS, collect};
 
-/// Interval cells of the sample with so many anomalous members that have nearly all false positives.
+/// The sampled Interval cells for this many anomalous members that account for nearly all false positives.
 fn cells(members: usize) -> Vec<(Fault, u32)> {
     let ms = Duration::from_millis;
     let mut cells = Vec::new();
@@ -24,12 +24,12 @@ fn cells(members: usize) -> Vec<(Fault, u32)> {
     cells
 }
 
-/// False positives in all 48 Interval cells with these members: the others have next to none.
+/// Estimates the false positives in all 48 Interval cells. The cells that were not run have almost none.
 fn in_all_cells(it: &Collected) -> f64 {
     it.interval.iter().map(|run| f64::from(run.weight) * run.outcome.false_positives as f64).sum()
 }
 
-/// Section 5, Table V and Figure 2: the plain rules come out as published, or nothing here counts.
+/// Section 5, Table V and Figure 2. Unless the plain rules match the paper, no other result can be trusted.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely() {
@@ -68,7 +68,8 @@ fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely(
         assert!(in_all_cells(it) < 0.5, "{name}: {} false positives", in_all_cells(it));
         let (first, last) = (it.first(0.5).unwrap(), it.first(1.0).unwrap());
         assert!(first < median && last < latest, "{name}: first detection {first} s, at most {last} s");
-        // Now and then somebody misses the news, and has it from the next exchange of state: of 128 members each begins one in 90 s.
+        // Occasionally a member misses the update and gets it in the next state exchange, which happens every 90 s with
+        // 128 members.
         let (most, last) = (it.back(0.9).unwrap(), it.back(1.0).unwrap());
         assert!(most < 1.0 && last < 180.0, "{name}: 9 of 10 back after {most} s, the last after {last} s");
     }

@@ -28,7 +28,8 @@ fn those_that_answer_now_and_then_are_removed_by_the_steady_rules_alone() {
     }
 }
 
-/// Gossip alone misses some; nobody waits for an ordinary exchange of state, which takes up to two minutes at this size. It takes 4 s.
+/// Gossip alone misses some members, but they must not wait up to two minutes for a periodic state exchange. This takes
+/// 4 s.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn many_that_start_at_once_soon_know_all() {

@@ -15,7 +15,7 @@ fn a_crash_is_first_found_when_the_analysis_says() {
     for size in [6, 28] {
         let found = for_each(&seeds, 2, |seed| first_detection(size, *seed), |_| {});
         let (ours, expected) = (found.iter().sum::<f64>() / found.len() as f64, periods_expected(size));
-        // One period is about the standard deviation; this is three standard errors.
+        // The standard deviation is about one period, so this is three standard errors.
         assert!((ours - expected).abs() < 0.21, "{size} members: {ours} periods, expected {expected}");
     }
 }
@@ -39,7 +39,7 @@ fn false_positives_are_as_many_as_the_formula_says() {
     );
 }
 
-/// Figure 4: with dissemination by infection and suspicion, 12 of 17 stayed stable at 10 % loss.
+/// Figure 4: with infection-style dissemination and suspicion, 12 of 17 members stayed stable at 10% loss.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_group_under_loss_stays_at_least_as_stable_as_published() {

@@ -1,4 +1,4 @@
-//! Simulated members with topics, and what they read.
+//! A test cluster with topics, and helpers for reading them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +26,7 @@ impl Cluster {
         Self::with(seed, quality, members, |_, _| ())
     }
 
-    /// `equip` gives each host what it has before it starts.
+    /// `equip` prepares each host before it starts.
     pub(crate) fn with(seed: u64, quality: Quality, members: usize, equip: fn(&mut World, HostId)) -> Self {
         let mut world = World::new(seed, quality);
         let keyring = Keyring::new([Key::new(&[7; 16]).unwrap()]);
@@ -45,19 +45,19 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a member that knows nothing.
+    /// Starts a member without any state.
     pub(crate) fn start(&mut self, at: usize) {
         self.world.start(self.hosts[at]);
         self.join(at);
     }
 
-    /// Starts a member with its files. A machine that went down may have lost the names of the others.
+    /// Restarts a member with its files, and rejoins, because a machine crash may have lost its list of peers.
     pub(crate) fn restart(&mut self, at: usize) {
         self.world.restart(self.hosts[at]);
         self.join(at);
     }
 
-    /// Has a member join until somebody answers.
+    /// Retries a member's join until a peer responds.
     pub(crate) fn join(&mut self, at: usize) {
         let host = self.hosts[at];
         let seed = self.world.addr(self.hosts[usize::from(at == 0)]);
@@ -88,7 +88,8 @@ impl Cluster {
         self.ask(0, TopicCommand::Create { name: TOPIC.to_owned(), settings }).unwrap();
     }
 
-    /// A member was started anew without a disk, and has another key now. Its operator tells the others, until all trust so many.
+    /// Has all members trust the new key of a member that restarted without a disk. Returns whether they all trust
+    /// `count` keys.
     pub(crate) fn trusts_all_keys(&mut self, of: usize, count: usize) -> bool {
         let member = format!("n{of}");
         (0..self.hosts.len()).all(|at: usize| {
@@ -154,7 +155,7 @@ pub(crate) fn lossy() -> Quality {
     }
 }
 
-/// Reads a topic at one member, a few messages at a time, and remembers where it is.
+/// Reads a topic on one member, a few messages at a time, and tracks its position.
 #[derive(Debug, Clone)]
 pub(crate) struct Reader {
     pub(crate) from: StartAt,
@@ -168,10 +169,10 @@ impl Default for Reader {
 }
 
 impl Reader {
-    /// False if there is nothing new.
+    /// Reads the next batch. Returns false if there is nothing new.
     pub(crate) fn read_on(&mut self, cluster: &mut Cluster, at: usize) -> bool {
         let read = TopicCommand::Read { topic: TOPIC.to_owned(), from: self.from, count: 3, bytes: u32::MAX };
-        // It may not have heard of the topic yet.
+        // The member may not know the topic yet.
         let Ok(TopicAnswer::Read { items, next }) = cluster.ask(at, read) else { return false };
         self.from = StartAt::Cursor(next);
         let is_news = !items.is_empty();
@@ -180,7 +181,7 @@ impl Reader {
     }
 }
 
-/// What they were told in the end, by the names of their members.
+/// Reads to the end, and returns all deliveries by member name.
 pub(crate) fn rest_of(cluster: &mut Cluster, readers: Vec<Reader>) -> BTreeMap<String, Vec<Delivery>> {
     let rest = |(at, mut reader): (usize, Reader)| {
         while reader.read_on(cluster, at) {}
@@ -205,7 +206,7 @@ pub(crate) fn topics_at(cluster: &mut Cluster, at: usize) -> BTreeMap<String, Wo
     topics.into_iter().map(|it| (it.name, it.settings)).collect()
 }
 
-/// Reads all that is there.
+/// Reads all available messages.
 pub(crate) fn read_all(cluster: &mut Cluster, at: usize, from: &mut StartAt, count: u32) -> Vec<Delivery> {
     let mut all = Vec::new();
     loop {

@@ -11,7 +11,7 @@ use thane_sim::{Crash, HostId, Quality, SimRng, World};
 
 use super::cluster::{Cluster, Reader, TOPIC, ids, lossy, payloads, read_all, rest_of};
 
-/// Members read on where they were, across crashes of their own, however slow their disks are: each message once.
+/// Readers resume across crashes of their member, and get each message exactly once, however slow the disk is.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_place_in_a_topic_outlives_the_process_that_told_it() {
@@ -30,7 +30,7 @@ fn a_place_in_a_topic_outlives_the_process_that_told_it() {
                 cluster.world.run_for(Duration::from_millis(rng.below(80) as u64));
                 if number % 20 == 19 {
                     let at: usize = rng.below(5);
-                    // Some of this is on the disk by then.
+                    // Only some of these messages reach the disk before the crash.
                     for last in 0..3 {
                         cluster.publish(at, &[format!("{number} {last}")]);
                         cluster.world.run_for(Duration::from_millis(5));
@@ -43,7 +43,7 @@ fn a_place_in_a_topic_outlives_the_process_that_told_it() {
             }
             cluster.world.run_for(Duration::from_secs(60));
             let told: BTreeMap<String, Vec<Delivery>> = rest_of(&mut cluster, readers);
-            // What a member had said and not written down when it crashed may be lost.
+            // Messages that a member had published but not persisted when it crashed may be lost.
             let wrong: Vec<String> = topic_kept_its_promises(order, &cluster.published, &told, false);
             assert_eq!(wrong, [""; 0], "seed {seed}, {order}");
             let counts: Vec<usize> = told.values().map(|told: &Vec<Delivery>| ids(told).len()).collect();
@@ -98,14 +98,14 @@ fn a_cursor_passes_over_nothing_when_a_topic_is_made_anew_or_a_backup_is_restore
     publish(&mut cluster, "b");
     let mut from = StartAt::Oldest;
     assert_eq!(read_all(&mut cluster, 1, &mut from, 99).len(), 10);
-    // Its disk is back from the backup. It gets what it has lost from the others, and then what is new.
+    // Restore its disk from the backup. It gets the lost messages from its peers, and then the new messages.
     cluster.world.crash(cluster.hosts[1], Crash::Machine);
     *cluster.world.rows(cluster.hosts[1]) = backup;
     cluster.restart(1);
     publish(&mut cluster, "c");
     let read = payloads(&read_all(&mut cluster, 1, &mut from, 99));
     assert!(read.ends_with(&all("c")) && !read.contains(&"a0".to_owned()), "{read:?}");
-    // So does a consumer that moves.
+    // The same holds for a consumer that moves to another member.
     publish(&mut cluster, "d");
     assert!(payloads(&read_all(&mut cluster, 2, &mut from.clone(), 99)).ends_with(&all("d")));
     cluster.ask(0, TopicCommand::Delete { name: TOPIC.to_owned() }).unwrap();
@@ -121,7 +121,7 @@ fn a_cursor_passes_over_nothing_when_a_topic_is_made_anew_or_a_backup_is_restore
     );
 }
 
-/// Reads what is there at one member, with the cursor of any. Returns it, and whether some of it may be known.
+/// Reads all available messages on one member, using any member's cursor. Also returns whether some may be repeats.
 fn resume(cluster: &mut Cluster, at: usize, from: &mut PortableCursor) -> (Vec<Delivery>, Option<Moved>) {
     let (mut all, mut first) = (Vec::new(), None);
     loop {
@@ -146,7 +146,8 @@ fn resume(cluster: &mut Cluster, at: usize, from: &mut PortableCursor) -> (Vec<D
     }
 }
 
-/// A subscriber moves from member to member, across a partition and back. What it lacks may have come to the next member long before, or come late.
+/// A subscriber moves between members, across a partition and back. The messages that it is missing may have reached
+/// the next member much earlier, or may arrive late.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_subscriber_that_changes_members_reads_each_message_once() {
@@ -176,7 +177,7 @@ fn a_subscriber_that_changes_members_reads_each_message_once() {
                 let (items, moved) = resume(&mut cluster, rng.below(6), &mut from);
                 assert_eq!(moved, None, "seed {seed}, {order}");
                 read.extend(items);
-                // Longer than the overlap by time, while the halves are apart.
+                // During the partition, wait for longer than the time-based overlap.
                 cluster.world.run_for(Duration::from_millis(rng.below(1500) as u64));
             }
             cluster.world.run_for(Duration::from_secs(60));
@@ -215,7 +216,7 @@ fn a_subscriber_that_changes_members_is_told_what_was_trimmed_meanwhile() {
             (vec!["7".to_owned(), "8".to_owned(), "9".to_owned()], None)
         );
         assert_eq!(resume(&mut cluster, 1, &mut from).0, [], "once");
-        // It stays there, and is too slow.
+        // The subscriber stays on that member, and falls behind.
         publish(&mut cluster, 10);
     }
 }

@@ -1,4 +1,4 @@
-//! Which definition of a topic wins, and what becomes of the messages of the others.
+//! Conflicting definitions of a topic: which one wins, and what happens to the losers' messages.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use thane_sim::{Crash, DiskFault, HostId, ProcessId, Quality, Saboteur, World};
 
 use super::cluster::{Cluster, TOPIC, ids, payloads, topics_at};
 
-/// Two definitions at once have different orders. What was kept under the one that does not count is no hindrance later.
+/// Two concurrent definitions have different orders. Data persisted under the losing definition must not break a
+/// restart.
 #[test]
 fn who_has_kept_a_topic_under_another_order_starts_again() {
     for seed in 0..10 {
@@ -44,7 +45,7 @@ fn who_has_kept_a_topic_under_another_order_starts_again() {
     }
 }
 
-/// Two halves define a topic of one name, with other settings, and publish to it.
+/// Two halves of a cluster create the same topic with different settings, and publish to it.
 #[test]
 fn halves_that_were_apart_agree_on_one_definition_and_all_its_messages() {
     for seed in 0..10 {
@@ -54,7 +55,7 @@ fn halves_that_were_apart_agree_on_one_definition_and_all_its_messages() {
         cluster.create(&[("keep", "1000")]);
         let settings: Words = [("keep".to_owned(), "2000".to_owned())].into();
         cluster.ask(5, TopicCommand::Create { name: TOPIC.to_owned(), settings }).unwrap();
-        // Some turn to the other half first.
+        // Some members contact the other half first.
         cluster.wait_until(|cluster: &mut Cluster| {
             (0..6).all(|at: usize| cluster.ask(at, TopicCommand::List) != Ok(TopicAnswer::Topics(Vec::new())))
         });
@@ -84,7 +85,8 @@ fn halves_that_were_apart_agree_on_one_definition_and_all_its_messages() {
     }
 }
 
-/// A cluster with messages in its topic, and a machine outside that makes a topic of the same name, and perhaps publishes to it.
+/// Builds a cluster with messages in its topic, and an outside machine that creates a topic of the same name and may
+/// publish to it.
 fn with_newcomer(seed: u64, own: &[String]) -> Cluster {
     let mut cluster = Cluster::new(seed, Quality::good(), 5);
     cluster.world.crash(cluster.hosts[4], Crash::Process);
@@ -106,7 +108,7 @@ fn with_newcomer(seed: u64, own: &[String]) -> Cluster {
     cluster
 }
 
-/// What is wrong with the topic of a cluster after a newcomer has made one of the same name.
+/// Returns the violations in the cluster's topic after a newcomer has created a topic of the same name.
 fn changed_by_newcomer(cluster: &mut Cluster) -> Vec<String> {
     let settings =
         [("order", "causal"), ("token", "ed25519")].map(|(name, value)| (name.into(), value.into()));
@@ -130,7 +132,7 @@ fn a_topic_that_a_newcomer_makes_takes_nothing_from_the_cluster() {
     }
 }
 
-/// The bug: a member tells the others of its own topic as if it were a later one.
+/// A planted bug: a member announces its own definition of the topic as if it were newer.
 #[derive(Debug, Clone, Default)]
 struct Insists(bool);
 
