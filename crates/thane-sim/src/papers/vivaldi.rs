@@ -5,10 +5,6 @@
 //! and a height) and Serf's (eight dimensions, a height, an adjustment and gravity). Members use Serf's rules, which
 //! [`thane_core::vivaldi`] reproduces bit for bit. The paper's matrix of 1740 hosts is unavailable, so the reference
 //! figures come from an independent implementation of the same rules, run on the same matrices.
-//! |estimate − time| / time, over all ordered pairs whose time is known. Two sets of rules run side by side: the paper's (two dimensions and a height)
-//! and Serf's (eight dimensions, a height, an adjustment and gravity), which are the ones that every member runs
-//! ([`thane_core::vivaldi`], bit for bit Serf's). The paper's own matrix of 1740 hosts is not to be had, so what is printed beside
-//! ours is a reference: the same rules, written by others, on the same matrices.
 //!
 //! Latencies also change over time. The second table steps through time slices, and measures how well coordinates
 //! predict the *next* slice and how far they drift, with and without the latency filter. (Ledlie, Gardner, Seltzer:
