@@ -1,9 +1,9 @@
-//! The members that all libraries hear of: the same names, addresses and tags.
+//! The members used with every library, so that names, addresses and tags are identical.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// A member as there are many.
+/// A typical member.
 #[derive(Debug, Clone)]
 pub struct Member {
     pub name: String,
@@ -12,9 +12,9 @@ pub struct Member {
 }
 
 impl Member {
-    /// A name of 12 bytes, three tags, one of them its own, and an address of a private network.
+    /// Creates a member with a 12-byte name, three tags (one of them unique) and a private address.
     pub fn new(number: usize) -> Self {
-        // Digits that do not repeat from member to member.
+        // Digits that differ from member to member.
         let id = format!("{:012x}", (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16);
         let tags = [("role", "web"), ("dc", "eu-west-1"), ("id", &id)];
         let tags = tags.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
@@ -23,12 +23,12 @@ impl Member {
         Self { name: format!("web-{number:08}"), addr, tags }
     }
 
-    /// The first so many.
+    /// The first `count` members.
     pub fn first(count: usize) -> Vec<Self> {
         (0..count).map(Self::new).collect()
     }
 
-    /// The one whose view is measured; it is none of the crowd.
+    /// The member under test, which is not part of the crowd.
     pub fn ourselves() -> Self {
         Self { name: "benchmarked".into(), addr: ([10, 255, 255, 1], 7946).into(), tags: BTreeMap::new() }
     }

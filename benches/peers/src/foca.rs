@@ -1,6 +1,7 @@
-//! foca, with an identity that holds what a member of the others has: name, address and tags.
+//! foca, with an identity that holds the same data as a member in the other libraries: name, address and tags.
 //!
-//! It has no encryption and no streams. What another member knows comes as updates for `Foca::apply_many`, which its documentation names for that.
+//! foca has no encryption and no streams. A peer's state is merged with `Foca::apply_many`, as its documentation
+//! recommends.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -52,7 +53,7 @@ impl From<Member> for Id {
 pub struct Foca {
     bed: Bed,
     incarnation: u16,
-    /// [`MERGED`] members as they come from the network.
+    /// [`MERGED`] members in wire format.
     state: Vec<u8>,
 }
 
@@ -61,7 +62,7 @@ struct Bed {
     runtime: AccumulatingRuntime<Id>,
     now: Duration,
     timers: BinaryHeap<Reverse<(Duration, u64)>>,
-    /// What the timers are for; they themselves have no order that fits.
+    /// The timers by ID. They cannot go in the heap, because their own ordering is unsuitable.
     due: BTreeMap<u64, Timer<Id>>,
     next: u64,
 }
@@ -75,7 +76,7 @@ impl Foca {
         Self { bed, incarnation: 1, state: updates(MERGED, 1) }
     }
 
-    /// Packets with news of each member that is known.
+    /// Builds packets with an update for every known member.
     fn packets(&mut self) -> Vec<Vec<u8>> {
         self.incarnation += 1;
         let header = Header {
@@ -191,7 +192,7 @@ impl Bed {
         self.now = end;
     }
 
-    /// Does what the node asks for: every member answers its pings.
+    /// Executes the node's outputs. Every member acknowledges its pings.
     fn answer(&mut self, watch: &mut Watch) {
         loop {
             while let Some((after, timer)) = self.runtime.to_schedule() {

@@ -1,6 +1,7 @@
-//! Thane's core beside other membership libraries in Rust: the same work, each by its own documented way.
+//! Compares Thane's core with other Rust membership libraries. Each runs the same workload through its documented API.
 //!
-//! Members have the same names, addresses and tags everywhere. Each library has its own format, so how many of them fit a packet differs.
+//! Members have the same names, addresses and tags in every library. Wire formats differ, and so does the number of
+//! members per packet.
 
 mod crowd;
 mod foca;
@@ -9,33 +10,33 @@ mod thane;
 
 use std::time::{Duration, Instant};
 
-/// What fits a packet.
+/// Maximum packet size.
 const PACKET_BYTES: usize = 1_400;
-/// How many members are known while packets come and while nothing happens.
+/// The number of known members in the packet and idle benchmarks.
 const KNOWN: usize = 1_000;
-/// How many members are learned at once.
+/// The number of members in the merge benchmark.
 const MERGED: usize = 10_000;
-/// How many announcements are sealed in one packet.
+/// The number of announcements per packet in the encryption benchmark.
 const SEALED: usize = 9;
-/// Over how many seconds the cost of an idle one is averaged.
+/// The number of seconds over which the idle cost is averaged.
 const IDLE_SECONDS: u32 = 60;
-/// How often each piece of work is done, unless the first argument says it; the table shows the median.
+/// The default number of rounds, which the first argument overrides. The table shows the median.
 const ROUNDS: usize = 5;
 
-/// A library that can do some of the work.
+/// A library under test. A method returns `None` if the library does not support that benchmark.
 trait Peer {
     fn name(&self) -> &'static str;
-    /// Time for packets full of news of known members, and how many packets these are.
+    /// Times the processing of packets full of updates about known members. Also returns the number of packets.
     fn apply_packets(&mut self) -> Option<(Duration, usize)>;
-    /// Time for one packet of [`SEALED`] announcements to be encoded, encrypted, decrypted and decoded.
+    /// Times encoding, encrypting, decrypting and decoding one packet of [`SEALED`] announcements.
     fn seal_and_open(&mut self) -> Option<Duration>;
-    /// Time for one second in which nothing happens; others answer.
+    /// Times one idle second, in which peers respond to probes.
     fn idle_second(&mut self) -> Option<Duration>;
-    /// Time to learn [`MERGED`] members, from the bytes of one that knows them.
+    /// Times merging [`MERGED`] members from a peer's encoded state.
     fn merge(&mut self) -> Option<Duration>;
 }
 
-/// Adds up time.
+/// A stopwatch that accumulates time.
 #[derive(Debug, Default)]
 struct Watch {
     total: Duration,

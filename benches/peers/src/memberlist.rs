@@ -1,7 +1,7 @@
-//! memberlist (`memberlist-core`), with a network in memory.
+//! memberlist (`memberlist-core`), with an in-memory network.
 //!
-//! It runs in tasks of tokio. Their clock is paused: it goes on by itself as soon as no task has anything to do. So a short sleep ends when all that was
-//! received is done.
+//! It runs in tokio tasks with a paused clock, which advances only when all tasks are idle. A short sleep therefore
+//! ends once all received data has been processed.
 
 use std::borrow::Cow;
 use std::io;
@@ -43,7 +43,7 @@ struct Bed {
     streams: StreamProducer<SocketAddr, Stream>,
 }
 
-/// What a node sees of the network: all others answer its pings, none accepts a stream.
+/// A fake network, on which all peers acknowledge pings and refuse streams.
 struct Network {
     id: SmolStr,
     address: SocketAddr,
@@ -51,7 +51,7 @@ struct Network {
     streams: StreamSubscriber<SocketAddr, Stream>,
 }
 
-/// A stream whose bytes are all there; what is written to it is dropped.
+/// A stream with preloaded input. Writes are discarded.
 struct Stream(Bytes);
 struct Sink;
 
@@ -90,7 +90,7 @@ impl Peer for Memberlist {
             }
             self.bed.run_for(Duration::from_millis(1));
         });
-        // What it wants to gossip of this is over.
+        // Let the resulting gossip finish.
         self.bed.run_for(Duration::from_secs(5));
         Some((watch.total, count))
     }
@@ -113,7 +113,7 @@ impl Peer for Memberlist {
         Some(watch.total)
     }
 
-    /// Its timers live in the runtime, whose own cost cannot be told from its.
+    /// Its timers run in the runtime, whose cost cannot be separated from the library's.
     fn idle_second(&mut self) -> Option<Duration> {
         None
     }
@@ -128,7 +128,7 @@ impl Peer for Memberlist {
 }
 
 fn meta(member: &Member) -> Meta {
-    // The same bytes as Thane's tags have.
+    // Use the same encoding as Thane's tags.
     Meta::try_from(thane_wire::tags::encode(&member.tags)).unwrap()
 }
 
@@ -159,20 +159,20 @@ impl Bed {
             packets,
             streams: accepted,
         };
-        // Its queue for news from packets is as long as a burst of this measurement.
+        // Make the queue for incoming updates large enough for this benchmark's bursts.
         let options = Options::lan().with_handoff_queue_depth(4 * KNOWN);
         let node = runtime.block_on(Node_::new(network, options)).unwrap();
         Self { runtime, node, packets: producer, streams }
     }
 
-    /// Somebody joins who knows them all.
+    /// Simulates a join by a peer that knows all members.
     fn learn(&self, state: Bytes) {
         self.streams.try_send(([10, 0, 0, 0], 50_000).into(), Stream(state)).unwrap();
         self.run_for(Duration::from_millis(1));
     }
 
     fn run_for(&self, span: Duration) {
-        // A timer can only be made where a runtime is.
+        // A timer can only be created inside a runtime.
         self.runtime.block_on(async { tokio::time::sleep(span).await });
     }
 

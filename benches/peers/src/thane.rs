@@ -13,21 +13,21 @@ use thane_wire::{Codec, CodecConfig, Key, Keyring, tags};
 use crate::crowd::Member;
 use crate::{IDLE_SECONDS, KNOWN, MERGED, PACKET_BYTES, Peer, Watch};
 
-/// Both versions: memberlist's and Serf's minimum, maximum and current.
+/// The minimum, maximum and current protocol versions of memberlist and Serf.
 const VERSIONS: [u8; 6] = [1, 5, 2, 2, 5, 4];
-/// What a driver reads from a stream at once.
+/// The size of the driver's stream reads.
 const CHUNK_BYTES: usize = 16 * 1024;
 
 pub struct Thane {
     /// Knows [`KNOWN`] members.
     bed: Bed,
-    /// The incarnation that the next news has.
+    /// The incarnation for the next updates.
     incarnation: u32,
     sealing: Codec,
     state: Vec<u8>,
 }
 
-/// A node, and a stand-in for everybody else.
+/// A node, and a stand-in for all its peers.
 struct Bed {
     node: Node,
     now: Time,
@@ -51,7 +51,7 @@ impl Thane {
         Self { bed, incarnation: 2, sealing: Codec::new(sealing).unwrap(), state: state(MERGED) }
     }
 
-    /// Packets with news of each member that is known.
+    /// Builds packets with an update for every known member.
     fn packets(&mut self) -> Vec<Bytes> {
         self.incarnation += 1;
         let crowd = Member::first(KNOWN);
@@ -86,7 +86,7 @@ impl Peer for Thane {
                 }
             }
         });
-        // What is due meanwhile is not part of it.
+        // Run the resulting timers outside the measurement.
         self.bed.run_for(Duration::from_secs(60), &mut Watch::default());
         Some((watch.total, count))
     }
@@ -135,7 +135,7 @@ fn alive(member: &Member, incarnation: u32) -> Vec<u8> {
     out
 }
 
-/// The whole message of a state exchange, with Serf's half.
+/// Encodes a complete state exchange, including Serf's part.
 fn state(members: usize) -> Vec<u8> {
     let crowd = Member::first(members);
     let mut records = Vec::new();
@@ -178,7 +178,7 @@ impl Bed {
         bed
     }
 
-    /// Somebody joins who knows them all.
+    /// Simulates a join by a peer that knows all members.
     fn learn(&mut self, state: &[u8]) {
         let stream = self.node.handle_stream_accepted(self.now, ([10, 0, 0, 0], 50_000).into()).unwrap();
         for chunk in state.chunks(CHUNK_BYTES) {
@@ -197,7 +197,7 @@ impl Bed {
         self.now = end;
     }
 
-    /// Does what the node asks for: every member answers its pings, none accepts a stream.
+    /// Executes the node's outputs. Every member acknowledges pings and refuses streams.
     fn answer(&mut self, watch: &mut Watch) {
         while let Some(output) = watch.time(|| self.node.poll_output()) {
             match output {
@@ -215,7 +215,7 @@ impl Bed {
         }
     }
 
-    /// The answer to a packet, if a ping is its first message.
+    /// Builds the ack for a packet whose first message is a ping.
     fn ack(&self, packet: Vec<u8>) -> Option<Bytes> {
         let opened = self.codec.open_packet(packet.into()).ok()?;
         let Ok(Message::Ping(ping)) = Message::decode(opened.messages.first()?) else { return None };

@@ -1,4 +1,4 @@
-//! One member reads and writes.
+//! Reads and writes on a single member.
 
 use std::hint::black_box;
 use std::io::Write as _;
@@ -11,11 +11,11 @@ use tokio::task::JoinSet;
 
 use crate::{Folder, VALUE_BYTES, row, title};
 
-/// How long each piece of work is done.
+/// The duration of each benchmark.
 const SPAN: Duration = Duration::from_secs(2);
-/// Keys that there are.
+/// The number of keys in the store.
 const KEYS: usize = 100_000;
-/// Tasks that write at the same time.
+/// The number of concurrent writers.
 const WRITERS: usize = 256;
 
 pub(crate) fn measure() {
@@ -62,9 +62,9 @@ pub(crate) async fn fill(node: &Node, keys: usize) {
     }
 }
 
-/// How long one takes.
+/// Measures the mean time per read.
 fn read(node: &Node) -> Duration {
-    // Steps that share no factor with the number of keys come to all of them.
+    // A stride that is coprime to the number of keys visits every key.
     let keys: Vec<String> = (0..KEYS).map(|number: usize| key(number * 7919 % KEYS)).collect();
     let kv: Kv = node.kv();
     let (begun, mut count): (Instant, u32) = (Instant::now(), 0);
@@ -77,7 +77,7 @@ fn read(node: &Node) -> Duration {
     begun.elapsed() / count
 }
 
-/// How long one takes; of many at a time, how soon after another one.
+/// Measures the mean time per write. With several writers, this is the time between completions.
 async fn write(node: &Node, writers: usize) -> Duration {
     let (begun, mut tasks): (Instant, JoinSet<u32>) = (Instant::now(), JoinSet::new());
     for writer in 0..writers {
@@ -96,7 +96,7 @@ async fn write(node: &Node, writers: usize) -> Duration {
     begun.elapsed() / count
 }
 
-/// How long this disk takes for a little at the end of a file.
+/// Measures how long this disk takes to append and sync a small write.
 fn sync(folder: &Folder) -> Duration {
     let mut file = std::fs::File::create(folder.0.join("probe")).unwrap();
     let (begun, mut count): (Instant, u32) = (Instant::now(), 0);

@@ -1,4 +1,4 @@
-//! What goes between members for the store, counted in the simulator. Nobody there probes or exchanges anything else.
+//! The store's network traffic, counted in the simulator with probes and all other exchanges disabled.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use crate::alone::key;
 use crate::{VALUE_BYTES, row, title};
 
 const NEVER: Duration = Duration::from_secs(1 << 22);
-/// Until nobody has anything to say any more.
+/// Long enough for all traffic to stop.
 const QUIET: Duration = Duration::from_secs(120);
 const MEMBERS: usize = 1000;
 const CHANGES: usize = 100;
 
-/// Counts what is sent.
+/// Counts the traffic.
 #[derive(Debug, Default)]
 struct Wire {
     packets: Vec<usize>,
     stream_bytes: usize,
-    /// How often the other side of a stream began to talk.
+    /// How often the direction of stream traffic changed.
     turns: usize,
     talks: Option<HostId>,
 }
@@ -70,12 +70,12 @@ impl Cluster {
         self.world.write_store(self.hosts[host], keys.map(put).collect()).unwrap().unwrap();
     }
 
-    /// How many keys a host has.
+    /// The number of keys on a host.
     fn keys(&self, host: usize) -> usize {
         self.world.store(self.hosts[host]).unwrap().len()
     }
 
-    /// What was sent since somebody asked for the last time.
+    /// Takes the traffic counted since the last call.
     fn sent(&mut self) -> Wire {
         std::mem::take(self.world.observer_mut())
     }
@@ -89,7 +89,7 @@ pub(crate) fn measure() {
     crowd();
 }
 
-/// One member joins another one that has so many keys. Then they have one difference.
+/// Measures a member joining a peer that has `keys` keys, and then the repair of a single difference.
 fn pair(keys: usize) {
     let mut cluster: Cluster = Cluster::new(2);
     cluster.world.start(cluster.hosts[0]);
@@ -106,7 +106,7 @@ fn pair(keys: usize) {
     let sent: Wire = cluster.sent();
     row(&format!("a new member gets {keys} keys of 200 bytes"), &megabytes(sent.stream_bytes));
 
-    // What one of them writes alone is found when there is other news.
+    // A write made during a partition is discovered when the next update arrives.
     cluster.world.partition(&[cluster.hosts[0]]);
     cluster.write(0, std::iter::once(keys));
     cluster.world.run_for(QUIET);
@@ -122,7 +122,7 @@ fn pair(keys: usize) {
     row("two members find that they agree", &format!("{} B", last.iter().sum::<usize>()));
 }
 
-/// Many members, of whom each writes something now and then.
+/// Measures a large cluster in which members write occasionally.
 fn crowd() {
     let mut cluster: Cluster = Cluster::new(MEMBERS);
     cluster.world.start_as_cluster(&cluster.hosts);

@@ -1,6 +1,7 @@
-//! What the store of keys and values costs: `cargo bench kv`.
+//! Benchmarks of the key-value store: `cargo bench kv`.
 //!
-//! First one member alone, then a million keys, then the bytes between members, which the simulator counts, and last the store beside another library's.
+//! They cover a single member, a million keys, the traffic between simulated members, and a comparison with another
+//! library.
 
 #![allow(clippy::print_stdout, reason = "the table is the result")]
 #![allow(clippy::unwrap_used, reason = "a benchmark stops at what it did not expect")]
@@ -12,7 +13,7 @@ mod million;
 use std::process::{Command, ExitCode};
 use std::{env, fs, path::PathBuf};
 
-/// Bytes of the values that are written.
+/// The size of each value.
 const VALUE_BYTES: usize = 200;
 
 fn main() -> ExitCode {
@@ -26,7 +27,7 @@ fn main() -> ExitCode {
     alone::measure();
     million::measure();
     between::measure();
-    // Real agents, and then the other library. What they print has a form of its own.
+    // Finally, run real agents and the other library. They have their own output formats.
     let others: [&[&str]; 2] =
         [&["kv", "event", "--agents", "50", "--clusters", "thane", "--rounds", "1"], &["peers", "kv"]];
     let measure = |words: &&[&str]| {
@@ -44,7 +45,7 @@ fn row(what: &str, value: &str) {
     println!("  {what:58} {value:>12}");
 }
 
-/// A folder that goes with this value.
+/// A temporary directory that is removed on drop.
 #[derive(Debug)]
 struct Folder(PathBuf);
 
@@ -58,7 +59,7 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // What is left among temporary files harms nobody.
+        // A leftover temporary directory is harmless.
         fs::remove_dir_all(&self.0).ok();
     }
 }

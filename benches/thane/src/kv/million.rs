@@ -1,4 +1,4 @@
-//! A member that has a million keys: its memory, its start, and what it costs at rest.
+//! The memory, startup time and idle cost of a member with a million keys.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,7 @@ use thane::Node;
 use crate::alone::{fill, start};
 use crate::{Folder, row, title};
 
-/// Says to this program that it is the process that is measured, on the folder that follows.
+/// The argument that makes this binary run as the measured process. The data directory follows it.
 pub(crate) const HOLD: &str = "hold";
 const KEYS: usize = 1_000_000;
 const REST: Duration = Duration::from_secs(20);
@@ -27,12 +27,12 @@ pub(crate) fn measure() {
         node.shutdown().await;
     });
     drop(runtime);
-    // A process of its own has nothing in its memory that came from writing.
+    // Measure in a separate process, whose memory is unaffected by the writes.
     let status = Command::new(env::current_exe().unwrap()).arg(HOLD).arg(&folder.0).status().unwrap();
     assert!(status.success());
 }
 
-/// Starts with what is in the folder, rests, and tells what that took.
+/// Starts from the data directory, idles, and reports the cost.
 pub(crate) fn hold(folder: &Path) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {

@@ -1,4 +1,4 @@
-//! The table itself.
+//! Prints the table.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ const NAME: usize = 34;
 /// Width of a column of numbers.
 const NUMBER: usize = 11;
 
-/// The upper part: one line a kind of message.
+/// Prints the upper part, with one row per kind of message.
 pub(crate) fn print_messages(rows: &[messages::Row]) {
     rule();
     print!("{:NAME$}", "");
@@ -34,7 +34,7 @@ pub(crate) fn print_messages(rows: &[messages::Row]) {
     rule();
 }
 
-/// The lower part: one line a cluster size.
+/// Prints the lower part, with one row per cluster size.
 pub(crate) fn print_members(rows: &[memory::Row]) {
     let wide = 3 * NUMBER;
     print!("{:NAME$} |", "node");
@@ -56,7 +56,7 @@ pub(crate) fn print_members(rows: &[memory::Row]) {
     rule();
 }
 
-/// What the numbers mean.
+/// Prints the notes that explain the numbers.
 pub(crate) fn print_notes(noise: messages::Noise) {
     println!(
         "Times are medians; the quartiles of their rounds lie {:.0}% apart in the middle, {:.0}% at worst.",
@@ -79,7 +79,7 @@ fn rule() {
     );
 }
 
-/// A number with a comma between thousands.
+/// Formats a number with thousands separators.
 fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::new();

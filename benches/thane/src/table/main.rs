@@ -1,15 +1,14 @@
-//! What Thane costs, as one table: `cargo bench table`.
+//! Thane's costs in one table: `cargo bench table`.
 //!
-//! The upper part is the way of one packet or stream: from a message to the bytes on the wire, and back. The lower part is
-//! the way of one node: how many bytes of memory it needs for each member that it knows, how long it takes to learn them all,
-//! and what one second costs it in which nothing happens.
+//! The upper part covers encoding and decoding one packet or stream. The lower part covers one node: its memory per
+//! known member, the time to learn all members, and the cost of an idle second.
 //!
-//! The harness is our own, because those that exist (criterion, divan, gungraun) report one measurement after another and
-//! none prints sizes, times and memory side by side.
+//! We use a custom harness, because criterion, divan and gungraun report one measurement at a time and cannot print
+//! sizes, times and memory side by side.
 //!
-//! All of it runs in one thread with the system's allocator, under a wrapper that counts bytes where it is asked to. The crate
-//! `allocation-counter` does that for one thread; a counter for all threads, with its atomic operations, made the smallest
-//! packets take up to three quarters longer.
+//! Everything runs on one thread with the system allocator, wrapped by `allocation-counter` to count bytes on demand.
+//! That crate counts per thread. A global counter needs atomic operations, which slowed the smallest packets by up to
+//! 75%.
 
 #![allow(clippy::print_stdout, reason = "the table is the result")]
 #![allow(clippy::unwrap_used, reason = "a benchmark stops at what it did not expect")]
@@ -19,7 +18,7 @@ mod memory;
 mod messages;
 mod timing;
 
-/// Cluster sizes of the lower part.
+/// The cluster sizes in the lower part of the table.
 const MEMBERS: [usize; 3] = [10, 1_000, 100_000];
 
 fn main() {

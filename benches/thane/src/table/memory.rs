@@ -12,28 +12,28 @@ use thane_wire::{Codec, CodecConfig};
 use crate::messages::{CHUNK_BYTES, NodeRecord, push_pull};
 use crate::timing::clock;
 
-/// How many nodes learn, and how many stretches of idle time are timed; the table shows the median.
+/// The number of rounds for the learning and idle measurements. The table shows the median.
 const ROUNDS: usize = 7;
-/// Over how many seconds of the node's time the cost of an idle one is averaged, in each stretch. What falls due more rarely
-/// than once a second is in it: the reaper, a new order of the ring, the start of a state exchange.
+/// The virtual seconds over which each round averages the idle cost. This captures work that happens less than once per
+/// second: reaping, reshuffling the probe ring, and starting a state exchange.
 const IDLE_SECONDS: u32 = 60;
 
-/// What one node costs.
+/// The costs of one node.
 #[derive(Debug)]
 pub(crate) struct Row {
-    /// How many members it knows besides itself.
+    /// The number of other members that it knows.
     pub(crate) members: usize,
-    /// Bytes it holds for each, with nothing left to gossip.
+    /// Bytes per member, once gossip has finished.
     pub(crate) bytes: f64,
-    /// Bytes it held for each at worst while it learned them: with the stream's bytes, and the news still to be gossiped.
+    /// Peak bytes per member while learning them, including the stream buffer and the gossip queue.
     pub(crate) peak_bytes: f64,
-    /// How long it took to learn all of them from one state exchange.
+    /// The time to learn all members from one state exchange.
     pub(crate) learn: Duration,
-    /// What a second without news costs: its gossip rounds, its probe, and whatever falls due more rarely.
+    /// The cost of an idle second: gossip rounds, one probe, and a share of less frequent work.
     pub(crate) idle_second: Duration,
 }
 
-/// A node learns this many members from one state exchange, spreads the word until it has no more to say, and is then left alone.
+/// Has a node learn this many members from one state exchange, gossip until its queue is empty, and then idle.
 pub(crate) fn measure(members: usize) -> Row {
     let message = push_pull(&(0..members).map(NodeRecord::new).collect::<Vec<_>>());
     let mut learning = Vec::with_capacity(ROUNDS);
@@ -61,18 +61,18 @@ fn median(mut spans: Vec<Duration>) -> Duration {
     spans[spans.len() / 2]
 }
 
-/// The node, and a stand-in for everybody else.
+/// The node, and a stand-in for all its peers.
 struct Bed {
     node: Node,
     now: Time,
-    /// How everybody seals packets.
+    /// The codec that the peers use.
     codec: Codec,
 }
 
 impl Bed {
     fn new() -> Self {
         let mut config = Config::lan("benchmarked", SocketAddr::from(([10, 255, 255, 1], 7946)));
-        // How fast and how often the news is passed on does not change what is held when that is over.
+        // Speed up gossip. This does not affect the memory in use afterwards.
         config.retransmit_mult = 1;
         config.udp_buffer_size = 65_000;
         config.compression = false;
@@ -84,7 +84,7 @@ impl Bed {
         bed
     }
 
-    /// Somebody joins who knows them all. Gives how long it took to take them over.
+    /// Simulates a join by a peer that knows all members, and returns the time taken to merge them.
     fn learn(&mut self, message: &[u8]) -> Duration {
         let start = clock();
         let stream = self.node.handle_stream_accepted(self.now, ([10, 0, 0, 0], 50_000).into()).unwrap();
@@ -95,14 +95,14 @@ impl Bed {
         start.elapsed()
     }
 
-    /// Gives how long [`IDLE_SECONDS`] took.
+    /// Returns the real time taken to run [`IDLE_SECONDS`].
     fn idle(&mut self) -> Duration {
         let start = clock();
         self.run_for(Duration::from_secs(1) * IDLE_SECONDS);
         start.elapsed()
     }
 
-    /// Time passes until no broadcast is waiting.
+    /// Runs until the broadcast queue is empty.
     fn run_until_quiet(&mut self) {
         while self.node.stats().membership_queue > 0 {
             self.run_for(Duration::from_secs(1));
@@ -119,7 +119,7 @@ impl Bed {
         self.now = end;
     }
 
-    /// Does what the node asks for: every member answers its pings, none accepts a stream.
+    /// Executes the node's outputs. Every member acknowledges pings and refuses streams.
     fn answer(&mut self) {
         while let Some(output) = self.node.poll_output() {
             match output {
@@ -137,7 +137,7 @@ impl Bed {
         }
     }
 
-    /// The answer to a packet, if a ping is its first message.
+    /// Builds the ack for a packet whose first message is a ping.
     fn ack(&self, packet: Vec<u8>) -> Option<Vec<u8>> {
         let opened = self.codec.open_packet(packet.into()).unwrap();
         let Ok(Message::Ping(ping)) = Message::decode(opened.messages.first()?) else { return None };

@@ -1,4 +1,4 @@
-//! Every kind of packet, and state exchanges, from message to wire and back.
+//! Encoding and decoding of every kind of packet, and of state exchanges.
 
 use std::hint::black_box;
 
@@ -16,23 +16,23 @@ use thane_wire::{Codec, CodecConfig, Key, Keyring, tags};
 
 use crate::timing::{self, Timing, Work};
 
-/// Bytes of a packet, as the presets of [`thane_core::Config`] have it.
+/// The packet size in the presets of [`thane_core::Config`].
 const PACKET_BYTES: usize = 1400;
-/// What the driver reads from a stream at once.
+/// The size of the driver's stream reads.
 pub(crate) const CHUNK_BYTES: usize = 16 * 1024;
-/// Both versions: memberlist's and Serf's minimum, maximum and current.
+/// The minimum, maximum and current protocol versions of memberlist and Serf.
 pub(crate) const VERSIONS: [u8; 6] = [1, 5, 2, 2, 5, 5];
-/// The bytes are thrown away, so this one may repeat.
+/// Reusing a nonce is safe here, because the output is discarded.
 const NONCE: [u8; 12] = [7; 12];
 
-/// One line of the table: without encryption, with AES-128 and with AES-256.
+/// One row of the table, with cells for no encryption, AES-128 and AES-256.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) name: String,
     pub(crate) cells: [Cell; 3],
 }
 
-/// One way to seal one message.
+/// The results for one message with one cipher.
 #[derive(Debug)]
 pub(crate) struct Cell {
     /// Bytes on the wire.
@@ -41,14 +41,14 @@ pub(crate) struct Cell {
     pub(crate) decode_ns: f64,
 }
 
-/// How far the rounds were apart (see [`Timing::spread`]).
+/// The variation between rounds (see [`Timing::spread`]).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Noise {
     pub(crate) median: f64,
     pub(crate) worst: f64,
 }
 
-/// What goes over the wire, and how.
+/// A payload to benchmark, and whether it is compressed.
 struct Case {
     name: String,
     compression: bool,
@@ -65,15 +65,15 @@ enum Load {
 /// One message of a packet.
 enum Content {
     Gossip(Message<'static>),
-    /// In memberlist's user message.
+    /// A Serf message, wrapped in memberlist's user message.
     Serf(SerfMessage<'static>),
-    /// An announcement of a member of its own.
+    /// The announcement of a distinct member.
     Alive(NodeRecord),
-    /// With the coordinate in it.
+    /// An ack that carries this coordinate.
     AckOf(Coordinate),
 }
 
-/// A member as an alive message or a push/pull tells of it.
+/// A member, as it appears in an alive message or a push/pull.
 pub(crate) struct NodeRecord {
     name: String,
     addr: [u8; 4],
@@ -81,9 +81,9 @@ pub(crate) struct NodeRecord {
 }
 
 impl NodeRecord {
-    /// A member as there are many: a name of 12 bytes, three tags, one of them its own, and an address of a private network.
+    /// Creates a typical member, with a 12-byte name, three tags (one of them unique) and a private address.
     pub(crate) fn new(number: usize) -> Self {
-        // Hexadecimal digits that do not repeat from member to member, for the sake of the compressed rows.
+        // Use digits that differ from member to member, so that the compressed rows are realistic.
         let id = format!("{:012x}", (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16);
         let tags = [("role", "web"), ("dc", "eu-west-1"), ("id", &id)];
         let tags = tags.map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -115,7 +115,7 @@ impl NodeRecord {
     }
 }
 
-/// The whole message of a state exchange, both layers' halves.
+/// Encodes a complete state exchange, with both memberlist's and Serf's parts.
 pub(crate) fn push_pull(members: &[NodeRecord]) -> Vec<u8> {
     let mut records = Vec::new();
     for member in members {
@@ -167,7 +167,7 @@ impl Load {
         }
     }
 
-    /// Reads everything that a node reads of it, and gives how many messages or members there were.
+    /// Decodes everything that a node would, and returns the number of messages or members.
     fn decode(&self, codec: &Codec, sealed: &Bytes) -> usize {
         match self {
             Self::Packet(_) => decode_packet(codec, sealed),
@@ -253,7 +253,7 @@ fn noise(timings: &[Timing]) -> Noise {
     Noise { median: spreads[spreads.len() / 2], worst: spreads[spreads.len() - 1] }
 }
 
-/// The ways to seal, in the order of a row's cells.
+/// One codec per cipher, in the order of a row's cells.
 fn codecs(compression: bool) -> [Codec; 3] {
     let keys: [&[u8]; 3] = [&[], &[16; 16], &[32; 32]];
     keys.map(|key| {
@@ -303,7 +303,7 @@ fn alives(count: usize) -> Vec<Content> {
     (0..count).map(NodeRecord::new).map(Content::Alive).collect()
 }
 
-/// How many announcements fit a packet that is encrypted but not compressed.
+/// The number of announcements that fit in an encrypted, uncompressed packet.
 fn full_packet() -> usize {
     let [_, codec, _] = codecs(false);
     let fits = |count: &usize| Load::Packet(alives(*count)).encode(&codec).len() <= PACKET_BYTES;

@@ -1,11 +1,11 @@
-//! Times short pieces of work on a machine that does other things as well.
+//! Times short operations on a machine that is also doing other work.
 
 use std::time::{Duration, Instant};
 
-/// How long one batch takes at least: long enough for the clock's own cost to vanish, and short enough for most batches to run
-/// without another program in between.
+/// Minimum duration of a batch. It is long enough to make the cost of reading the clock negligible, and short enough
+/// that most batches are not preempted.
 const BATCH_MIN: Duration = Duration::from_micros(250);
-/// How many batches of each piece of work are timed.
+/// The number of timed batches per operation.
 const ROUNDS: usize = 101;
 
 /// The only place that reads the clock.
@@ -13,26 +13,26 @@ pub(crate) fn clock() -> Instant {
     Instant::now()
 }
 
-/// One piece of work.
+/// An operation to time.
 pub(crate) type Work<'a> = Box<dyn FnMut() + 'a>;
 
-/// What became of it.
+/// The timing of one operation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timing {
     /// Median of the rounds, in nanoseconds.
     pub(crate) median_ns: f64,
-    /// Distance of the quartiles, as a share of the median.
+    /// The interquartile range, as a fraction of the median.
     pub(crate) spread: f64,
 }
 
-/// Times all pieces of work. Each round runs one batch of each, so that a disturbance of some seconds falls on one round of all
-/// and not on all rounds of one; the median then leaves it out.
+/// Times all operations. Each round runs one batch of each, so a disturbance of a few seconds affects a few rounds of
+/// every operation rather than all rounds of one, and the median ignores it.
 pub(crate) fn measure(works: &mut [Work<'_>]) -> Vec<Timing> {
     let batches: Vec<u32> = works.iter_mut().map(calibrate).collect();
     let mut samples = vec![Vec::with_capacity(ROUNDS); works.len()];
     for _round in 0..ROUNDS {
         for ((work, batch), samples) in works.iter_mut().zip(&batches).zip(&mut samples) {
-            // Other work has been in the caches meanwhile.
+            // Warm up the caches, which other operations have used since the last round.
             work();
             samples.push(run(work, *batch).as_secs_f64() * 1e9 / f64::from(*batch));
         }
@@ -40,7 +40,7 @@ pub(crate) fn measure(works: &mut [Work<'_>]) -> Vec<Timing> {
     samples.into_iter().map(summarise).collect()
 }
 
-/// How often the work must be done to take [`BATCH_MIN`]. Finding out warms it up.
+/// Finds the batch size that takes at least [`BATCH_MIN`]. This also serves as a warm-up.
 fn calibrate(work: &mut Work<'_>) -> u32 {
     let mut batch = 1;
     while run(work, batch) < BATCH_MIN {

@@ -1,4 +1,4 @@
-//! chitchat, with its own transport, whose bytes are counted.
+//! chitchat, using its own transport with a byte counter.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub struct Peer {
     sent: Arc<AtomicU64>,
 }
 
-/// Counts what is sent.
+/// A transport that counts the bytes sent.
 struct Counting(Arc<AtomicU64>);
 struct Counted(Box<dyn Socket>, Arc<AtomicU64>);
 
@@ -49,7 +49,7 @@ impl crate::Peer for Peer {
     const NAME: &str = "chitchat";
 
     async fn start(number: usize, seed: Option<&Self>) -> Result<Self> {
-        // A port that is free now. Others may take it meanwhile, and then this fails.
+        // Find a free port. The benchmark fails if another process takes it before we bind.
         let address = std::net::UdpSocket::bind("127.0.0.1:0")?.local_addr()?;
         let seed = seed.map(|seed| seed.handle.chitchat_id().gossip_advertise_addr.to_string());
         let config = ChitchatConfig {

@@ -1,6 +1,6 @@
-//! Thane's store of keys and values beside chitchat's: the same work for 20 nodes on this machine, which talk by real sockets.
+//! Compares Thane's key-value store with chitchat's, using the same workload on 20 local nodes with real sockets.
 //!
-//! Both gossip five times a second. In chitchat each node has keys of its own, and all can read them.
+//! Both gossip five times per second. In chitchat, each node owns its keys, and all nodes can read them.
 
 mod chitchat;
 mod thane;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 const NODES: usize = 20;
-/// Values of 200 bytes, with keys of 12: 10 MB and a little.
+/// With 200-byte values and 12-byte keys, this is a little over 10 MB.
 const KEYS: usize = 50_000;
 const VALUE_BYTES: usize = 200;
 const CHANGES: usize = 25;
@@ -18,17 +18,17 @@ const BETWEEN: Duration = Duration::from_millis(400);
 const INTERVAL: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// A node that has what all others have.
+/// A node that replicates all keys.
 #[allow(async_fn_in_trait, reason = "nobody else implements it")]
 trait Peer: Sized {
     const NAME: &str;
-    /// Starts a node that knows the address of another one, if there is one.
+    /// Starts a node, and joins it to `seed` if given.
     async fn start(number: usize, seed: Option<&Self>) -> Result<Self>;
     async fn nodes(&self) -> usize;
     async fn write(&self, changes: Vec<(String, String)>) -> Result<()>;
     async fn has(&self, key: &str, value: &str) -> bool;
     async fn count(&self) -> usize;
-    /// Bytes that it has sent.
+    /// The total bytes sent.
     async fn sent(&self) -> u64;
 }
 
@@ -68,7 +68,7 @@ fn seconds(span: Duration) -> String {
 }
 
 fn value(number: usize) -> String {
-    // Not the same byte 200 times: one of them compresses.
+    // Use pseudorandom bytes, because one of the libraries compresses.
     let mut state = number as u64 + 1;
     (0..VALUE_BYTES)
         .map(|_| {
@@ -86,7 +86,7 @@ async fn sent<P: Peer>(nodes: &[P]) -> u64 {
     sum
 }
 
-/// How long it takes until something is so at all of them.
+/// Measures how long it takes until a condition holds on all nodes.
 async fn until<P: Peer>(nodes: &[P], is_so: impl AsyncFn(&P) -> bool) -> Result<Duration> {
     let begun = Instant::now();
     for node in nodes {

@@ -4,7 +4,7 @@ use anyhow::Result;
 use thane::Node;
 use thane::kv::{Action, Edit};
 
-/// Keys that are written at one time.
+/// The number of keys per write.
 const TOGETHER: usize = 1000;
 
 pub struct Thane(Node);
