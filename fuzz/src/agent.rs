@@ -1,4 +1,4 @@
-//! What the program reads: its files, its command line, multicast DNS.
+//! The inputs of the `thane` binary: its files, its command line and multicast DNS.
 
 use thane_agent::decoders;
 

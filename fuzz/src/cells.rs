@@ -1,4 +1,4 @@
-//! Two cells whose streams arrive damaged.
+//! Two cells whose streams are corrupted in transit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use thane_core::{Output, Time};
 use thane_sim::fleet::{Fleet, Shape};
 use thane_sim::{HostId, ProcessId, Saboteur};
 
-/// The kind, the length and the layer, which stand before each message of a conversation.
+/// The size of the header (kind, length and layer) that precedes each message on a stream.
 const HEADER_BYTES: usize = 6;
 
-/// Each three bytes of the input decide about one message: whether, where and how it is damaged.
+/// Uses three bytes of input per message to decide whether, where and how to corrupt it.
 #[derive(Debug)]
 struct Damage {
     input: Arc<[u8]>,
@@ -37,7 +37,7 @@ impl Saboteur for Damage {
     }
 }
 
-/// No member may panic or spin. Promises are off, since a damaged message may be a believable lie.
+/// No member may panic or spin. Guarantees are not checked, since a corrupted message may be a valid forgery.
 pub(crate) fn cells(data: &[u8]) {
     drop(Told::decode(&Bytes::copy_from_slice(data)));
     let mut fleet = Fleet::new(1, Shape { cells: 2, members: 2 }, |config, place| {

@@ -1,4 +1,5 @@
-//! A whole node: any inputs in any order. What must hold after each is what the node checks of itself, and that it always gets ahead.
+//! Feeds a whole node arbitrary inputs in any order. After each input, its invariants must hold and it must make
+//! progress.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -25,16 +26,16 @@ use thane_wire::stream::{self, PushPull, Role, StreamDecoder, StreamMessage};
 use crate::cursor::Cursor;
 use crate::layer::{LAYER, Obeying};
 
-/// Inputs of one run.
+/// Maximum number of inputs per run.
 const STEPS_MAX: usize = 160;
-/// More outputs than this of one input are out of all proportion in a cluster of a few.
+/// Maximum number of outputs per input. More would be excessive in such a small cluster.
 const OUTPUTS_MAX: usize = 20_000;
-/// So often in a row may it ask to be woken at once.
+/// Maximum number of consecutive requests for an immediate wake-up.
 const WOKEN_AT_ONCE_MAX: usize = 3;
-/// Members that meet often, the node's own name among them.
+/// A small set of names, so that they recur often. It includes the node's own name.
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", ""];
 const VERSIONS: [u8; 6] = [1, 5, 2, 2, 5, 5];
-/// With all that Thane's members can do, and the layer.
+/// A version vector that advertises all Thane capabilities and the test layer.
 const ABLE: [u8; 12] = [1, 5, 2, 2, 5, 5, 3, 0, 1, 0, 0, 1];
 
 pub(crate) fn node(data: &[u8]) {
@@ -82,16 +83,16 @@ fn addr(number: u8) -> SocketAddr {
     }
 }
 
-/// A node and what the world around it remembers.
+/// A node and the state of its environment.
 struct Run {
     node: Node,
     codec: Codec,
     now: Time,
-    /// The last that the node got.
+    /// The last entropy given to the node.
     entropy: u128,
     recorder: Recorder,
     recorded: Vec<u8>,
-    /// What the node has asked the world for, the newest last.
+    /// The node's outstanding requests, newest last.
     streams: VecDeque<StreamId>,
     pings: VecDeque<(SocketAddr, u32)>,
     asked: VecDeque<QueryToken>,
@@ -100,7 +101,7 @@ struct Run {
     keeping: VecDeque<u64>,
 }
 
-/// What the world remembers of each kind.
+/// The number of outstanding requests that are remembered for each kind.
 const REMEMBERED: usize = 8;
 
 fn layers() -> Vec<Box<dyn Layer>> {
@@ -168,7 +169,7 @@ impl Run {
         self.node.check_invariants();
     }
 
-    /// Takes what the node wants done, and remembers what can be answered.
+    /// Drains the node's outputs, and remembers those that can be responded to.
     fn drain(&mut self) {
         let mut count = 0;
         while let Some(output) = self.node.poll_output() {
@@ -187,7 +188,7 @@ impl Run {
     }
 
     fn sent(&mut self, to: SocketAddr, packet: Vec<u8>) {
-        // Keys may have changed; then we understand it as little as others do.
+        // If the keys have changed, we cannot decrypt the packet, just like a real peer.
         let Ok(opened) = self.codec.open_packet(packet.into()) else { return };
         for message in &opened.messages {
             if let Ok(Message::Ping(ping)) = Message::decode(message) {
@@ -213,14 +214,14 @@ impl Run {
         }
     }
 
-    /// Time passes without the node being woken.
+    /// Advances time, ignoring the node's deadlines.
     fn wait(&mut self, cursor: &mut Cursor<'_>) {
         let spans = [1, 50, 200, 1_000, 10_000, 61_000, 3_600_000, 90_000_000];
         self.now += Duration::from_millis(cursor.pick(&spans));
         self.tell(Input::Timeout);
     }
 
-    /// The node is woken when it asked for it, some times.
+    /// Wakes the node at its deadline, one or more times.
     fn wake(&mut self, cursor: &mut Cursor<'_>) {
         for _ in 0..=cursor.byte() % 16 {
             let due = self.node.poll_timeout();
@@ -228,7 +229,7 @@ impl Run {
                 return;
             }
             self.now = self.now.max(due);
-            // What it does then may be due at the same moment: a round of gossip for what it has to say now.
+            // A timer may schedule more work for the same instant, such as a gossip round for a new update.
             for _ in 0..WOKEN_AT_ONCE_MAX {
                 self.tell(Input::Timeout);
                 if self.node.poll_timeout() > self.now {
@@ -239,7 +240,7 @@ impl Run {
         }
     }
 
-    /// A packet of some messages.
+    /// Delivers a packet with a few messages.
     fn packet(&mut self, cursor: &mut Cursor<'_>) {
         let from = addr(cursor.byte());
         let mut messages = Vec::new();
@@ -255,7 +256,7 @@ impl Run {
         self.tell(Input::Packet { from, packet: packet.into() });
     }
 
-    /// An answer to a ping that was sent.
+    /// Responds to a ping that the node sent.
     fn ack(&mut self, cursor: &mut Cursor<'_>) {
         let Some((to, seq)) = recall(&self.pings, cursor) else { return };
         let from = if cursor.byte() == 7 { addr(cursor.byte()) } else { to };
@@ -298,7 +299,7 @@ impl Run {
                     1 => stream::encode_talk(0, &turn(cursor), &mut message),
                     _ => exchange(cursor, &mut message),
                 }
-                // The node may have dialed or accepted; the other end writes a label only if it dialed.
+                // The node may have dialed or accepted. The peer writes a label only if it dialed.
                 let role = if cursor.flag() { Role::Dialer } else { Role::Acceptor };
                 let sealed = self.codec.seal_stream(role, &message, [0; 12]);
                 Input::StreamData { stream, bytes: sealed.into() }
@@ -367,7 +368,7 @@ impl Run {
         self.tell(Input::Query { name, payload, params });
     }
 
-    /// What the machine below does.
+    /// Injects an input from the underlying machine, such as an I/O error.
     fn trouble(&mut self, cursor: &mut Cursor<'_>) {
         let input = match cursor.byte() % 7 {
             0 => Input::SendFailed { to: addr(cursor.byte()), error: "network is unreachable".to_owned() },
@@ -387,7 +388,7 @@ impl Run {
                 Input::SeedsLookedUp { addrs: (0..cursor.byte() % 4).map(|_| addr(cursor.byte())).collect() }
             }
             _ => {
-                // Time that does not pass.
+                // A timeout without any time passing.
                 self.now = Time::ZERO.max(self.now);
                 Input::Timeout
             }
@@ -395,7 +396,7 @@ impl Run {
         self.tell(input);
     }
 
-    /// The same again gives the same, from what was written down of it.
+    /// Checks that replaying the recording reproduces the run.
     fn finish(mut self) {
         self.recorder.settle(&mut self.recorded);
         self.recorder.end(End::Stopped, &mut self.recorded);
@@ -405,7 +406,7 @@ impl Run {
     }
 }
 
-/// Settings without label or keys.
+/// A codec without a label or keys.
 fn plain() -> Codec {
     Codec::new(CodecConfig {
         label: String::new(),
@@ -423,7 +424,7 @@ fn bytes(of: &[u8]) -> Bytes {
     Bytes::copy_from_slice(of)
 }
 
-/// A message of memberlist's or Serf's.
+/// Generates a memberlist or Serf message.
 fn message(cursor: &mut Cursor<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     let (name, from) = (cursor.pick(&NAMES), cursor.pick(&NAMES));
@@ -532,7 +533,7 @@ fn serf(cursor: &mut Cursor<'_>, name: &str, ip: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// What a peer says in an exchange that begins with a digest.
+/// Generates a peer's message in a digest-based exchange.
 fn turn(cursor: &mut Cursor<'_>) -> Vec<u8> {
     let digest = Digest {
         members: cursor.number(),
@@ -566,7 +567,7 @@ fn turn(cursor: &mut Cursor<'_>) -> Vec<u8> {
     out
 }
 
-/// A whole exchange of state.
+/// Generates a full state exchange.
 fn exchange(cursor: &mut Cursor<'_>, out: &mut Vec<u8>) {
     let mut records = Vec::new();
     let count = usize::from(cursor.byte() % 6);

@@ -1,6 +1,6 @@
-//! Decisions from bytes.
+//! Turns fuzzer input into decisions.
 
-/// Takes values off the front of the input; at its end all are zero.
+/// Reads values from the front of the input. Once the input is exhausted, all values are zero.
 #[derive(Debug)]
 pub(crate) struct Cursor<'a>(pub(crate) &'a [u8]);
 
@@ -19,18 +19,18 @@ impl<'a> Cursor<'a> {
         self.byte() & 1 == 1
     }
 
-    /// One of some.
+    /// Picks one of the given values.
     pub(crate) fn pick<T: Copy>(&mut self, of: &[T]) -> T {
         of[usize::from(self.byte()) % of.len()]
     }
 
-    /// A byte that says how many, and as many bytes, or what is left.
+    /// Reads a one-byte length, then up to that many bytes.
     pub(crate) fn bytes(&mut self) -> &'a [u8] {
         let wanted = usize::from(self.byte());
         self.take(wanted)
     }
 
-    /// The same with two bytes for the length.
+    /// Reads a two-byte length, then up to that many bytes.
     pub(crate) fn long_bytes(&mut self) -> &'a [u8] {
         let wanted = usize::from(u16::from_le_bytes([self.byte(), self.byte()]));
         self.take(wanted)
@@ -42,7 +42,7 @@ impl<'a> Cursor<'a> {
         taken
     }
 
-    /// Small numbers mostly, and now and then one of the ends.
+    /// Reads a number that is usually small, and occasionally a boundary value.
     pub(crate) fn number(&mut self) -> u64 {
         match self.byte() {
             255 => u64::MAX,
@@ -59,7 +59,7 @@ impl<'a> Cursor<'a> {
         self.number() as u32
     }
 
-    /// The bytes as a text, as far as they are one.
+    /// Reads length-prefixed bytes, and returns their longest valid UTF-8 prefix.
     pub(crate) fn text(&mut self) -> &'a str {
         let bytes = self.bytes();
         str::from_utf8(bytes)

@@ -1,4 +1,4 @@
-//! Services and checks as people and programs define them.
+//! Service and check definitions.
 
 use std::time::Duration;
 

@@ -1,16 +1,16 @@
-//! Questions to the DNS server.
+//! Queries to the DNS server.
 
 use std::sync::LazyLock;
 
 use thane::services::{Index, NodeRecord, Service};
 use thane_dns::{Settings, Transport, Zone, answer};
 
-/// Bytes of an answer by UDP to who says nothing of its size.
+/// Maximum size of a UDP response if the client does not advertise a larger size.
 const PACKET_BYTES: usize = 512;
-/// Bytes of a record that extends a question, without which nobody gets more.
+/// The size of an OPT record, which a query needs in order to get a larger response.
 const OPT_BYTES: usize = 11;
 
-/// A domain, and nodes whose services have addresses of all kinds.
+/// A zone with nodes whose services have every kind of address.
 static CLUSTER: LazyLock<Option<(Zone, Index)>> = LazyLock::new(|| {
     let service = |i: usize, address: &str| Service {
         id: i.to_string(),
@@ -34,7 +34,7 @@ static CLUSTER: LazyLock<Option<(Zone, Index)>> = LazyLock::new(|| {
     Some((zone, Index::of((1..=20).map(node))))
 });
 
-/// An answer must never be much longer than a question that may have been forged.
+/// A response must never be much larger than its query, whose source address may be spoofed.
 pub(crate) fn dns(data: &[u8]) {
     let Some((zone, index)) = &*CLUSTER else { return };
     if let Some(answer) = answer(data, index, zone, Transport::Udp, data.len()) {

@@ -1,4 +1,4 @@
-//! Files that nodes and the simulator leave behind.
+//! The file formats of nodes and of the simulator.
 
 use thane_core::recording::{Header, Recorder, Replay};
 use thane_core::snapshot::SnapshotLog;
@@ -10,7 +10,7 @@ use thane_wire::snapshot::Line;
 
 use crate::cursor::Cursor;
 
-/// Inputs that are played of one recording.
+/// Maximum number of inputs replayed from one recording.
 const STEPS_MAX: usize = 200;
 
 pub(crate) fn keyring(data: &[u8]) {
@@ -47,7 +47,7 @@ pub(crate) fn scenario(data: &[u8]) {
     }
 }
 
-/// A cluster to try out, as a file and as a line.
+/// A simulator setup, in TOML and in its one-line form.
 pub(crate) fn setup(data: &[u8]) {
     let Ok(text) = str::from_utf8(data) else { return };
     if let Ok(setup) = Setup::default().with_toml(text) {
@@ -56,7 +56,7 @@ pub(crate) fn setup(data: &[u8]) {
     drop(Setup::parse(text));
 }
 
-/// A recording with any entries, whose checksums fit.
+/// A recording with arbitrary entries and valid checksums.
 pub(crate) fn recording(data: &[u8]) {
     let mut cursor = Cursor(data);
     let config = Config::lan("a", std::net::SocketAddr::from(([127, 0, 0, 1], 7946)));
@@ -64,7 +64,7 @@ pub(crate) fn recording(data: &[u8]) {
     let mut file = Vec::new();
     drop(Recorder::new(&header, &mut file));
     if cursor.flag() {
-        // With a header of its own.
+        // Let the input supply the header too.
         file.truncate(thane_core::recording::MAGIC.len());
     }
     let mut chain = if file.len() > thane_core::recording::MAGIC.len() {
@@ -87,7 +87,7 @@ pub(crate) fn recording(data: &[u8]) {
         file.extend_from_slice(body);
         file.extend(chain.to_le_bytes());
     }
-    // As it came, too: then nothing fits.
+    // Also try the raw input, whose checksums will not match.
     drop(Replay::new(data));
     let Ok(mut replay) = Replay::new(&file) else { return };
     for _ in 0..STEPS_MAX {

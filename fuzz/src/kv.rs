@@ -1,5 +1,5 @@
-//! The store of three members, which hear some things other than they were said. In the end they must agree. (A key or a value that was misheard has the name of the
-//! right one, so nobody can tell: packets have checksums for that.)
+//! Three store replicas that receive corrupted messages, and must still converge. A corrupted key or value keeps the ID
+//! of the original write, so the store cannot detect it; packet checksums guard against that.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use thane_sim::{HostId, Quality, World};
 use crate::cursor::Cursor;
 use crate::mishearing::Mishearing;
 
-/// Commands in one run.
+/// Maximum number of commands per run.
 const STEPS_MAX: usize = 48;
 const KEYS: [&str; 6] = ["a", "b", "config/color", "é", "", "\u{7}"];
 const NAMES: [&str; 3] = ["x", "y", ""];
-/// Until members agree when all is well again.
+/// The time allowed for convergence once corruption stops.
 const MENDING: Duration = Duration::from_secs(120);
 
 pub(crate) fn kv(data: &[u8]) {
@@ -27,7 +27,7 @@ pub(crate) fn kv(data: &[u8]) {
     if let Ok(command) = KvCommand::decode(&bytes) {
         assert_eq!(KvCommand::decode(&command.encode()), Ok(command));
     }
-    // Any answer but a panic will do.
+    // Any result is fine, as long as it does not panic.
     drop(KvAnswer::decode(&bytes));
     run(data);
 }
@@ -78,7 +78,7 @@ fn run(data: &[u8]) {
             matches!(answer, Some(KvAnswer::Status(status)) if status.is_complete && status.differs == 0)
         })
     };
-    // Without damage, whatever they have heard, they find an end.
+    // Once corruption stops, the members must converge regardless of what they received.
     world.run_for(MENDING);
     if !agree(&mut world) {
         world.run_for(MENDING);

@@ -1,4 +1,4 @@
-//! A layer that asks for whatever the bytes say, so that the context is tried as well.
+//! A layer that makes whatever calls the input dictates, in order to fuzz the layer context too.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::cursor::Cursor;
 
 /// The layer's number.
 pub(crate) const LAYER: u8 = 40;
-/// Members that it talks to.
+/// The members that it sends to.
 const NAMES: [&str; 3] = ["b", "c", "nobody"];
 
-/// Takes each message for orders.
+/// Interprets each message as a list of commands.
 #[derive(Debug, Default)]
 pub(crate) struct Obeying {
     heard: u32,
@@ -28,7 +28,7 @@ impl Obeying {
             if cursor.is_over() {
                 return;
             }
-            // What is refused has changed nothing, and the node goes on.
+            // A rejected call has no effect, and the node keeps running.
             match cursor.byte() % 9 {
                 0 => drop(cx.spread(cursor.long_bytes())),
                 1 => drop(cx.send(cursor.pick(&NAMES), cursor.bytes())),

@@ -1,10 +1,11 @@
-//! Fuzz targets: one function for each thing that reads bytes from somewhere else, and one for the core as a whole.
+//! Fuzz targets: one function for each parser of external input, and one for the core as a whole.
 //!
-//! Each takes any bytes and panics if something does not hold: a decoder must end, and where there is a way back, what was read must be
-//! written and read again as the same. `cargo xtask fuzz` runs them under libFuzzer, which looks for bytes that reach new code; the
-//! tests here give them what is in `corpus/`, which was found that way or recorded from real agents.
+//! Each target accepts arbitrary bytes, and panics if a property is violated. A decoder must terminate, and if there is
+//! a matching encoder, the decoded value must round-trip. `cargo xtask fuzz` runs the targets under libFuzzer, which
+//! searches for inputs that reach new code. The tests run them on `corpus/`, whose inputs were found that way or
+//! recorded from real agents.
 //!
-//! What fails is kept as a file in `corpus/NAME/`, where every test run gives it to its target from then on.
+//! A failing input is saved in `corpus/NAME/`, where it becomes a regression test.
 
 mod agent;
 mod cells;
@@ -20,20 +21,20 @@ mod services;
 mod topics;
 mod wire;
 
-/// One target.
+/// A fuzz target.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
-    /// Its name, that of its folder in `corpus/` too.
+    /// Its name, which is also the name of its directory in `corpus/`.
     pub name: &'static str,
-    /// What it reads.
+    /// A description of its input.
     pub about: &'static str,
-    /// The longest input that makes sense, in bytes.
+    /// Maximum useful input size, in bytes.
     pub bytes_max: usize,
-    /// Gives it some bytes.
+    /// Runs the target on one input.
     pub run: fn(&[u8]),
 }
 
-/// All of them, by name.
+/// All targets, sorted by name.
 pub const TARGETS: &[Target] = &[
     Target {
         name: "authority",
@@ -151,7 +152,7 @@ pub const TARGETS: &[Target] = &[
     },
 ];
 
-/// The target of this name.
+/// Looks up a target by name.
 pub fn target(name: &str) -> Option<&'static Target> {
     TARGETS.iter().find(|target| target.name == name)
 }

@@ -1,4 +1,4 @@
-//! The program that libFuzzer drives: `THANE_FUZZ_TARGET` says what it fuzzes. `cargo xtask fuzz` builds and runs it.
+//! The binary that libFuzzer drives. `THANE_FUZZ_TARGET` selects the target. `cargo xtask fuzz` builds and runs it.
 
 #![cfg_attr(fuzzing, no_main)]
 
@@ -12,7 +12,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     run(data);
 });
 
-/// Without libFuzzer it says what to do.
+/// Prints a usage hint when built without libFuzzer.
 #[cfg(not(fuzzing))]
 fn main() -> std::process::ExitCode {
     #[allow(clippy::print_stderr, reason = "it is all that this program does")]

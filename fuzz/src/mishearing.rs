@@ -1,4 +1,4 @@
-//! One of Thane's own layers, which mishears what others say.
+//! Wraps a built-in layer, and corrupts the messages that it receives.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use thane_core::layer::{Heard, Layer, LayerContext, Talk};
 use thane_core::{Event, StreamId};
 
-/// A layer that mishears others, as the bytes say, until that is over.
+/// A layer whose incoming messages are corrupted as the input dictates, until `is_over` is set.
 #[derive(Debug)]
 pub(crate) struct Mishearing<L> {
     layer: L,

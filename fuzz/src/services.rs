@@ -1,4 +1,5 @@
-//! The services of three members, which mishear each other. In the end all must have what each owner says, since it refutes the rest.
+//! Three service directories that receive corrupted messages. They must converge to each owner's records, because
+//! owners refute false claims.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,11 +15,11 @@ use thane_sim::{Quality, World};
 use crate::cursor::Cursor;
 use crate::mishearing::Mishearing;
 
-/// Commands in one run.
+/// Maximum number of commands per run.
 const STEPS_MAX: usize = 48;
 const IDS: [&str; 4] = ["web", "db", "é", ""];
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// Until members agree when all is well again.
+/// The time allowed for convergence once corruption stops.
 const MENDING: Duration = Duration::from_secs(240);
 
 pub(crate) fn services(data: &[u8]) {
@@ -55,7 +56,7 @@ pub(crate) fn services(data: &[u8]) {
             let record = is_written.then(|| Bytes::copy_from_slice(cursor.long_bytes()));
             ServicesCommand::Write { records: vec![OwnRecord { id, record, private: Bytes::new() }] }.encode()
         };
-        // What is refused has changed nothing.
+        // A rejected command has no effect.
         _ = world.command(host, |node, now| node.command_layer(now, NUMBER, &command));
         world.run_for(Duration::from_millis(u64::from(cursor.byte()) * 8));
     }
@@ -67,6 +68,6 @@ pub(crate) fn services(data: &[u8]) {
             views.iter().all(|view| view.of(name) == own)
         })
     };
-    // Without damage, whatever they have heard, they find an end.
+    // Once corruption stops, the members must converge regardless of what they received.
     assert!(world.run_until(MENDING, |_| agree()), "members do not agree");
 }

@@ -1,4 +1,4 @@
-//! Topics of three members, some of whose packets are damaged on the way.
+//! Topics on three members, some of whose packets are corrupted in transit.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use thane_sim::{HostId, ProcessId, Quality, Saboteur, World};
 
 use crate::cursor::Cursor;
 
-/// Commands in one run.
+/// Maximum number of commands per run.
 const STEPS_MAX: usize = 48;
-/// What a packet begins with that has a checksum, and how long that is. Without it, damage is not noticed at once.
+/// The type byte and length of a packet's checksum header. Without the header, corruption is not caught up front.
 const CHECKSUM: (u8, usize) = (12, 5);
 const NAMES: [&str; 4] = ["a", "b", "c c", ""];
 const SETTINGS: [(&str, &str); 6] = [
@@ -26,7 +26,7 @@ const SETTINGS: [(&str, &str); 6] = [
     ("order", "new"),
 ];
 
-/// Changes what members hear, as the bytes say.
+/// Corrupts incoming packets as the input dictates.
 #[derive(Debug)]
 struct Damaging {
     bytes: Vec<u8>,

@@ -1,4 +1,4 @@
-//! What peers and RPC clients send.
+//! Input from peers and RPC clients.
 
 use bytes::Bytes;
 use thane_core::Pattern;
@@ -15,7 +15,7 @@ use thane_wire::{Codec, CodecConfig, Key, Keyring, tags as wire_tags};
 
 use crate::cursor::Cursor;
 
-/// A codec with these layers.
+/// Builds a codec with or without a label and keys.
 fn codec(label: bool, keys: bool, verify_incoming: bool) -> Codec {
     let keys = keys.then(|| [1, 2].map(|byte| Key::new(&[byte; 16]).expect("16 bytes are a key")));
     let config = CodecConfig {
@@ -44,7 +44,7 @@ pub(crate) fn packet(data: &[u8]) {
     }
 }
 
-/// Messages that we seal ourselves are found again, whatever they hold.
+/// Checks that packets with arbitrary payloads round-trip through the codec.
 fn there_and_back(codec: &Codec, mut cursor: Cursor<'_>) {
     let checksum = if cursor.flag() { Checksum::Add } else { Checksum::Omit };
     let mut messages = Vec::new();
@@ -112,7 +112,7 @@ pub(crate) fn coordinate(data: &[u8]) {
     let (mut once, mut twice) = (Vec::new(), Vec::new());
     read.encode_ack(&mut once);
     let again = Coordinate::decode_ack(&once).ok().flatten().expect("we can read what we write");
-    // By their bytes: a number that is none equals nothing.
+    // Compare the encodings, because NaN is not equal to itself.
     again.encode_ack(&mut twice);
     assert_eq!(once, twice);
 }
@@ -166,7 +166,7 @@ fn pieces(
     Ok(None)
 }
 
-/// A user message that a dialer of ours seals is found again.
+/// Checks that a user message round-trips over a stream.
 fn sealed_and_opened(codec: &Codec, payload: &[u8], piece: usize) {
     let mut message = Vec::new();
     thane_wire::stream::encode_user(payload, &mut message);

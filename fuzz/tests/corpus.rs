@@ -1,4 +1,4 @@
-//! What was found worth keeping is given to each target: the corpus, and with it all that ever failed.
+//! Runs each target on its corpus, which includes every input that has ever failed.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use thane_fuzz::TARGETS;
 
-/// Small enough for the repository.
+/// Maximum corpus size, to keep the repository small.
 const CORPUS_BYTES_MAX: u64 = 512 << 10;
-/// Any input of these sizes is done with in a tiny part of this.
+/// Maximum time per input. Inputs of these sizes need only a tiny fraction of it.
 const INPUT_TIME_MAX: Duration = Duration::from_secs(10);
 
 fn corpus() -> std::path::PathBuf {
@@ -46,7 +46,7 @@ fn each_folder_has_its_target() {
     }
 }
 
-/// A few thousand inputs that nobody chose, so that a target that fails at once is noticed without libFuzzer.
+/// Runs a few thousand random inputs, so that a badly broken target is noticed without libFuzzer.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn every_target_takes_bytes_at_random() {
