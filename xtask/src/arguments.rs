@@ -1,9 +1,9 @@
-//! A small reader of options: `--name`, `--name VALUE` or `--name=VALUE`.
+//! A minimal option parser for `--name`, `--name VALUE` and `--name=VALUE`.
 
 use anyhow::{Context as _, Result, bail};
 use std::{collections::VecDeque, fmt::Display, str::FromStr};
 
-/// The arguments that no chore has taken yet.
+/// The arguments that have not been consumed yet.
 #[derive(Debug)]
 pub struct Arguments(VecDeque<String>);
 
@@ -13,7 +13,7 @@ impl Arguments {
         Self(arguments.collect())
     }
 
-    /// Takes the first argument, the name of the chore.
+    /// Takes the first argument, which is the name of the task.
     pub fn chore(&mut self) -> Option<String> {
         self.0.pop_front()
     }
@@ -23,20 +23,20 @@ impl Arguments {
         self.0.front().is_some_and(|next| next == word)
     }
 
-    /// Takes the next argument that is no option. Take the values of options first.
+    /// Takes the next positional argument. Take all option values first.
     pub fn word(&mut self) -> Option<String> {
         let at = self.0.iter().position(|argument| !argument.starts_with('-'))?;
         self.0.remove(at)
     }
 
-    /// Takes `--name`; whether it was there.
+    /// Takes `--name`, and returns whether it was present.
     pub fn flag(&mut self, name: &str) -> bool {
         let before = self.0.len();
         self.0.retain(|argument| argument != name);
         self.0.len() < before
     }
 
-    /// Takes the value of `--name`, or `default` if the option is not there.
+    /// Takes the value of `--name`, or returns `default` if the option is absent.
     pub fn value<T: FromStr<Err: Display>>(&mut self, name: &str, default: T) -> Result<T> {
         let text = if let Some(at) = self.0.iter().position(|argument| argument == name) {
             self.0.remove(at);
@@ -54,7 +54,7 @@ impl Arguments {
         }
     }
 
-    /// Refuses whatever is left.
+    /// Fails if any arguments remain.
     pub fn finish(self) -> Result<()> {
         match self.0.front() {
             None => Ok(()),

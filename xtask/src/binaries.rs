@@ -8,18 +8,18 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// One program that Cargo built from tests.
+/// A test binary built by Cargo.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TestBinary {
     pub(crate) package: String,
-    /// `lib`, the program's name, or that of the file or folder in `tests`.
+    /// `lib`, the name of a binary, or the name of a file or directory in `tests`.
     pub(crate) target: String,
-    /// Where the package lies; the tests expect to run there.
+    /// The package directory, in which the tests expect to run.
     pub(crate) folder: PathBuf,
-    /// The file that the compiler was given.
+    /// The crate's root source file.
     pub(crate) root: PathBuf,
     pub(crate) executable: PathBuf,
-    /// The tests in it, as `--list` names them.
+    /// The test names, as printed by `--list`.
     pub(crate) tests: Vec<String>,
     /// The subset of `tests` that is marked `#[ignore]`.
     pub(crate) ignored: Vec<String>,
@@ -43,12 +43,13 @@ impl TestBinary {
         command
     }
 
-    /// The beginning of the names of the tests in this source file, if it belongs to the binary: `a::b::` or nothing.
+    /// The module prefix of the tests in this source file (`a::b::` or empty), or `None` if the file is not in the
+    /// binary.
     pub(crate) fn module_of(&self, file: &Path) -> Option<String> {
         if file == self.root {
             return Some(String::new());
         }
-        // `tests/name.rs` is alone; `lib.rs` and `main.rs` stand for their folders.
+        // `tests/name.rs` is a single file, whereas `lib.rs` and `main.rs` cover their directories.
         if !["lib", "main"].contains(&self.root.file_stem()?.to_str()?) {
             return None;
         }
@@ -62,7 +63,7 @@ impl TestBinary {
 /// Builds all tests and lists them.
 pub(crate) fn build() -> Result<Vec<TestBinary>> {
     let mut command = cargo();
-    // What the compiler says, and how far it is, goes to the person who waits.
+    // Show the compiler's diagnostics and progress to the user.
     command.args(["test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"]);
     let output = command.stderr(Stdio::inherit()).output().context("cannot start cargo")?;
     if !output.status.success() {
@@ -83,7 +84,7 @@ pub(crate) fn artifacts(messages: &str) -> Vec<TestBinary> {
     messages.lines().filter_map(artifact).collect()
 }
 
-/// The test binary of which one line of Cargo's output tells, if it does.
+/// Parses one line of Cargo's output, if it describes a test binary.
 fn artifact(line: &str) -> Option<TestBinary> {
     let message: Value = serde_json::from_str(line).ok()?;
     let executable = message["executable"].as_str().filter(|_| message["profile"]["test"] == true)?;
@@ -101,7 +102,7 @@ fn artifact(line: &str) -> Option<TestBinary> {
     })
 }
 
-/// The names of the tests in what a test binary prints for `--list`.
+/// Extracts the test names from a test binary's `--list` output.
 fn listed(listing: &str) -> Vec<String> {
     listing.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect()
 }

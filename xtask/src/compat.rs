@@ -1,8 +1,9 @@
-//! `cargo xtask compat`: how much of what was recorded of Serf is replayed, and which topics of its behaviour have a test.
+//! `cargo xtask compat`: reports how many recorded Serf cases are replayed, and which topics of Serf's behavior have
+//! tests.
 //!
-//! Two sources are read. Tests that replay a recording print a line (see [`recordings`]). The files of `xtask/compat`
-//! name for each topic of Serf's behaviour the tests that prove it, or the words of `COMPATIBILITY.md` that say what
-//! differs (see [`topics`]).
+//! The report has two sources. Each test that replays a recording prints a summary line (see [`recordings`]). The files
+//! in `xtask/compat` map each topic to the tests that cover it, or to the passage of `COMPATIBILITY.md` that documents
+//! a difference (see [`topics`]).
 
 mod names;
 mod recordings;
@@ -29,7 +30,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let binaries = binaries::build()?;
     let (areas, mut complaints) = topics::check(is_test_of(&binaries))?;
     let mut sets = Vec::new();
-    // A list is asked for to read it, not to wait for the tests.
+    // Listing should not have to wait for the tests.
     if !list && !topics_only {
         let (found, wrong) = recordings::replay(&binaries)?;
         sets = found;
@@ -44,7 +45,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(Outcome::held_if(report.complaints.is_empty()))
 }
 
-/// Checks the topics against the tests that were built. Each complaint says where the problem is.
+/// Checks the topics against the built tests. Each complaint includes its location.
 pub(crate) fn check_topics(binaries: &[TestBinary]) -> Result<Vec<String>> {
     Ok(topics::check(is_test_of(binaries))?.1)
 }

@@ -1,7 +1,7 @@
-//! `cargo xtask fuzz`: libFuzzer on every target, with the stable toolchain.
+//! `cargo xtask fuzz`: runs libFuzzer on every target, with the stable toolchain.
 //!
-//! rustc's own coverage pass for libFuzzer is an LLVM pass like any other, so `-Cpasses` turns it on without a nightly compiler. What is
-//! built that way lies in a target folder of its own. Two runs at a time are what two cores can do.
+//! The coverage instrumentation is an ordinary LLVM pass, so `-Cpasses` enables it without a nightly compiler. The
+//! instrumented build uses a separate target directory. Two targets run at a time, to suit two cores.
 
 mod run;
 
@@ -17,7 +17,7 @@ use std::{
     thread,
 };
 
-/// Turns coverage on, as libFuzzer wants it.
+/// Enables the coverage instrumentation that libFuzzer requires.
 const FLAGS: [&str; 8] = [
     "-Cpasses=sancov-module",
     "-Cllvm-args=-sanitizer-coverage-level=4",
@@ -29,11 +29,11 @@ const FLAGS: [&str; 8] = [
     "fuzzing",
 ];
 
-/// Where it is built, and where inputs are kept between runs.
+/// Holds the build, and the inputs that are kept between runs.
 const FOLDER: &str = "target/fuzz";
-/// The inputs that are in the repository.
+/// The corpus that is checked into the repository.
 const CORPUS: &str = "fuzz/corpus";
-/// Two cores.
+/// The number of concurrent runs, assuming two cores.
 const AT_ONCE: usize = 2;
 
 pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
@@ -75,7 +75,7 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(Outcome::held_if(findings.iter().all(|findings| findings.artifacts.is_empty() && findings.ended_well)))
 }
 
-/// What the table in `fuzz/src/lib.rs` says of a target.
+/// A target's entry in the table in `fuzz/src/lib.rs`.
 #[derive(Clone, Debug)]
 struct Target {
     name: String,
@@ -83,7 +83,7 @@ struct Target {
     bytes_max: usize,
 }
 
-/// The targets, read from the source: to ask the crate itself it would have to be built first.
+/// Reads the targets from the source, which avoids building the crate.
 fn targets() -> Result<Vec<Target>> {
     let source = fs::read_to_string("fuzz/src/lib.rs").context("cannot read fuzz/src/lib.rs")?;
     let (_, table) = source.split_once("pub const TARGETS").context("fuzz/src/lib.rs has no TARGETS")?;
@@ -107,12 +107,12 @@ fn target_of(entry: &str) -> Option<Target> {
     Some(Target { name: text("name")?, about: text("about")?, bytes_max })
 }
 
-/// Builds the program, and gives its path.
+/// Builds the fuzz binary, and returns its path.
 fn build() -> Result<PathBuf> {
     let version = Command::new("rustc").arg("-vV").output().context("cannot ask rustc for its version")?;
     let version = String::from_utf8(version.stdout).context("rustc's version is no text")?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc names no host")?;
-    // With a target named, the flags are not for build scripts, which could not be linked with them.
+    // An explicit target keeps the flags away from build scripts, which would fail to link with them.
     let arguments = ["build", "--package=thane-fuzz", "--bin=fuzz", "--profile=fuzz", "--target", host];
     let built = cargo()
         .args(arguments)
@@ -144,7 +144,7 @@ fn job(program: &Path, target: &Target, seconds: u32) -> Result<Job> {
     })
 }
 
-/// Runs all, some at a time, and prints a line for each when it is done.
+/// Runs all targets, a few at a time, and prints a line as each finishes.
 fn run_all(program: &Path, targets: &[Target], seconds: u32) -> Result<Vec<Findings>> {
     let jobs: VecDeque<Job> =
         targets.iter().map(|target| job(program, target, seconds)).collect::<Result<_>>()?;
@@ -166,7 +166,8 @@ fn run_all(program: &Path, targets: &[Target], seconds: u32) -> Result<Vec<Findi
     done.into_inner().unwrap_or_else(PoisonError::into_inner).into_iter().collect()
 }
 
-/// Replaces what the repository keeps by the fewest inputs that reach the same code, those of earlier runs here included.
+/// Replaces the checked-in corpus with a minimal set of inputs that has the same coverage, including that of earlier
+/// local runs.
 fn minimise(program: &Path, target: &Target) -> Result<()> {
     let job = job(program, target, 0)?;
     let fresh = job.kept.with_extension("minimised");

@@ -1,6 +1,6 @@
-//! `cargo xtask image`: the container image, on a machine that may reach no registry.
+//! `cargo xtask image`: builds the container image, even on a machine without access to a registry.
 //!
-//! The `Dockerfile` builds it from any base. Where none can be pulled, one is made here of Debian's own packages.
+//! The `Dockerfile` accepts any base image. If none can be pulled, this task builds one from Debian packages.
 
 use crate::{
     Outcome,
@@ -15,10 +15,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// What `compose.yaml` runs.
+/// The tag that `compose.yaml` uses.
 const TAG: &str = "thane:latest";
 
-/// What a base has no use for: `docker import` leaves it out.
+/// Paths that a base image does not need, and that are excluded from `docker import`.
 const LEFT_OUT: [&str; 7] = [
     "./usr/share/doc/*",
     "./usr/share/info/*",
@@ -36,7 +36,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     if let Err(missing) = engine() {
         bail!("{missing}");
     }
-    // First what fails soon.
+    // Do the step that fails fastest first.
     let base = if base.is_empty() { find_or_make_base()? } else { base };
     let program = if program.is_empty() { process::build_agent("dist")? } else { program.into() };
     println!("==> the image {TAG}");
@@ -47,7 +47,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(Outcome::Held)
 }
 
-/// Whether there is a container engine that answers; if not, what is missing and what to do.
+/// Checks that a container engine is responding. The error says what is missing and how to fix it.
 pub(crate) fn engine() -> Result<(), String> {
     if process::find("docker").is_none() {
         return Err(
@@ -63,9 +63,9 @@ pub(crate) fn engine() -> Result<(), String> {
     })
 }
 
-/// Builds an image with a program that is there already, and sees whether it runs in it.
+/// Builds an image from a prebuilt binary, and checks that the binary runs in it.
 pub(crate) fn build(tag: &str, base: &str, program: &Path) -> Result<()> {
-    // All that the engine is sent.
+    // A minimal build context, since all of it is sent to the engine.
     let context = target_folder().join("image").join(tag.replace([':', '/'], "-"));
     fs::create_dir_all(&context).with_context(|| format!("cannot make {}", context.display()))?;
     fs::copy(program, context.join("thane")).with_context(|| format!("cannot copy {}", program.display()))?;
@@ -85,11 +85,11 @@ pub(crate) fn build(tag: &str, base: &str, program: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The name of a base made of the packages of this machine's own Debian, so that what is built here runs there. It is made if it is
-/// not there yet, and kept.
+/// Returns the name of a base image built from this machine's Debian release, so that local binaries run in it. The
+/// image is created on first use, and kept.
 ///
 /// # Errors
-/// What is missing, and what to do.
+/// Says what is missing and how to fix it.
 pub(crate) fn find_or_make_base() -> Result<String> {
     let suite = suite();
     let tag = format!("thane-base:{suite}");
@@ -119,12 +119,12 @@ pub(crate) fn find_or_make_base() -> Result<String> {
     Ok(tag)
 }
 
-/// It lies where only root looks for programs.
+/// Also checks `/usr/sbin`, which is usually only on root's `PATH`.
 fn find_debootstrap() -> Option<PathBuf> {
     process::find("debootstrap").or_else(|| process::find("/usr/sbin/debootstrap"))
 }
 
-/// The name of this machine's release, if it is Debian or made of it, or else Debian's own latest.
+/// The codename of this machine's release, or `stable` if it has none.
 fn suite() -> String {
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     let name = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));

@@ -1,4 +1,4 @@
-//! Starting other programs.
+//! Helpers for running child processes.
 
 use anyhow::{Context as _, Result, bail};
 use std::{
@@ -9,12 +9,12 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// The `cargo` that runs this program.
+/// A command for the `cargo` that started this binary.
 pub fn cargo() -> Command {
     Command::new(env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo")))
 }
 
-/// Where Cargo puts what it builds.
+/// Cargo's target directory.
 pub fn target_folder() -> PathBuf {
     env::var_os("CARGO_TARGET_DIR").map_or_else(|| Path::new("target").to_owned(), PathBuf::from)
 }
@@ -33,19 +33,19 @@ pub fn build_agent(profile: &str) -> Result<PathBuf> {
     Ok(crate::root().join(target_folder()).join(profile).join("thane"))
 }
 
-/// Runs a command that prints for itself; whether it succeeded.
+/// Runs a command with inherited output, and returns whether it succeeded.
 pub fn succeeds(command: &mut Command) -> Result<bool> {
     println!("    {}", line_of(command));
     let status = command.status().with_context(|| format!("cannot start `{}`", line_of(command)))?;
     Ok(status.success())
 }
 
-/// Runs a command that should have nothing to say.
+/// Runs a command and discards its output.
 pub fn succeeds_quietly(command: &mut Command) -> Result<()> {
     output_of(command).map(|_nothing| ())
 }
 
-/// Runs a command to its end; what it wrote to standard output.
+/// Runs a command to completion, and returns its standard output.
 pub fn output_of(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("cannot start `{}`", line_of(command)))?;
     if !output.status.success() {
@@ -55,7 +55,7 @@ pub fn output_of(command: &mut Command) -> Result<String> {
     String::from_utf8(output.stdout).with_context(|| format!("`{}` did not print text", line_of(command)))
 }
 
-/// The command as one would type it.
+/// Formats a command as it would be typed.
 pub fn line_of(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name().unwrap_or(command.get_program());
     let words = [program].into_iter().chain(command.get_args());
@@ -72,9 +72,9 @@ pub fn find(program: &str) -> Option<PathBuf> {
         .find(|candidate| candidate.is_file())
 }
 
-/// A command that dies with this process however it ends, where the system can do that.
+/// A command whose process is killed when this process exits for any reason, if the system supports that.
 ///
-/// The system counts the thread that starts it as its parent, so start it from the main thread.
+/// The kernel treats the spawning thread as the parent, so spawn it from the main thread.
 pub fn tied_to_us(program: &Path) -> Command {
     if find("setpriv").is_some() {
         let mut command = Command::new("setpriv");
@@ -85,19 +85,19 @@ pub fn tied_to_us(program: &Path) -> Command {
     }
 }
 
-/// A child process that is killed when this value goes.
+/// A child process that is killed on drop.
 #[derive(Debug)]
 pub struct Killed(pub Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // Both fail only if the process has already gone.
+        // Both fail only if the process has already exited.
         self.0.kill().ok();
         self.0.wait().ok();
     }
 }
 
-/// Sends many signals without starting a program for each: a shell that reads them.
+/// Sends signals through one long-running shell, to avoid spawning a process for each.
 #[derive(Debug)]
 pub struct Signals(Killed);
 
@@ -109,7 +109,7 @@ impl Signals {
         Ok(Self(Killed(shell.spawn().context("cannot start a shell")?)))
     }
 
-    /// Sends a signal, such as STOP. Nothing tells whether these processes were there.
+    /// Sends a signal, such as STOP. Does not report whether the processes exist.
     pub fn send(&mut self, signal: &str, to: impl Iterator<Item = u32>) -> Result<()> {
         let to: Vec<String> = to.map(|pid| pid.to_string()).collect();
         let shell = self.0.0.stdin.as_mut().context("the shell has an input")?;

@@ -1,4 +1,4 @@
-//! The real Serf, which Thane is tested beside.
+//! Finds or installs the real Serf, which Thane is tested against.
 
 use crate::process;
 use anyhow::Result;
@@ -7,11 +7,10 @@ use std::{
     process::Command,
 };
 
-/// The Debian package that holds the program `serf`.
+/// The Debian package that provides the `serf` binary.
 const PACKAGE: &str = "serf";
 
-/// Finds `serf`, and installs the Debian package if it is not there. `None` if that did not work; the reason has
-/// then been printed.
+/// Finds `serf`, installing the Debian package if necessary. On failure, prints the reason and returns `None`.
 pub fn find_or_install() -> Result<Option<PathBuf>> {
     if let Some(path) = process::find("serf") {
         println!("    {} is there", path.display());
@@ -28,7 +27,7 @@ pub fn find_or_install() -> Result<Option<PathBuf>> {
             "    the package `{PACKAGE}` could not be installed; try `apt-get install {PACKAGE}` as root"
         );
     } else {
-        // It would hold the port that the tests use.
+        // The service would occupy the port that the tests use.
         stop_service(PACKAGE)?;
     }
     Ok(found)
@@ -44,7 +43,7 @@ pub fn stop_service(package: &str) -> Result<()> {
     Ok(())
 }
 
-/// Installs a Debian package; whether that worked.
+/// Installs a Debian package, and returns whether that succeeded.
 pub fn install(package: &str) -> Result<bool> {
     if process::find("apt-get").is_none() {
         return Ok(false);
@@ -60,8 +59,8 @@ fn apt_get(arguments: &[&str]) -> Result<bool> {
     process::succeeds(&mut command)
 }
 
-/// An `env` command that runs as root: directly, or through `sudo` where that asks no password. Without either it
-/// runs as we are, and what needs root then says so itself.
+/// An `env` command that runs as root, either directly or through passwordless `sudo`. If neither is available, it runs
+/// as the current user, and commands that need root report their own errors.
 pub fn as_root() -> Result<Command> {
     if is_root()? || process::find("sudo").is_none() {
         return Ok(Command::new("env"));

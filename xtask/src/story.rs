@@ -1,5 +1,5 @@
-//! The story of docs/operations/docker.md, told by real containers: three members up, one stopped, suspected and failed, started
-//! again, back; then made anew at another address.
+//! Runs the walkthrough in docs/operations/docker.md with real containers. Three members start, and one is stopped,
+//! declared failed and restarted. It is then re-created at a new address.
 
 use crate::{
     Outcome,
@@ -17,13 +17,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long each step may take on a busy machine.
+/// Maximum time per step, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// What a container ends with that did not end when it was asked to: 128 and the number of KILL.
+/// The exit status of a container that had to be killed: 128 plus the number of SIGKILL.
 const KILLED: &str = "137";
 
-/// `cargo xtask story`: tells it alone.
+/// `cargo xtask story`: runs the scenario on its own.
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = arguments.value("--program", String::new())?;
     let prepare_only = arguments.flag("--prepare");
@@ -47,7 +47,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     tell(&compose, &base, &program).map(|()| Outcome::Held)
 }
 
-/// The program that is there after the tests.
+/// The path of the binary that the test build produces.
 pub(crate) fn built_by_tests() -> PathBuf {
     target_folder().join("debug/thane")
 }
@@ -66,13 +66,13 @@ fn tell(compose: &Compose, base: &str, program: &Path) -> Result<()> {
     image::build(&compose.image(), base, program)?;
     let told = compose.story();
     if told.is_err() {
-        // What the members say themselves is most of what there is to know.
+        // The members' logs are the best clue to the failure.
         println!("{}", compose.run(&["logs", "--no-color", "--tail=40"]).unwrap_or_default());
     }
     told
 }
 
-/// The services of `compose.yaml` as a project of our own, which goes away with this, whatever else runs on the machine.
+/// The services of `compose.yaml` as a separate project, which is removed on drop without affecting other containers.
 #[derive(Debug)]
 struct Compose {
     program: &'static [&'static str],
@@ -85,7 +85,7 @@ impl Compose {
         let works = |program: &&'static [&'static str]| {
             output_of(Command::new(program[0]).args(&program[1..]).arg("version")).is_ok()
         };
-        // The same each time, so that the next run clears up after one that was killed.
+        // Use a stable name, so that the next run cleans up after a run that was killed.
         let mut checkout = DefaultHasher::new();
         crate::root().hash(&mut checkout);
         let project = format!("thane-story-{:08x}", checkout.finish() as u32);
@@ -96,7 +96,7 @@ impl Compose {
         format!("{}:latest", self.project)
     }
 
-    /// Holds an address, so that a member that is made anew gets another one.
+    /// The container that occupies an address, so that a re-created member gets a different one.
     fn squatter(&self) -> String {
         format!("{}-squatter", self.project)
     }
@@ -107,7 +107,7 @@ impl Compose {
         output_of(command.args(arguments).env("THANE_IMAGE", self.image()))
     }
 
-    /// Removes all that a story makes.
+    /// Removes everything that the scenario creates.
     fn clear(&self) {
         // Each fails if there is nothing to remove.
         _ = output_of(Command::new("docker").args(["rm", "--force", &self.squatter()]));
@@ -115,7 +115,7 @@ impl Compose {
         _ = output_of(Command::new("docker").args(["rmi", &self.image()]));
     }
 
-    /// The container of a service. Compose could tell, too, but the older one takes a second for it.
+    /// Finds a service's container through Docker, because older versions of Compose take a second to do it.
     fn container(&self, service: &str) -> Result<String> {
         let mut docker = Command::new("docker");
         docker.args(["ps", "--all", "--quiet"]);
@@ -126,14 +126,14 @@ impl Compose {
         Ok(id)
     }
 
-    /// What a command of Thane says in the container of a service.
+    /// Runs a `thane` command in a service's container, and returns its output.
     fn ask(&self, service: &str, command: &[&str]) -> Result<String> {
         let container = self.container(service)?;
         output_of(Command::new("docker").args(["exec", &container, "thane"]).args(command))
     }
 
-    /// Waits until `thane members` has a line with these words, the member's name first, at each of these services; the member's
-    /// address there.
+    /// Waits until `thane members` on each of these services shows a line with these words, the first of which is the
+    /// member's name. Returns the member's address.
     fn wait_for(&self, line: &[&str], at: &[&str]) -> Result<String> {
         let started = Instant::now();
         let mut address = String::new();
@@ -190,7 +190,7 @@ impl Compose {
         Ok(())
     }
 
-    /// Starts a container that takes the address that has become free.
+    /// Starts a container that takes the freed address.
     fn take_address(&self) -> Result<()> {
         let (name, network) = (self.squatter(), format!("{}_cluster", self.project));
         let mut docker = Command::new("docker");

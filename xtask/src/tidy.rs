@@ -1,4 +1,4 @@
-//! `cargo xtask tidy`: what reviewers tire of, read from the source itself.
+//! `cargo xtask tidy`: automates the tedious parts of code review.
 
 mod crates;
 mod features;
@@ -14,10 +14,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A file longer than this is named in the report: it may hold a second idea. It is no error.
+/// Files longer than this get a note, since they may need splitting. This is not an error.
 const LONG_FILE_LINES: usize = 900;
 
-/// Folders that hold nothing of ours, or nothing that people read. Hidden ones are named in [`files_below`].
+/// Directories to skip, because they hold no source. Hidden directories are handled in [`files_below`].
 const SKIPPED_FOLDERS: [&str; 1] = ["target"];
 
 /// One text file of the repository.
@@ -42,7 +42,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(Outcome::held_if(complaints.is_empty()))
 }
 
-/// Everything that is wrong, each as a line that says where and what to do. Long files are only reported.
+/// Returns all problems, each as a line with its location and fix. Long files are only printed as notes.
 pub(crate) fn check() -> Result<Vec<String>> {
     let mut sources = Vec::new();
     files_below(Path::new("."), &mut sources)?;
@@ -64,7 +64,7 @@ pub(crate) fn check() -> Result<Vec<String>> {
     Ok(complaints)
 }
 
-/// Collects the text files below `folder`, in order.
+/// Collects the text files under `folder`, in sorted order.
 fn files_below(folder: &Path, sources: &mut Vec<Source>) -> Result<()> {
     let unreadable = || format!("cannot read the folder {}", folder.display());
     let mut entries = fs::read_dir(folder).with_context(unreadable)?.collect::<Result<Vec<_>, _>>()?;
@@ -79,7 +79,7 @@ fn files_below(folder: &Path, sources: &mut Vec<Source>) -> Result<()> {
                 files_below(&path, sources)?;
             }
         } else if name == ".git" {
-            // In a worktree it is a file, and names a path of this machine.
+            // In a worktree, `.git` is a file that contains a machine-specific path.
         } else if let Ok(text) =
             String::from_utf8(fs::read(&path).with_context(|| path.display().to_string())?)
         {

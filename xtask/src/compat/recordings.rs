@@ -1,6 +1,6 @@
-//! Replaying what was recorded of Serf: running the tests that do, and counting what they say.
+//! Runs the tests that replay Serf recordings, and collects their counts.
 //!
-//! A test that replays a recording prints one line, on standard error:
+//! A test that replays a recording prints one line to standard error:
 //!
 //! ```text
 //! compat: <name of the set> | cases=<in the recording> same=<replayed and equal> listed=<differ on purpose>
@@ -15,25 +15,25 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What one test found when it replayed one set of recorded cases.
+/// The result of replaying one set of recorded cases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Set {
     pub(super) name: String,
-    /// How many cases the recording has.
+    /// The number of cases in the recording.
     pub(super) cases: usize,
-    /// How many of them Thane answers as it was recorded.
+    /// The number of cases in which Thane matches the recording.
     pub(super) same: usize,
-    /// How many differ on purpose, with a reason in `COMPATIBILITY.md` or in the list of the test.
+    /// The number of intentional differences, each explained in `COMPATIBILITY.md` or in the test's own list.
     pub(super) listed: usize,
 }
 
-/// The sets and what is wrong with them.
+/// The replayed sets, and any complaints about them.
 pub(super) type Replayed = (Vec<Set>, Vec<String>);
 
 /// Runs the tests that replay recordings.
 ///
 /// # Errors
-/// A source cannot be read, or a test binary cannot be started. Tests that fail are among the complaints.
+/// If a source file cannot be read, or a test binary cannot be started. Failed tests are reported as complaints.
 pub(super) fn replay(binaries: &[TestBinary]) -> Result<Replayed> {
     let mut complaints = Vec::new();
     let mut sets: Vec<Set> = Vec::new();
@@ -68,7 +68,7 @@ pub(super) fn replay(binaries: &[TestBinary]) -> Result<Replayed> {
     Ok((sets, complaints))
 }
 
-/// The tests to run, by the place of their binary.
+/// The tests to run, by the index of their binary.
 fn chosen(binaries: &[TestBinary], complaints: &mut Vec<String>) -> Result<BTreeMap<usize, Vec<String>>> {
     let mut folders: Vec<&Path> = binaries.iter().map(|binary| binary.folder.as_path()).collect();
     folders.dedup();
@@ -97,7 +97,7 @@ fn chosen(binaries: &[TestBinary], complaints: &mut Vec<String>) -> Result<BTree
     Ok(chosen)
 }
 
-/// The binary with the test `name` of this file, and the name that the test has there.
+/// Finds the binary that contains this file's test `name`, and the test's full path in it.
 fn find(binaries: &[TestBinary], file: &Path, name: &str) -> Option<(usize, String)> {
     binaries.iter().enumerate().find_map(|(at, binary)| {
         let module = binary.module_of(file)?;
@@ -109,7 +109,7 @@ fn find(binaries: &[TestBinary], file: &Path, name: &str) -> Option<(usize, Stri
     })
 }
 
-/// Collects the Rust files below `folder`, if there is one, in order.
+/// Collects the Rust files under `folder` in sorted order. A missing directory is skipped.
 fn sources(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     if !folder.is_dir() {
         return Ok(());
@@ -127,7 +127,7 @@ fn sources(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-/// Reads what follows `compat: `.
+/// Parses the text after `compat: `.
 fn parse(line: &str) -> Result<Set, String> {
     let unreadable = || format!("`compat: {line}` is not of the form `SET | cases=N same=N listed=N`");
     let (name, counts) = line.split_once(" | ").ok_or_else(unreadable)?;
@@ -144,7 +144,7 @@ fn parse(line: &str) -> Result<Set, String> {
     })
 }
 
-/// What is wrong with the counts of a set.
+/// Describes the problem with a set's counts, if any.
 fn wrong(set: &Set) -> Option<String> {
     let Set { name, cases, same, listed } = set;
     if *cases == 0 {

@@ -1,4 +1,4 @@
-//! What `cargo xtask compat` prints.
+//! The output of `cargo xtask compat`.
 
 use super::{
     recordings::Set,
@@ -7,17 +7,17 @@ use super::{
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
-/// Everything that was found.
+/// The complete results.
 #[derive(Debug)]
 pub(super) struct Report {
     pub(super) sets: Vec<Set>,
     pub(super) areas: Vec<Area>,
-    /// What is missing or wrong; none if all is well.
+    /// The problems found, if any.
     pub(super) complaints: Vec<String>,
 }
 
 impl Report {
-    /// For a person: a table of the recordings if they were replayed, one of the topics, the complaints, and the sums.
+    /// Formats the human-readable report: the recordings (if replayed), the topics, the complaints and the totals.
     pub(super) fn tables(&self, replayed: bool) -> String {
         let mut text = String::new();
         if replayed {
@@ -65,7 +65,7 @@ impl Report {
         text
     }
 
-    /// For programs.
+    /// Formats the report as JSON.
     pub(super) fn json(&self) -> Value {
         let set = |set: &Set| json!({ "name": set.name, "cases": set.cases, "same": set.same, "listed": set.listed });
         let topic =
@@ -95,7 +95,7 @@ impl Report {
     }
 }
 
-/// The numbers of the last line.
+/// The totals for the last line.
 #[derive(Debug, PartialEq, Eq)]
 struct Sums {
     cases: usize,
@@ -105,7 +105,7 @@ struct Sums {
     covered: usize,
 }
 
-/// Adds a table with one column of names and three of numbers, and an empty line.
+/// Appends a table with a name column and three number columns, followed by an empty line.
 fn table<'a>(
     text: &mut String,
     title: &str,

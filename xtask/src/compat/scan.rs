@@ -1,14 +1,13 @@
-//! Which functions of our sources print the line of a recording, read from the sources themselves.
+//! Scans the source for the functions that print a recording's summary line.
 //!
-//! The sources are formatted by `rustfmt`, so that a function ends at the first line that is indented as it is and
-//! holds nothing but a brace.
+//! This relies on `rustfmt` formatting: a function ends at the first lone closing brace with the same indentation.
 
 use std::collections::BTreeSet;
 
-/// What the lines of recordings begin with, as it stands in a source. Joined here so that this file does not find itself.
+/// The start of a summary line as it appears in source code. It is concatenated so that this file does not match.
 const PRINTED: &str = concat!("\"compat", ": ");
 
-/// The lines, from 1, that say of a recording how many cases it has without having counted them.
+/// The 1-based numbers of the lines that hard-code a recording's number of cases instead of counting them.
 pub(super) fn uncounted(source: &str) -> Vec<usize> {
     let is_uncounted = |line: &str| {
         let Some((_, counts)) = line.split_once(PRINTED).and_then(|(_, said)| said.split_once("cases="))
@@ -30,8 +29,8 @@ struct Function<'a> {
     body: String,
 }
 
-/// For each of a package's sources the names of the tests in it that print the line of a recording, by themselves or
-/// through a function that they call. Functions of other files count if they are public.
+/// For each source file of a package, lists the tests that print a summary line, directly or through a function that
+/// they call. Functions in other files count only if they are public.
 pub(super) fn printing_tests(sources: &[String]) -> Vec<Vec<String>> {
     let files: Vec<Vec<Function<'_>>> = sources.iter().map(|source| functions(source)).collect();
     let mut shared = BTreeSet::new();
@@ -49,7 +48,7 @@ pub(super) fn printing_tests(sources: &[String]) -> Vec<Vec<String>> {
     }
 }
 
-/// The functions of one file that print, given those that it can call elsewhere.
+/// The functions in one file that print, given the printing functions that it can call in other files.
 fn printing_in<'f, 'a>(file: &'f [Function<'a>], shared: &BTreeSet<&'a str>) -> Vec<&'f Function<'a>> {
     let mut printing = shared.clone();
     loop {
@@ -102,7 +101,7 @@ fn functions(source: &str) -> Vec<Function<'_>> {
     found
 }
 
-/// The name in the first line of a function.
+/// Extracts the name from the first line of a function.
 fn function_name(code: &str) -> Option<&str> {
     let (before, rest) = code.split_once("fn ")?;
     let plain = |word: &str| word.is_empty() || word == "async" || word == "const" || word.starts_with("pub");
@@ -132,7 +131,7 @@ fn says_nothing() {
 }
 ";
 
-    /// The texts above and below must not be found in this very file.
+    /// Substitutes the real prefix, which the test inputs avoid so that this file does not match.
     fn printing(sources: &[&str]) -> Vec<Vec<String>> {
         let sources: Vec<String> = sources.iter().map(|text| text.replace("\"compat\": ", PRINTED)).collect();
         printing_tests(&sources)

@@ -1,6 +1,6 @@
-//! The topics of Serf's behaviour, each with the tests that prove it or the words that tell of a difference.
+//! The topics of Serf's behavior, each with the tests that cover it or the text that documents a difference.
 //!
-//! `xtask/compat/AREA.toml` holds one entry a topic:
+//! `xtask/compat/AREA.toml` has one entry per topic:
 //!
 //! ```toml
 //! [[topic]]
@@ -9,38 +9,38 @@
 //! differs = ["judges a state exchange as a whole"]
 //! ```
 //!
-//! A test is named `PACKAGE/TARGET::PATH`: the target is `lib`, a program or an integration test, the path is what
-//! `cargo test -- --list` prints. A difference is quoted from `COMPATIBILITY.md`, word for word.
+//! A test is named `PACKAGE/TARGET::PATH`. The target is `lib`, a binary or an integration test, and the path is as
+//! printed by `cargo test -- --list`. A difference is quoted verbatim from `COMPATIBILITY.md`.
 
 use anyhow::{Context as _, Result, bail};
 use std::{collections::BTreeSet, fs};
 use toml::de::{DeTable, DeValue};
 
-/// Where the topics are.
+/// The directory of the topic files.
 const FOLDER: &str = "xtask/compat";
 
-/// Where the differences are.
+/// The file that documents the differences.
 const DIFFERENCES: &str = "COMPATIBILITY.md";
 
 /// The topics of one file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Area {
-    /// The file's name without its ending.
+    /// The file name without its extension.
     pub(super) name: String,
     pub(super) topics: Vec<Topic>,
 }
 
-/// One thing that Serf does.
+/// One aspect of Serf's behavior.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Topic {
     pub(super) name: String,
     pub(super) tests: Vec<String>,
     pub(super) differs: Vec<String>,
-    /// Whether it names at least one of the two, and all that it names exists.
+    /// Whether it lists at least one test or difference, and all of them exist.
     pub(super) is_covered: bool,
 }
 
-/// Reads all topics and compares them with the tests and with the differences that there are.
+/// Reads all topics, and checks that their tests and differences exist.
 pub(super) fn check(is_test: impl Fn(&str) -> bool) -> Result<(Vec<Area>, Vec<String>)> {
     let differences =
         fs::read_to_string(DIFFERENCES).with_context(|| format!("cannot read {DIFFERENCES}"))?;
@@ -65,7 +65,7 @@ fn read() -> Result<Vec<Area>> {
     Ok(areas)
 }
 
-/// Reads one file.
+/// Parses one topic file.
 fn parse(text: &str) -> Result<Vec<Topic>> {
     let document = match DeTable::parse(text) {
         Ok(document) => document.into_inner(),
@@ -114,7 +114,7 @@ fn strings(value: DeValue<'_>) -> Result<Vec<String>> {
     values.into_iter().map(|value| text(value.into_inner())).collect()
 }
 
-/// What is wrong with the topics of an area. Marks those with which nothing is.
+/// Returns the problems with an area's topics, and marks the valid topics as covered.
 fn complaints(area: &mut Area, is_test: impl Fn(&str) -> bool, differences: &str) -> Vec<String> {
     let mut complaints = Vec::new();
     let mut names = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! One run of libFuzzer, and what it says of itself.
+//! Runs libFuzzer once, and parses its report.
 
 use crate::Outcome;
 use anyhow::{Context as _, Result, bail};
@@ -8,34 +8,34 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// What one input may cost: libFuzzer ends the run over it.
+/// The resource limits per input. libFuzzer stops the run if one is exceeded.
 const INPUT_SECONDS_MAX: u32 = 5;
 const MEMORY_MIB_MAX: u32 = 1024;
-/// More at once is out of all proportion to inputs of a few kilobytes.
+/// Maximum size of one allocation. More would be excessive for inputs of a few kilobytes.
 const ALLOCATION_MIB_MAX: u32 = 64;
 
-/// How long to look, and at what.
+/// The duration of a run, and the maximum input size.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) seconds: u32,
     pub(super) bytes_max: usize,
 }
 
-/// A target and its folders.
+/// A target and its directories.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) program: PathBuf,
     pub(super) target: String,
-    /// Where inputs that reach new code go.
+    /// Receives the inputs that reach new code.
     pub(super) corpus: PathBuf,
-    /// Those in the repository.
+    /// The checked-in corpus.
     pub(super) kept: PathBuf,
-    /// Where inputs that fail go.
+    /// Receives the inputs that fail.
     pub(super) artifacts: PathBuf,
     pub(super) limits: Limits,
 }
 
-/// What came of a run.
+/// The results of a run.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub(super) target: String,
@@ -46,7 +46,7 @@ pub(super) struct Findings {
     new_inputs: u64,
     /// The inputs that failed in this run.
     pub(super) artifacts: Vec<PathBuf>,
-    /// Why it ended early, in libFuzzer's or the panic's words.
+    /// Why it stopped early: libFuzzer's message or the panic message.
     pub(super) reason: String,
     pub(super) ended_well: bool,
 }
@@ -63,7 +63,7 @@ impl Job {
         command
     }
 
-    /// Runs it to its end.
+    /// Runs the job to completion.
     pub(super) fn run(&self) -> Result<Findings> {
         let before = artifacts(&self.artifacts)?;
         let mut command = self.command();
@@ -80,7 +80,7 @@ impl Job {
         Ok(findings)
     }
 
-    /// Puts the fewest inputs that reach all that was reached into a folder.
+    /// Writes a minimal set of inputs with the same coverage to a directory.
     pub(super) fn merge_into(&self, folder: &Path) -> Result<()> {
         let mut command = self.command();
         let merged = command.arg("-merge=1").arg(folder).arg(&self.kept).arg(&self.corpus).output();
@@ -96,7 +96,7 @@ impl Job {
     }
 }
 
-/// Runs one input, with all that it says.
+/// Runs one input, and shows all its output.
 pub(super) fn reproduce(program: &Path, target: &str, input: &Path) -> Result<Outcome> {
     let mut command = Command::new(program);
     command.env("THANE_FUZZ_TARGET", target).arg(format!("-timeout={INPUT_SECONDS_MAX}")).arg(input);
@@ -110,7 +110,7 @@ fn artifacts(folder: &Path) -> Result<Vec<PathBuf>> {
 }
 
 impl Findings {
-    /// Reads what libFuzzer has said.
+    /// Parses libFuzzer's output.
     fn of(said: &str) -> Self {
         let mut findings = Self::default();
         for line in said.lines() {
@@ -131,7 +131,7 @@ impl Findings {
             {
                 line.trim_start_matches(['=', ' ']).clone_into(&mut findings.reason);
             } else if findings.reason.ends_with(':') {
-                // The panic's own words are on the next line.
+                // The panic message is on the line after the panic's location.
                 findings.reason = format!("{} {line}", findings.reason);
             }
         }

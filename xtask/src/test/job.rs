@@ -12,7 +12,7 @@ use std::{
 };
 use xtask::UNAVAILABLE;
 
-/// Maximum run time of a real-time test. It only ends tests that hang: the longest takes about a minute.
+/// Maximum run time of a real-time test. This only catches hangs; the longest test takes about a minute.
 const TEST_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Maximum run time of any other job, which may get little CPU time while the real-time tests run.
@@ -128,7 +128,7 @@ impl Job {
         } else if !status.success() {
             Verdict::Failed(status.to_string())
         } else if self.kind == Kind::Test && passed_counts(output).last() != Some(1) {
-            // libtest also exits with status 0 if no test has this name, or if the test ends the process.
+            // libtest also exits with status 0 if no test has this name, or if the test exits the process.
             Verdict::Failed("the binary did not report that this test passed".to_owned())
         } else {
             self.skip_reason.clone().map_or(Verdict::Passed, Verdict::Skipped)

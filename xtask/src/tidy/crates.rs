@@ -1,24 +1,24 @@
-//! Which crate may know which, and which foreign crates are used directly.
+//! Checks the dependencies between workspace crates, and the list of direct third-party dependencies.
 
 use crate::process::{cargo, output_of};
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 use std::{collections::BTreeSet, fs};
 
-/// Each of our crates, and those of ours that its own code may know. A crate that is not here is complained of, so
-/// that a new one is placed on purpose.
+/// The workspace crates that each crate may depend on. An unlisted crate is an error, so that every new crate is placed
+/// deliberately.
 const MAY_KNOW: &[(&str, &[&str])] = &[
     ("thane-wire", &[]),
     ("thane-config", &[]),
     ("thane-core", &["thane-wire"]),
     ("thane", &["thane-core", "thane-wire"]),
     ("thane-storage", &["thane", "thane-wire"]),
-    // It writes with the same msgpack as all else. Its tests have members that keep their topics.
+    // `thane-wire` provides the shared msgpack encoding. The tests need members that persist their topics.
     ("thane-order", &["thane", "thane-storage", "thane-wire"]),
     ("thane-services", &["thane", "thane-config", "thane-wire"]),
     ("thane-dns", &["thane"]),
     ("thane-http", &["thane", "thane-config", "thane-services"]),
-    // The agent knows the core only through the library; `thane-wire` is for its RPC, `thane-sim` for `thane sim`.
+    // The agent uses the core only through the library. `thane-wire` is for its RPC, and `thane-sim` for `thane sim`.
     (
         "thane-agent",
         &[
@@ -59,13 +59,13 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
 /// The crate that unifies the features of dependencies.
 pub(super) const FEATURES: &str = "thane-features";
 
-/// Tests may also know these.
+/// Additional crates that are allowed as dev-dependencies.
 const FOR_TESTS: [&str; 3] = ["thane-sim", "thane-order", FEATURES];
 
-/// The list of direct dependencies, so that a new one is a line in review.
+/// The checked-in list of direct dependencies, which makes a new dependency visible in review.
 const LIST: &str = "xtask/dependencies.txt";
 
-/// One line of a crate's manifest.
+/// One dependency in a crate's manifest.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Edge {
     pub(super) from: String,
@@ -82,7 +82,7 @@ pub(super) fn check() -> Result<Vec<String>> {
     Ok(complaints)
 }
 
-/// Writes the list of direct dependencies as it is now.
+/// Regenerates the list of direct dependencies.
 pub(super) fn bless() -> Result<()> {
     fs::write(LIST, list(&edges()?)).with_context(|| format!("cannot write {LIST}"))
 }
@@ -107,7 +107,7 @@ fn is_ours(name: &str) -> bool {
     matches!(name.split('-').next(), Some("thane" | "xtask"))
 }
 
-/// Why this edge must not be.
+/// Returns the reason why this dependency is forbidden, if it is.
 fn forbidden(edge: &Edge) -> Option<String> {
     let Edge { from, to, kind } = edge;
     let Some((_, allowed)) = MAY_KNOW.iter().find(|(name, _)| name == from) else {
@@ -118,7 +118,7 @@ fn forbidden(edge: &Edge) -> Option<String> {
     (!fine).then(|| format!("{from}: must know nothing of {to} (a {kind} dependency)"))
 }
 
-/// Foreign dependencies, one a line.
+/// Formats the third-party dependencies, one per line.
 fn list(edges: &BTreeSet<Edge>) -> String {
     let heading =
         "# The crates that each crate of ours uses directly. `cargo xtask tidy --bless` writes this list.\n";

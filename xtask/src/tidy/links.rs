@@ -1,4 +1,4 @@
-//! Links in Markdown files must lead somewhere.
+//! Checks for broken links in Markdown files.
 
 use super::Source;
 use std::path::{Component, Path, PathBuf};
@@ -32,7 +32,7 @@ pub(super) fn is_markdown(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "md")
 }
 
-/// The lines of prose with their numbers from 1: without blocks of code.
+/// The lines outside code blocks, with their 1-based numbers.
 pub(super) fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut in_code = false;
     text.lines().enumerate().filter_map(move |(number, line)| {
@@ -55,7 +55,7 @@ fn links_in(text: &str) -> Vec<(usize, &str)> {
     links
 }
 
-/// Whether `target`, seen in `source`, leads to a file and a heading that exist. Other sites are not visited.
+/// Checks that a link in `source` points to an existing file and heading. External links are not checked.
 fn follow(source: &Source, target: &str, sources: &[Source]) -> Result<(), &'static str> {
     if target.contains("://") || target.starts_with("mailto:") {
         return Ok(());
@@ -75,7 +75,7 @@ fn follow(source: &Source, target: &str, sources: &[Source]) -> Result<(), &'sta
     }
 }
 
-/// `a/../b` as `b`.
+/// Normalizes a path, so that `a/../b` becomes `b`.
 fn normal(path: &Path) -> PathBuf {
     let mut normal = PathBuf::new();
     for component in path.components() {
@@ -90,7 +90,7 @@ fn normal(path: &Path) -> PathBuf {
     normal
 }
 
-/// The names that a page's headings have in links.
+/// The anchors of a page's headings.
 fn headings_in(text: &str) -> impl Iterator<Item = String> {
     prose(text).filter(|(_, line)| line.starts_with('#')).map(|(_, line)| {
         let heading = line.trim_start_matches('#').trim().to_lowercase();

@@ -1,4 +1,4 @@
-//! Modules of one crate must not import each other in a circle: each stands on those below it. And what rides on the node is unknown to it.
+//! Checks that a crate's modules have no import cycles, and that the node does not import the layers built on it.
 
 use super::Source;
 use std::{
@@ -6,17 +6,17 @@ use std::{
     path::Path,
 };
 
-/// The sources of the crates whose modules are layers.
+/// The source directories of the crates that are checked.
 const LAYERED: [&str; 2] = ["crates/thane-agent/src", "crates/thane-core/src"];
 
-/// Modules that must not know some others, not even through a path without a circle.
+/// Imports that are forbidden even if they would not create a cycle.
 const STRANGERS: [(&str, &str, &[&str]); 3] = [
     ("crates/thane-core/src", "node", &["topics", "kv", "cells", "calls", "replication"]),
     ("crates/thane-core/src", "context", &["topics", "kv", "cells", "calls", "replication"]),
     ("crates/thane-core/src", "replication", &["topics", "kv", "cells", "calls"]),
 ];
 
-/// For each module at the top of a crate, those that its files name.
+/// The top-level modules that each top-level module refers to.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
 pub(super) fn check(sources: &[Source]) -> Vec<String> {
@@ -46,7 +46,7 @@ fn imports(folder: &str, sources: &[Source]) -> Imports {
     imports
 }
 
-/// The module at the top of the crate that a file belongs to; `None` for the crate's root and for tests.
+/// The top-level module that a file belongs to, or `None` for the crate root and for tests.
 fn module_of(path: &Path) -> Option<String> {
     let first: &Path = Path::new(path.components().next()?.as_os_str());
     let module: String = first.with_extension("").to_string_lossy().into_owned();
@@ -54,7 +54,7 @@ fn module_of(path: &Path) -> Option<String> {
     (!is_root && !path.ends_with("tests.rs")).then_some(module)
 }
 
-/// The modules that stand behind `crate::`, outside of comments and of the tests at the end of the file.
+/// The modules that follow `crate::`, ignoring comments and the test module at the end of the file.
 fn named(text: &str) -> BTreeSet<String> {
     let code: &str = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
     let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
@@ -69,7 +69,7 @@ fn named(text: &str) -> BTreeSet<String> {
     found
 }
 
-/// The first word of each part of a list that ends with the brace that nobody opened.
+/// The first word of each item in a `use` list, up to the list's closing brace.
 fn first_words(list: &str) -> Vec<String> {
     let (mut depth, mut words, mut start): (usize, Vec<String>, usize) = (0, Vec::new(), 0);
     for (at, letter) in list.char_indices() {
@@ -94,7 +94,7 @@ fn first_word(text: &str) -> Option<String> {
     (!word.is_empty()).then(|| word.to_owned())
 }
 
-/// A complaint for each import that leads back to where it began.
+/// A complaint for each import that is part of a cycle.
 fn circles(folder: &str, imports: &Imports) -> Vec<String> {
     let mut complaints: Vec<String> = Vec::new();
     for (module, named) in imports {

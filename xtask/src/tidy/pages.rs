@@ -1,9 +1,9 @@
-//! The manual's pages: lines that read well in a diff, and none that nobody finds.
+//! Checks that the manual's lines are short enough to diff well, and that every page is linked from an index.
 
 use super::{Source, links};
 use std::{collections::BTreeSet, path::Path};
 
-/// Longest line of prose, in characters. Tables and code may need more.
+/// Maximum length of a line of prose, in characters. Tables and code are exempt.
 const PROSE_LINE_MAX: usize = 140;
 
 /// The indexes. One of them must link to each page under `docs`.

@@ -1,9 +1,9 @@
-//! Checks of one file's text.
+//! Line-by-line checks of a single file.
 
 use super::Source;
 use std::path::Path;
 
-/// Leftovers that must not be committed. They are joined here so that this file does not complain of itself.
+/// Markers that must not be committed. They are concatenated so that this file does not match.
 const MARKERS: [&str; 5] = [
     concat!("TO", "DO"),
     concat!("FIX", "ME"),
@@ -12,15 +12,15 @@ const MARKERS: [&str; 5] = [
     concat!("dbg", "!("),
 ];
 
-/// Beginnings of paths that exist on one machine only.
+/// Prefixes of machine-specific paths.
 const MACHINE_PATHS: [&str; 4] =
     [concat!("/ho", "me/"), concat!("/Us", "ers/"), concat!("/ro", "ot/"), concat!("/wo", "rk/")];
 
-/// A home that is nobody's, for examples.
+/// A placeholder home directory that is allowed in examples.
 const EXAMPLE_HOME: &str = concat!("/ho", "me/me/");
 
-/// The crates whose same inputs must give the same outputs, and what would break that or do input and output. The
-/// method bans in their `clippy.toml` see through aliases; this also sees what is never called.
+/// The crates that must be deterministic, followed by the names that would break that or perform I/O. The method bans
+/// in their `clippy.toml` see through aliases, and this check also catches names that are never called.
 const DETERMINISTIC: [&str; 3] = ["crates/thane-wire/src", "crates/thane-core/src", "crates/thane-sim/src"];
 const NOT_DETERMINISTIC: [&str; 8] = [
     "Instant::now",
@@ -39,7 +39,7 @@ const LONG: &str = r#"#[cfg_attr(debug_assertions, ignore = "long")]"#;
 /// The only tests that may be ignored outright. `cargo xtask clients --all` runs them.
 const CLIENT_TESTS: &str = "crates/thane-agent/tests/clients";
 
-/// Where every crate must come from.
+/// The only allowed source of crates.
 const REGISTRY: &str = "source = \"registry+https://github.com/rust-lang/crates.io-index\"";
 
 pub(super) fn check(source: &Source) -> Vec<String> {
@@ -84,7 +84,7 @@ fn is_comment(line: &str) -> bool {
     line.trim_start().starts_with("//")
 }
 
-/// A child module of tests, which may read vectors from files.
+/// Whether this is a test module, which may read vectors from files.
 fn is_test(path: &Path) -> bool {
     path.components().any(|component| component.as_os_str() == "tests") || path.ends_with("tests.rs")
 }
