@@ -1,7 +1,7 @@
-//! `cargo xtask bench`: the same work for clusters of Thane's agents, of real Serf's, and of both.
+//! `cargo xtask bench`: runs the same workloads on Thane, Serf and mixed clusters.
 //!
-//! The clusters take turns, so that a machine that is slower for a while is so for all. They live in namespaces for networks and processes that the chore
-//! makes for itself: nothing else is on their loopback, whose bytes are counted, and nothing of them stays behind.
+//! The clusters take turns, so that a temporary slowdown of the machine affects them equally. They run in private
+//! network and PID namespaces, which keeps other traffic out of the loopback counters and leaves nothing behind.
 
 mod compare;
 mod detection;
@@ -28,19 +28,19 @@ use std::{
     process::Command,
 };
 
-/// Says to the chore that it runs inside its namespaces already, and which programs to use.
+/// Set once the task is inside its namespaces. Contains the paths of the binaries to use.
 const INSIDE: &str = "THANE_BENCH_PROGRAMS";
 
-/// What can be asked for.
+/// The command-line options.
 #[derive(Debug)]
 struct Wishes {
     parts: BTreeSet<Part>,
     kinds: Vec<Kind>,
-    /// Only clusters of this size.
+    /// Restricts the run to clusters of this size.
     agents: Option<usize>,
-    /// How often each part is measured, if not as often as it needs.
+    /// Overrides the number of rounds for each part.
     rounds: Option<usize>,
-    /// The folder for the results.
+    /// The directory for the results.
     out: PathBuf,
 }
 
@@ -107,10 +107,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     inside(&[serf, thane], all)
 }
 
-/// Runs this program again with the same arguments, in namespaces of its own.
+/// Runs this binary again with the same arguments, in new namespaces.
 fn inside(programs: &[PathBuf], arguments: impl Iterator<Item = String>) -> Result<Outcome> {
     let apart = |mut command: Command| -> Result<Command> {
-        // Not root: then as root of a namespace for users, where the kernel allows it.
+        // Without root, use a user namespace if the kernel allows it.
         if !serf::is_root()? {
             command.args(["--user", "--map-root-user"]);
         }
@@ -119,7 +119,7 @@ fn inside(programs: &[PathBuf], arguments: impl Iterator<Item = String>) -> Resu
     };
     process::succeeds_quietly(apart(Command::new("unshare"))?.arg("true"))
         .context("this needs root, or a kernel that lets users make namespaces")?;
-    // It dies with us, and its child, the first process of the namespace, with it.
+    // `unshare` dies with this process, and takes the namespace's first process with it.
     let mut command = apart(tied_to_us(Path::new("unshare")))?;
     command.arg(env::current_exe()?).arg("bench").args(arguments);
     command.env(INSIDE, env::join_paths(programs)?);

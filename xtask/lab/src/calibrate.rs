@@ -1,8 +1,8 @@
-//! `cargo xtask calibrate`: does the simulator foretell what real agents on this machine do?
+//! `cargo xtask calibrate`: checks whether the simulator predicts the behavior of real agents on this machine.
 //!
-//! A cluster of real agents on loopback and a simulated one of the same size and settings go through the same: user events are sent, and
-//! members are killed, a few at a time, and come back. What is compared are means: how soon the first and the last member
-//! knew of a death, and when half of the members and the last one had an event.
+//! A real cluster on loopback and a simulated cluster with the same size and settings run the same scenario: user
+//! events are sent, and a few members at a time are killed and restarted. The task compares the mean times until the
+//! first and the last member detect a failure, and until half and all of the members have an event.
 
 mod real;
 mod simulated;
@@ -12,43 +12,43 @@ use anyhow::{Context as _, Result, ensure};
 use std::{path::PathBuf, time::Duration};
 use thane_sim::SimRng;
 
-/// Until all know all, or until all know of a death.
+/// Maximum time to converge, or to detect a failure everywhere.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// From one event to the next.
+/// The pause between events.
 const REST: Duration = Duration::from_secs(2);
-/// What joining has stirred up settles.
+/// Time for gossip about the joins to die down.
 const SETTLE: Duration = Duration::from_secs(10);
-/// So many members are killed at the same moment. Each death is found by chance, so that it takes many of them to know a mean.
+/// The number of members killed simultaneously. Detection time is random, so a good mean needs many samples.
 const KILLED_AT_ONCE: usize = 5;
-/// Gossip is over by then. In one event of some hundreds it misses a member, who hears of it by a state exchange up to a minute later; a few such times would
-/// be most of a mean, so they are counted instead.
+/// Seconds by which gossip has finished. For one event in a few hundred, gossip misses a member, which gets the event
+/// from a state exchange up to a minute later. Such outliers would dominate the mean, so they are counted separately.
 const GOSSIP_OVER: f64 = 5.0;
-/// Simulated deaths and events for each real one: the prediction should be surer than the measurement.
+/// Simulated failures and events per real sample, so that the prediction is more precise than the measurement.
 const SIMULATED_FOR_EACH: usize = 10;
 
-/// What both clusters go through.
+/// The scenario that both clusters run.
 #[derive(Clone, Copy, Debug)]
 struct Course {
     agents: usize,
-    /// How often members are killed.
+    /// The number of rounds of kills.
     rounds: usize,
     events: usize,
     seed: u64,
 }
 
-/// Seconds, one for each death or event.
+/// Times in seconds, one per failure or event.
 #[derive(Debug, Default)]
 struct Measured {
     first_knows: Vec<f64>,
     all_know: Vec<f64>,
     event_at_half: Vec<f64>,
     event_at_all: Vec<f64>,
-    /// Events that somebody heard by a state exchange.
+    /// The number of events that some member received only through a state exchange.
     missed_by_gossip: usize,
 }
 
 impl Measured {
-    /// Keeps when half of the members and when all had an event, of the times at which each had.
+    /// Records when half and when all of the members had an event, given each member's delay.
     fn spread(&mut self, mut spans: Vec<f64>) {
         spans.sort_unstable_by(f64::total_cmp);
         self.event_at_half.extend(spans.get(spans.len() / 2));
@@ -58,7 +58,7 @@ impl Measured {
         }
     }
 
-    /// Keeps when the first and when the last member knew of a death, of the times at which each did.
+    /// Records the first and the last detection of a failure, given each member's delay.
     fn death(&mut self, spans: &[f64]) {
         self.first_knows.extend(spans.iter().copied().min_by(f64::total_cmp));
         self.all_know.extend(spans.iter().copied().max_by(f64::total_cmp));
@@ -96,7 +96,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(report(&real, &simulated, within))
 }
 
-/// Whom to kill together, and when after the last time: anywhere in the probe intervals of the others.
+/// Picks the next victims, and a random delay that can fall anywhere in the other members' probe intervals.
 fn next_victims(rng: &mut SimRng, agents: usize) -> (Vec<usize>, Duration) {
     let mut victims = Vec::new();
     while victims.len() < KILLED_AT_ONCE {

@@ -1,8 +1,8 @@
-//! `cargo xtask chaos`: real agents, real faults.
+//! `cargo xtask chaos`: injects real faults into a cluster of real agents.
 //!
-//! Each agent lives in a network namespace of its own, all of them joined by one bridge; every other one is Serf's. The chore
-//! runs itself again inside fresh namespaces for mounts, networks and processes: these, and all within, are gone as soon as its first process
-//! is, whatever ends it. Clocks are left alone: to step one would step the whole machine's.
+//! Each agent runs in its own network namespace, and one bridge connects them all. Every second agent is a Serf agent.
+//! The task re-runs itself in new mount, network and PID namespaces, so everything in them disappears when its first
+//! process exits for any reason. There are no clock faults, because stepping a clock would affect the whole machine.
 
 pub(crate) mod network;
 mod phases;
@@ -12,14 +12,14 @@ use crate::{Outcome, arguments::Arguments, namespaces, order, serf};
 use anyhow::{Context as _, Result, ensure};
 use std::{env, path::PathBuf, time::Duration};
 
-/// What can be asked for.
+/// The command-line options.
 #[derive(Debug)]
 struct Wishes {
     agents: usize,
     /// How long loss, delay and one-way cuts last.
     spell: Duration,
     partition: Duration,
-    /// Where the agents' logs are kept; nowhere if empty.
+    /// The directory for the agents' logs. If empty, logs are not kept.
     logs: PathBuf,
 }
 

@@ -1,24 +1,24 @@
-//! What processes cost, as the kernel counts it.
+//! The resource usage of processes, as reported by the kernel.
 
 use crate::process::output_of;
 use anyhow::{Context as _, Result};
 use std::{fs, process::Command, time::Duration};
 
-/// Proportional set size of a process in KiB: its own memory, and its share of what it has in common with others.
+/// The proportional set size of a process in KiB: its private memory, plus its share of shared memory.
 pub(crate) fn pss_kib(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/smaps_rollup");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
     kib_in(&text, "Pss:").with_context(|| format!("no Pss in {path}"))
 }
 
-/// Memory that a process has for itself, in KiB: all but the code of its program, which the kernel can read again.
+/// The anonymous memory of a process in KiB. This excludes its code, which the kernel can reload from disk.
 pub(crate) fn own_memory_kib(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/smaps_rollup");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
     kib_in(&text, "Pss_Anon:").with_context(|| format!("no Pss_Anon in {path}"))
 }
 
-/// Processor time that these processes have used so far.
+/// The CPU time that these processes have used so far.
 pub(crate) fn cpu_time(pids: impl Iterator<Item = u32>) -> Result<Duration> {
     let per_second: u64 = output_of(Command::new("getconf").arg("CLK_TCK"))?.trim().parse()?;
     let mut ticks = 0;
@@ -30,7 +30,7 @@ pub(crate) fn cpu_time(pids: impl Iterator<Item = u32>) -> Result<Duration> {
     Ok(Duration::from_millis(ticks * 1000 / per_second))
 }
 
-/// A line of `/proc/PID/smaps_rollup`.
+/// Reads one field of `/proc/PID/smaps_rollup`.
 fn kib_in(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.trim().strip_suffix(" kB")?.parse().ok()
 }

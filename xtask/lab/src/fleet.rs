@@ -1,4 +1,4 @@
-//! Whether many agents of one program count each other as alive, and what they cost. [`Herd`] runs them.
+//! Checks the membership and resource usage of many agents that run the same binary. [`Herd`] runs them.
 
 use crate::{
     costs::{cpu_time, pss_kib},
@@ -12,25 +12,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Agents of one program.
+/// A set of agents that run the same binary.
 #[derive(Debug)]
 pub(crate) struct Fleet {
     herd: Herd,
     logs: Logs,
 }
 
-/// The folder of their logs, which goes with this value.
+/// The log directory, which is removed on drop.
 #[derive(Debug)]
 struct Logs(PathBuf);
 
 impl Drop for Logs {
     fn drop(&mut self) {
-        // What is left in the temporary folder harms nobody.
+        // A leftover temporary directory is harmless.
         fs::remove_dir_all(&self.0).ok();
     }
 }
 
-/// The members that an agent counts.
+/// The member counts that an agent reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Counts {
     members: usize,
@@ -50,12 +50,13 @@ impl Fleet {
         self.herd.len()
     }
 
-    /// Fails if an agent has ended, with the end of its log.
+    /// Fails with the tail of an agent's log if that agent has exited.
     pub(crate) fn all_run(&mut self) -> Result<()> {
         self.herd.all_run()
     }
 
-    /// Waits until each agent counts all as alive; how long that took. `progress` is told how many do.
+    /// Waits until every agent counts all agents as alive, and returns how long that took. `progress` receives the
+    /// number that do.
     pub(crate) fn wait_for_full_membership(
         &mut self,
         patience: Duration,
@@ -63,7 +64,7 @@ impl Fleet {
     ) -> Result<Duration> {
         let started = Instant::now();
         let full = Counts { members: self.len(), failed: 0, left: 0 };
-        // An agent that knows all is not asked again: watching for losses comes later.
+        // Do not poll an agent again once it knows all members. A later step checks for losses.
         let mut known_by = 0;
         loop {
             self.all_run()?;
@@ -82,13 +83,13 @@ impl Fleet {
         }
     }
 
-    /// What the agent of this number counts.
+    /// Fetches an agent's member counts.
     fn counts(&self, agent: usize) -> Result<Counts> {
         let text = self.herd.ask(agent, &["info"])?;
         counts_in(&text).with_context(|| format!("no counts of members in {text:?}"))
     }
 
-    /// Name and counts of each agent that does not count all as alive.
+    /// The name and counts of each agent that does not count all agents as alive.
     pub(crate) fn dissenters(&self) -> Result<Vec<String>> {
         let full = Counts { members: self.len(), failed: 0, left: 0 };
         let mut dissenters = Vec::new();
@@ -122,13 +123,13 @@ impl Fleet {
         Ok(sizes)
     }
 
-    /// Processor time that all agents have used so far.
+    /// The CPU time that all agents have used so far.
     pub(crate) fn cpu_time(&self) -> Result<Duration> {
         cpu_time(self.pids())
     }
 }
 
-/// The counts in the text that `info` prints.
+/// Parses the counts from the output of `info`.
 fn counts_in(text: &str) -> Option<Counts> {
     let number = |key: &str| {
         let line = text.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(" = "))?;

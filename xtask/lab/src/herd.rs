@@ -1,5 +1,5 @@
-//! Agents as processes on loopback whose logs are read as they are written, so that it is known to the millisecond who learnt what
-//! when. Agents of Thane and of Serf may be in one herd: both write the lines that are looked for.
+//! Runs agents as local processes, and tails their logs to timestamp each event to the millisecond. A herd may mix
+//! Thane and Serf agents, since both write the same log lines.
 
 use crate::process::{Killed, output_of, succeeds_quietly, tied_to_us};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -19,18 +19,18 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// The last byte of an address leaves room for this many agents.
+/// Maximum number of agents whose addresses differ only in the last byte.
 const AGENTS_MAX: usize = 250;
-/// The last two bytes leave room for this many.
+/// Maximum number of agents whose addresses differ in the last two bytes.
 const CROWD_MAX: usize = 256 * AGENTS_MAX;
 
-/// How long the first agent may take to answer.
+/// Maximum time for the first agent to respond.
 const SEED_PATIENCE: Duration = Duration::from_secs(20);
 
-/// What a line of a log tells.
+/// An event parsed from a log line.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum What {
-    /// A member is there.
+    /// A member joined.
     Joined(String),
     /// A member was declared failed.
     Failed(String),
@@ -38,44 +38,45 @@ pub(crate) enum What {
     Event(String),
 }
 
-/// One line of one agent's log.
+/// A timestamped event from one agent's log.
 #[derive(Clone, Debug)]
 pub(crate) struct News {
     pub(crate) at: Instant,
-    /// Whose log it stands in.
+    /// The agent that logged it.
     pub(crate) agent: usize,
     pub(crate) what: What,
 }
 
-/// Gives the flags that an agent has beside the others'.
+/// Returns additional flags for an agent.
 pub(crate) type Extra = Arc<dyn Fn(usize) -> Vec<String> + Send + Sync>;
 
-/// Running agents, all of which are killed when this value goes.
+/// A set of running agents, which are killed on drop.
 pub(crate) struct Herd {
     agents: Vec<Agent>,
     place: Place,
     news: Receiver<News>,
     teller: Sender<News>,
-    /// Where the logs are kept, if they are.
+    /// The log directory, if logs are kept.
     logs: Option<PathBuf>,
-    /// Read and not asked for yet.
+    /// Events that have been read but not taken yet.
     kept: Vec<News>,
     extra: Option<Extra>,
 }
 
-/// Where agents live.
+/// Where agents run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Place {
-    /// On addresses of loopback with this second and third byte.
+    /// On loopback addresses with this second and third byte.
     Loopback(u8, u8),
-    /// On any addresses of loopback with this second byte, so that there may be thousands. They log what they do by default, straight to their files:
-    /// a pipe and a thread for each would be too many. So they have no [`News`].
+    /// On any loopback addresses with this second byte, which allows thousands of agents. They log at the default
+    /// level, directly to files, because a pipe and a thread each would cost too much. They therefore produce no
+    /// [`News`].
     Crowd(u8),
-    /// On addresses of loopback with this third byte, in namespaces for networks and processes that are this program's alone. They are measured: they log
-    /// what they do by default, and nothing stands between this program and theirs.
+    /// On loopback addresses with this third byte, inside this process's private network and PID namespaces. This is
+    /// for benchmarks, so agents log at the default level and are started without a wrapper.
     Apart(u8),
-    /// Each in a network namespace of its own, which is there already and bears the agent's name; the last byte of its address is the agent's number
-    /// plus one.
+    /// Each in an existing network namespace that is named after the agent. The last byte of its address is the agent's
+    /// number plus one.
     Namespaces([u8; 3]),
 }
 
@@ -89,7 +90,7 @@ impl fmt::Debug for Herd {
 }
 
 impl Place {
-    /// Loopback; `number` tells the herds of one run apart.
+    /// A place on loopback. `number` distinguishes the herds of one run.
     pub(crate) fn loopback(number: u8) -> Self {
         Self::Loopback(own_byte(), 128 + number)
     }
@@ -108,7 +109,7 @@ impl Place {
         Ipv4Addr::new(a, b, c, (agent % AGENTS_MAX) as u8 + 1)
     }
 
-    /// Where an agent answers RPC, as it is seen from where the agent lives.
+    /// An agent's RPC address, as seen from its own namespace.
     pub(crate) fn rpc(self, agent: usize) -> Ipv4Addr {
         match self {
             Self::Loopback(..) | Self::Crowd(_) | Self::Apart(_) => self.ip(agent),
@@ -116,12 +117,12 @@ impl Place {
         }
     }
 
-    /// A command that runs where an agent lives.
+    /// A command that runs in an agent's namespace.
     fn command(self, agent: usize, program: &Path, tied: bool) -> Command {
         let start = if tied { tied_to_us } else { |program: &Path| Command::new(program) };
         match self {
             Self::Loopback(..) | Self::Crowd(_) => start(program),
-            // The end of this program is the end of the namespace and of all in it.
+            // When this process exits, the kernel kills everything in the namespace.
             Self::Apart(_) => Command::new(program),
             Self::Namespaces(_) => {
                 let mut command = start(Path::new("ip"));
@@ -140,13 +141,13 @@ struct Agent {
 }
 
 impl Herd {
-    /// Starts one agent of each of these programs, in this order, with the default timing; all join the first. What they log is kept in the
-    /// folder `logs`, a file an agent.
+    /// Starts one agent per binary, in order and with default timing. They all join the first. Logs go to the directory
+    /// `logs`, one file per agent.
     pub(crate) fn start(programs: &[&Path], place: Place, logs: Option<&Path>) -> Result<Self> {
         Self::start_with(programs, place, logs, None)
     }
 
-    /// The same, with more flags for each agent.
+    /// Like `start`, but with additional flags for each agent.
     pub(crate) fn start_with(
         programs: &[&Path],
         place: Place,
@@ -172,7 +173,7 @@ impl Herd {
         Ok(herd)
     }
 
-    /// Waits until the first agent listens; the others would come again only after their retry interval.
+    /// Waits until the first agent is listening. Otherwise the others would have to wait for their retry interval.
     fn wait_for_seed(&mut self) -> Result<()> {
         if !matches!(self.place, Place::Crowd(_)) {
             return self
@@ -196,26 +197,26 @@ impl Herd {
         self.place
     }
 
-    /// When an agent was started last.
+    /// When an agent was last started.
     pub(crate) fn started(&self, agent: usize) -> Instant {
         self.agents[agent].started
     }
 
-    /// Runs a client command of an agent's program at that agent; what it printed.
+    /// Runs a client command against an agent, using that agent's binary, and returns its output.
     pub(crate) fn ask(&self, agent: usize, words: &[&str]) -> Result<String> {
         let (verb, rest) = words.split_first().context("a command has a name")?;
         let mut command = self.client(agent, &self.agents[agent].program, false);
         output_of(command.arg(verb).args(rest))
     }
 
-    /// A client of an agent, to be given its command; if it is tied to us, it dies with this process.
+    /// A client command for an agent, without a subcommand yet. If `tied`, its process dies with this process.
     pub(crate) fn client(&self, agent: usize, program: &Path, tied: bool) -> Command {
         let mut command = self.place.command(agent, program, tied);
         command.env("SERF_RPC_ADDR", format!("{}:7373", self.place.rpc(agent)));
         command
     }
 
-    /// Fails if an agent has ended without being killed by us, with the end of its log.
+    /// Fails with the tail of an agent's log if that agent exited unexpectedly.
     pub(crate) fn all_run(&mut self) -> Result<()> {
         let Some(agent) = self.ended().first().copied() else { return Ok(()) };
         let log = self.logs.as_ref().and_then(|folder| fs::read(folder.join(name(agent))).ok());
@@ -225,7 +226,7 @@ impl Herd {
         bail!("{} has ended; the end of its log:\n{end}", name(agent));
     }
 
-    /// Agents whose processes have ended without being killed by us.
+    /// The agents that have exited unexpectedly.
     pub(crate) fn ended(&mut self) -> Vec<usize> {
         let ended = |agent: &mut Agent| {
             agent
@@ -247,8 +248,8 @@ impl Herd {
             command.arg("-log-level=debug");
         }
         if let Some(seed) = self.oldest_but(agent) {
-            // Not `-join`, which gives up at once: a seed takes part in 127 exchanges of state at a time and closes the connections of all others, who
-            // have to come again.
+            // Do not use `-join`, which gives up immediately. A seed handles 127 state exchanges at a time and closes
+            // further connections, so agents must retry.
             command.arg(format!("-retry-join={}", self.place.ip(seed))).arg("-retry-interval=1s");
         }
         if let Some(extra) = &self.extra {
@@ -273,18 +274,18 @@ impl Herd {
         Ok(())
     }
 
-    /// Who runs longest, of the others. One that has just come back itself may know nobody yet.
+    /// The longest-running other agent. One that has just restarted may not know any members yet.
     fn oldest_but(&self, agent: usize) -> Option<usize> {
         let runs = |other: &usize| *other != agent && self.agents[*other].process.is_some();
         (0..self.len()).filter(runs).min_by_key(|other| self.agents[*other].started)
     }
 
-    /// Ends the process on the spot; its host, this machine, refuses connections from then on.
+    /// Kills the process immediately. Connections to its ports are then refused.
     pub(crate) fn kill(&mut self, agent: usize) {
         self.agents[agent].process = None;
     }
 
-    /// The process of an agent, if it runs.
+    /// The PID of an agent, if it is running.
     pub(crate) fn pid(&self, agent: usize) -> Option<u32> {
         self.agents[agent].process.as_ref().map(|process| process.0.id())
     }
@@ -295,13 +296,13 @@ impl Herd {
         succeeds_quietly(Command::new("kill").arg(format!("-{signal}")).arg(process.0.id().to_string()))
     }
 
-    /// All that was told since the last call.
+    /// Takes the events logged since the last call.
     pub(crate) fn take_news(&mut self) -> Vec<News> {
         self.kept.extend(self.news.try_iter());
         std::mem::take(&mut self.kept)
     }
 
-    /// Waits until the news so far, which stay to be taken, are as wanted.
+    /// Waits until the events so far satisfy `wanted`. Does not consume them.
     pub(crate) fn wait(&mut self, patience: Duration, wanted: impl Fn(&[News]) -> bool) -> Result<()> {
         let deadline = Instant::now() + patience;
         while !wanted(&self.kept) {
@@ -315,7 +316,8 @@ impl Herd {
         Ok(())
     }
 
-    /// Waits until each agent has told that each other is there; when the last one did. Takes the news.
+    /// Waits until every agent has logged the join of every agent, and returns the time of the last. Consumes the
+    /// events.
     pub(crate) fn wait_for_all(&mut self, patience: Duration) -> Result<Instant> {
         let (count, deadline) = (self.len(), Instant::now() + patience);
         let mut known: BTreeSet<(usize, String)> = BTreeSet::new();
@@ -342,7 +344,8 @@ impl Herd {
         }
     }
 
-    /// Waits until each agent but `victim` has told this; when the first and the last did. The news stay to be taken.
+    /// Waits until every agent except `victim` has logged this event, and returns the first and last time. Does not
+    /// consume the events.
     pub(crate) fn wait_for_others(
         &mut self,
         victim: usize,
@@ -366,12 +369,12 @@ impl Herd {
     }
 }
 
-/// Runs at the same time should not share addresses, so the process id chooses the second byte.
+/// Derives the second address byte from the PID, so that concurrent runs are unlikely to share addresses.
 fn own_byte() -> u8 {
     1 + (process::id() % 254) as u8
 }
 
-/// How the agent of this number is called.
+/// The name of the agent with this number.
 pub(crate) fn name(agent: usize) -> String {
     format!("agent-{agent:03}")
 }
@@ -384,9 +387,9 @@ pub(crate) fn failed(agent: usize) -> What {
     What::Failed(name(agent))
 }
 
-/// Tells what stands in a log until it ends, and copies it line by line with the time of day in seconds.
+/// Forwards the events in a log until it closes, and copies each line with the time of day in seconds.
 fn read(log: PipeReader, agent: usize, teller: &Sender<News>, mut copy: Option<File>) {
-    // Logs hold what peers sent, so they need not be text.
+    // Logs contain data from peers, so they may not be valid UTF-8.
     for line in BufReader::new(log).split(b'\n') {
         let Ok(line) = line else { return };
         if let Some(file) = &mut copy {
@@ -404,7 +407,7 @@ fn read(log: PipeReader, agent: usize, teller: &Sender<News>, mut copy: Option<F
     }
 }
 
-/// What a line of a log tells, if it is one of those that are looked for.
+/// Parses a log line, if it is one of the events of interest.
 fn what_in(line: &str) -> Option<What> {
     let word_after = |mark: &str| {
         let (_, rest) = line.split_once(mark)?;

@@ -1,10 +1,10 @@
-//! `cargo xtask memory`: what an agent costs, beside what a Serf agent costs in a cluster of the same size.
+//! `cargo xtask memory`: compares the memory of Thane and Serf agents in clusters of the same size.
 
 use crate::{Outcome, arguments::Arguments, fleet::Fleet, serf, swarm};
 use anyhow::{Context as _, Result};
 use std::{path::Path, thread, time::Duration};
 
-/// Time until full membership at most.
+/// Maximum time to converge.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
@@ -30,7 +30,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(Outcome::held_if(ratio <= at_most))
 }
 
-/// PSS in KiB of each of `count` agents of `program`, sorted, some time after all know all.
+/// Starts `count` agents, and returns their sorted PSS in KiB once they have converged and settled.
 fn measure(program: &Path, count: usize, settle: Duration) -> Result<Vec<u64>> {
     println!("==> starting {count} agents of {}", program.display());
     let mut fleet = Fleet::start(program, count)?;

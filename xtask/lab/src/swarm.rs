@@ -1,4 +1,4 @@
-//! `cargo xtask swarm`: do many agents on one machine find each other, and stay together?
+//! `cargo xtask swarm`: checks that many agents on one machine converge and stay converged.
 
 use crate::{Outcome, arguments::Arguments, fleet::Fleet, process::find};
 use anyhow::{Context as _, Result};
@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Time between two looks at every agent. Looking costs a process an agent, so it must not come too often.
+/// The polling interval. Each poll spawns one process per agent, so it must not be too frequent.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
@@ -41,12 +41,12 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(Outcome::held_if(held))
 }
 
-/// Builds the release program.
+/// Builds the release binary.
 pub(crate) fn build_release() -> Result<PathBuf> {
     crate::process::build_agent("release")
 }
 
-/// Waits until all know all, with a line of progress now and then.
+/// Waits for convergence, and prints progress periodically.
 pub(crate) fn join_all(fleet: &mut Fleet, patience: Duration) -> Result<()> {
     println!("==> waiting until each of {} agents knows all", fleet.len());
     let total = fleet.len();
@@ -61,7 +61,7 @@ pub(crate) fn join_all(fleet: &mut Fleet, patience: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Whether every agent counts every other as alive at each look, until `watched` has passed.
+/// Polls until `watched` has elapsed, and returns whether every agent counted all agents as alive each time.
 fn watch(fleet: &mut Fleet, watched: Duration) -> Result<bool> {
     let started = Instant::now();
     let cpu_before = fleet.cpu_time()?;

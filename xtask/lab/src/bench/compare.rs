@@ -1,4 +1,4 @@
-//! Starts the clusters in turn, and has them measured.
+//! Starts and measures the clusters in turn.
 
 use super::{
     Wishes,
@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What is measured in clusters of one size, and how often.
+/// A cluster size, with the parts to measure and their numbers of rounds.
 type Course = (usize, &'static [(Part, usize)]);
 
 /// Parts with the same size share a cluster, in this order.
@@ -39,16 +39,16 @@ const COURSES: [Course; 4] = [
     (100, &[(Part::Join, 3)]),
 ];
 
-/// How often an agent is started alone. The first time is not counted: the program may have to be read from disk.
+/// The number of single-agent starts. The first is not counted, since it may have to read the binary from disk.
 const STARTS: usize = 20;
-/// How many members idle.
+/// The cluster sizes for the idle benchmark.
 const IDLERS: [usize; 2] = [50, 200];
-/// How many members hear the events of one.
+/// The cluster size for the event rate benchmark.
 const RATE_AGENTS: usize = 20;
-/// How many members are killed, in clusters of how many.
+/// The number of kills. The next constant is the size of their clusters.
 const KILLS: usize = 7;
 const KILLS_AGENTS: usize = 20;
-/// How many agents of each program learn of very many members.
+/// The number of runs of the large member list benchmark, per binary.
 const CROWDS: usize = 3;
 
 /// The results so far, and how long each part took.
@@ -132,7 +132,7 @@ fn rate(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> Re
     Ok(())
 }
 
-/// A cluster of each kind, at the same time.
+/// Starts one cluster of each kind, to run concurrently.
 fn side_by_side(serf: &Path, thane: &Path, wishes: &Wishes, agents: usize) -> Result<Vec<Cluster>> {
     let start = |kind: &Kind| join::unmeasured(*kind, &kind.programs(serf, thane, agents));
     wishes.kinds.iter().map(start).collect()
@@ -162,12 +162,12 @@ fn crowds(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> 
     Ok(())
 }
 
-/// Both programs, for what one agent does alone.
+/// The selected binaries, for the single-agent benchmarks.
 fn alone<'a>(serf: &'a Path, thane: &'a Path, wishes: &Wishes) -> impl Iterator<Item = (Kind, &'a Path)> {
     [(Kind::Serf, serf), (Kind::Thane, thane)].into_iter().filter(|(kind, _)| wishes.kinds.contains(kind))
 }
 
-/// All that is wanted of clusters of one size.
+/// Runs the selected parts for one cluster size.
 fn course(
     serf: &Path,
     thane: &Path,
@@ -184,7 +184,7 @@ fn course(
         let now: Vec<Part> =
             wanted.iter().filter(|(_, rounds)| round < *rounds).map(|(part, _)| *part).collect();
         for turn in 0..wishes.kinds.len() {
-            // Each is the first in turn.
+            // Rotate which kind goes first.
             let kind = wishes.kinds[(turn + round) % wishes.kinds.len()];
             println!(
                 "==> {agents} agents, {}, round {} of {rounds}: {}",

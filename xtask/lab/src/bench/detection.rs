@@ -1,7 +1,8 @@
-//! `cargo xtask bench detection`: how soon all members know that one has died or hangs, and how often they are wrong, beside real Serf.
+//! `cargo xtask bench detection`: compares Thane with Serf on how soon members detect a dead or hung peer, and on false
+//! alarms.
 //!
-//! Three clusters of the same size run at the same time, so that the machine treats them alike: Serf alone, Thane alone, and half of
-//! each. The same things happen to all of them in the same order.
+//! Three clusters of the same size (Serf, Thane and mixed) run concurrently, so that machine load affects them equally.
+//! They all get the same faults in the same order.
 
 mod report;
 mod storm;
@@ -22,25 +23,25 @@ use std::{
 use storm::Alarm;
 use thane_sim::SimRng;
 
-/// Until all know all, or until all know of a death.
+/// Maximum time to converge, or to detect a failure everywhere.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Between two things that happen, so that one does not disturb the next.
+/// The pause between faults, so that one does not affect the next.
 const REST: Duration = Duration::from_secs(2);
 
-/// One of the three clusters, and what was measured of it.
+/// One of the three clusters, and its measurements.
 #[derive(Debug)]
 struct Cluster {
     kind: &'static str,
     herd: Herd,
     killed: Times,
     paused: Times,
-    /// Members that were told failed in the storm, where nobody died.
+    /// The failures reported during the storm, in which no member died.
     alarms: Vec<Alarm>,
-    /// Failures told of others than the one that was killed or paused.
+    /// The failures reported about members other than the victim.
     others_told: usize,
 }
 
-/// Seconds from what happened until the first and until the last member knew.
+/// Seconds from a fault until the first and the last member detected it.
 #[derive(Debug, Default)]
 struct Times {
     first: Vec<f64>,
@@ -54,12 +55,12 @@ impl Times {
     }
 }
 
-/// What happens to a member that the others shall notice.
+/// A fault that the other members should detect.
 #[derive(Clone, Copy, Debug)]
 enum Blow {
-    /// It is killed, and started again once all know.
+    /// The member is killed, and restarted once all members have detected that.
     Kill,
-    /// It is stopped, and goes on once all know.
+    /// The member is paused, and resumed once all members have detected that.
     Pause,
 }
 
@@ -125,7 +126,7 @@ fn start(serf: &Path, thane: &Path, agents: usize, logs: &Path) -> Result<Vec<Cl
     Ok(clusters)
 }
 
-/// Strikes one member of each cluster, waits until all others know, and has it back.
+/// Applies the fault to one member of each cluster, waits until all others detect it, and restores the member.
 fn strike(clusters: &mut [Cluster], blow: Blow, victim: usize) -> Result<()> {
     let mut since = Vec::new();
     for Cluster { herd, .. } in clusters.iter_mut() {

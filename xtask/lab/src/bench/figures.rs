@@ -1,4 +1,4 @@
-//! What was measured of which cluster, and what it comes to.
+//! The samples from each cluster, and their summaries.
 
 use super::parts::Part;
 use crate::herd::Place;
@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, path::Path};
 
-/// Whose agents are in a cluster.
+/// Which agents a cluster consists of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Serf,
@@ -33,12 +33,12 @@ impl Kind {
         }
     }
 
-    /// Where its agents live: each cluster has a network of its own.
+    /// Where its agents run. Each kind has a separate subnet.
     pub(super) fn place(self) -> Place {
         Place::Apart(1 + self as u8)
     }
 
-    /// The program of each agent.
+    /// The binary for each agent.
     pub(super) fn programs<'a>(self, serf: &'a Path, thane: &'a Path, agents: usize) -> Vec<&'a Path> {
         let program = |agent: usize| match self {
             Self::Serf => serf,
@@ -49,17 +49,17 @@ impl Kind {
     }
 }
 
-/// Something that is measured.
+/// A metric.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct What {
     pub(super) part: Part,
     pub(super) name: &'static str,
     pub(super) unit: &'static str,
-    /// Whether more of it is better, as with calls a second.
+    /// Whether higher values are better, as for throughput.
     pub(super) more_is_better: bool,
 }
 
-/// All samples of one thing, in clusters of one size.
+/// All samples of one metric for one cluster size.
 #[derive(Debug)]
 pub(super) struct Figure {
     pub(super) what: What,
@@ -67,7 +67,7 @@ pub(super) struct Figure {
     pub(super) samples: BTreeMap<Kind, Vec<f64>>,
 }
 
-/// The middle of some samples, and how far they lie apart.
+/// The median and range of some samples.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Summary {
     pub(super) median: f64,
@@ -75,7 +75,7 @@ pub(super) struct Summary {
     pub(super) most: f64,
 }
 
-/// All that a run has measured.
+/// All measurements of a run.
 #[derive(Debug, Default)]
 pub(super) struct Figures(Vec<Figure>);
 
@@ -83,7 +83,7 @@ impl Figures {
     pub(super) fn add(&mut self, what: What, agents: usize, kind: Kind, value: f64) {
         let at = self.0.iter().position(|figure| figure.what == what && figure.agents == agents);
         let at = at.unwrap_or_else(|| {
-            // Behind all of the same part and size, in the order in which they come.
+            // Keep figures sorted by part and size, and otherwise in insertion order.
             let place = |figure: &Figure| (figure.what.part, figure.agents) <= (what.part, agents);
             let at = self.0.iter().rposition(place).map_or(0, |before| before + 1);
             self.0.insert(at, Figure { what, agents, samples: BTreeMap::new() });
@@ -136,7 +136,7 @@ impl Figure {
 }
 
 impl Summary {
-    /// `None` of no samples.
+    /// Returns `None` if there are no samples.
     fn of(samples: &[f64]) -> Option<Self> {
         let mut sorted = samples.to_vec();
         sorted.sort_unstable_by(f64::total_cmp);

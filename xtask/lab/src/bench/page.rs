@@ -1,4 +1,4 @@
-//! The figures as one page with plots, which needs nothing from elsewhere.
+//! Renders the figures as a self-contained HTML page with plots.
 
 mod plot;
 
@@ -9,7 +9,7 @@ use super::{
 };
 use std::fmt::Write as _;
 
-/// Colours for light and for dark screens, and all else about the looks.
+/// The style sheet, with light and dark color schemes.
 const STYLE: &str = "
 :root { color-scheme: light dark; --ink: #1c2430; --soft: #667085; --line: #d5dae1; --page: #fff;
   --serf: #c2570c; --thane: #1d5fd1; --mixed: #7a8699; }

@@ -1,4 +1,4 @@
-//! What is measured: a file a part.
+//! The parts of the benchmark, one per file.
 
 pub(super) mod crowd;
 mod event;
@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A part of the bench, by the word that asks for it alone.
+/// A part of the benchmark, which can be selected by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
     Start,
@@ -71,7 +71,7 @@ impl Part {
         })
     }
 
-    /// What happens in this part, in a sentence or two for the page.
+    /// A short description of this part, for the page.
     pub(super) fn story(self) -> &'static str {
         match self {
             Self::Start => "From the start of a process until its RPC answers.",
@@ -95,10 +95,10 @@ impl Part {
         }
     }
 
-    /// Measures this part in a cluster whose members all know each other.
+    /// Measures this part in a converged cluster.
     pub(super) fn measure(self, cluster: &Cluster, figures: &mut Figures) -> Result<()> {
         match self {
-            // It is measured while the cluster comes about. The others have clusters of their own, or none.
+            // `Join` is measured while the cluster forms. The other parts use separate clusters, or none.
             Self::Join | Self::Start | Self::Idle | Self::Rate | Self::Kills => Ok(()),
             Self::Event => event::measure(cluster, figures),
             Self::Query => query::measure(cluster, figures),
@@ -109,17 +109,17 @@ impl Part {
     }
 }
 
-/// A cluster whose members all know each other.
+/// A converged cluster.
 #[derive(Debug)]
 pub(super) struct Cluster {
     pub(super) kind: Kind,
     pub(super) herd: Herd,
-    /// Since when all know all.
+    /// When it converged.
     pub(super) joined: Instant,
 }
 
 impl Cluster {
-    /// Waits until the members have known each other for so long: until then they still talk of who came.
+    /// Waits until the cluster has been converged for `span`, so that gossip about the joins has died down.
     pub(super) fn settle(&self, span: Duration) {
         thread::sleep((self.joined + span).saturating_duration_since(Instant::now()));
     }

@@ -1,5 +1,5 @@
-//! A client of agents' RPC, the same one for both programs. It costs little beside what it measures: it blocks, and reads only as much of an answer as
-//! is asked for.
+//! An RPC client for both Thane and Serf agents. To keep its overhead low, it uses blocking I/O and decodes only as
+//! much of a response as it needs.
 
 use crate::herd::Herd;
 use anyhow::{Context as _, Result, bail, ensure};
@@ -13,12 +13,12 @@ use std::{
 use thane_wire::rpc::{Incoming, Record, Request, Response, ResponseDecoder, VERSION, ValueDecoder};
 
 const PORT: u16 = 7373;
-/// How long an agent may take to answer.
+/// Maximum time for an agent to respond.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// What is read from a socket at once.
+/// The size of socket reads.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// A connection to an agent, past the handshake.
+/// A connection to an agent, after the handshake.
 #[derive(Debug)]
 pub(super) struct Link {
     stream: TcpStream,
@@ -26,7 +26,7 @@ pub(super) struct Link {
     seq: u64,
 }
 
-/// A record of a stream, and which agent told it when.
+/// A stream record, with its source agent and arrival time.
 #[derive(Debug)]
 pub(super) struct Told {
     pub(super) agent: usize,
@@ -35,12 +35,12 @@ pub(super) struct Told {
 }
 
 impl Link {
-    /// Connects to an agent that runs.
+    /// Connects to a running agent.
     pub(super) fn to(ip: Ipv4Addr) -> Result<Self> {
         Self::open(ip).with_context(|| format!("no agent answers RPC on {ip}:{PORT}"))
     }
 
-    /// Connects to an agent that may not listen yet.
+    /// Connects to an agent that may not be listening yet.
     pub(super) fn open(ip: Ipv4Addr) -> Result<Self> {
         let stream = TcpStream::connect(SocketAddr::from((ip, PORT)))?;
         stream.set_nodelay(true)?;
@@ -50,7 +50,7 @@ impl Link {
         Ok(link)
     }
 
-    /// Sends a request and waits for its answer. Records that come before it are dropped.
+    /// Sends a request and waits for its response, discarding any records that arrive first.
     pub(super) fn ask(&mut self, request: &Request) -> Result<Response> {
         let seq = self.send(request)?;
         loop {
@@ -65,7 +65,7 @@ impl Link {
         }
     }
 
-    /// Sends a request; its number.
+    /// Sends a request, and returns its sequence number.
     pub(super) fn send(&mut self, request: &Request) -> Result<u64> {
         self.seq += 1;
         let mut bytes = Vec::new();
@@ -102,7 +102,7 @@ impl Link {
         }
     }
 
-    /// How many times a second the agent answers `members`, asked one after another for so long.
+    /// Sends `members` requests back to back for `span`, and returns the responses per second.
     pub(super) fn members_a_second(&mut self, span: Duration) -> Result<f64> {
         let (mut request, mut answers) = (Vec::new(), ValueDecoder::new());
         let mut buffer = vec![0; BUFFER_BYTES];
@@ -128,7 +128,7 @@ impl Link {
     }
 }
 
-/// Listens to the events of many agents until it goes. A thread an agent waits for them.
+/// Receives the events of many agents until it is dropped, with one thread per agent.
 #[derive(Debug)]
 pub(super) struct Ears {
     told: Receiver<Told>,
@@ -137,7 +137,7 @@ pub(super) struct Ears {
 }
 
 impl Ears {
-    /// Has each agent of a herd tell the events of this filter from now on.
+    /// Subscribes to the events that match `filter` on every agent of a herd.
     pub(super) fn of(herd: &Herd, filter: &str) -> Result<Self> {
         let (teller, told) = mpsc::channel();
         let mut ears = Self { told, teller, streams: Vec::new() };
@@ -147,7 +147,7 @@ impl Ears {
         Ok(ears)
     }
 
-    /// Has one more agent tell.
+    /// Subscribes to one more agent.
     pub(super) fn listen(&mut self, herd: &Herd, agent: usize, filter: &str) -> Result<()> {
         let mut link = Link::to(herd.place().rpc(agent))?;
         link.ask(&Request::Stream { filter: filter.to_owned(), immediate: false })?;
@@ -164,7 +164,7 @@ impl Ears {
         Ok(())
     }
 
-    /// What is told next, or `None` if nothing is until the deadline.
+    /// Returns the next record, or `None` if none arrives before the deadline.
     pub(super) fn next(&self, deadline: Instant) -> Option<Told> {
         self.told.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
     }
@@ -173,7 +173,7 @@ impl Ears {
 impl Drop for Ears {
     fn drop(&mut self) {
         for stream in &self.streams {
-            // It fails where the agent has gone.
+            // This fails if the agent has already exited.
             stream.shutdown(Shutdown::Both).ok();
         }
     }

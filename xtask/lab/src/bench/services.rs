@@ -1,4 +1,4 @@
-//! `cargo xtask bench services`: the same work for a cluster of Thane and for one of real Consul, in turn.
+//! `cargo xtask bench services`: runs the same workload on a Thane cluster and a Consul cluster, in turn.
 
 mod client;
 mod cluster;
@@ -16,22 +16,22 @@ use self::cluster::{Cluster, Kind};
 use super::table::short;
 use crate::{Outcome, arguments::Arguments, clients, order};
 
-/// Services while the cost of an answer is measured.
+/// The number of registered services while the cost per response is measured.
 const SERVICES: usize = 1000;
-/// Clients that ask at the same time for that.
+/// The number of concurrent clients in that measurement.
 const ASKING: usize = 16;
-/// For how long they ask.
+/// How long those clients send requests.
 const TIME: Duration = Duration::from_secs(4);
-/// Clients that wait for one service.
+/// The number of clients that block on one service.
 const WAITING: usize = 5000;
-/// How often something short is repeated.
+/// The number of repeats of short measurements.
 const REPEATS: usize = 11;
-/// How often an agent is killed.
+/// The number of times that an agent is killed.
 const KILLS: usize = 5;
-/// How long anything may take.
+/// The timeout for every step.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// One result. Both clusters have the same ones, in the same order.
+/// One result. Both clusters produce the same figures in the same order.
 #[derive(Debug)]
 struct Figure {
     what: &'static str,
@@ -96,12 +96,12 @@ fn health(service: &str) -> String {
     format!("/v1/health/service/{service}?passing")
 }
 
-/// Registers services at one agent, which another one is asked for. Medians in milliseconds: until it has them, and until a client that waits
-/// there does.
+/// Registers services on one agent, and queries another. Returns the median milliseconds until the second agent has a
+/// service, and until a blocking query there returns it.
 async fn registrations(cluster: &Cluster) -> Result<(f64, f64)> {
     let mut here = Http::connect(cluster.registers()).await?;
     let mut there = Http::connect(cluster.answers()).await?;
-    // Both answer a little later while they have just started.
+    // Both systems are slower just after startup.
     sleep(Duration::from_secs(3)).await;
     let (mut seen, mut woken) = (Vec::new(), Vec::new());
     for round in 0..REPEATS {
@@ -130,7 +130,7 @@ async fn registrations(cluster: &Cluster) -> Result<(f64, f64)> {
     Ok((median(seen.into_iter()), median(woken.into_iter())))
 }
 
-/// Kills an agent that has a service. The median in seconds until another one no longer answers with it.
+/// Kills an agent that has a service. Returns the median seconds until another agent stops returning the service.
 async fn killed(cluster: &mut Cluster) -> Result<f64> {
     let mut there = Http::connect(cluster.answers()).await?;
     let mut times = Vec::new();
@@ -138,7 +138,7 @@ async fn killed(cluster: &mut Cluster) -> Result<f64> {
         let name = format!("lost-{round}");
         Http::connect(cluster.victim()).await?.register(&name, &json!({ "Name": name })).await?;
         there.wait_until(&health(&name), false).await?;
-        // At any moment between two probes.
+        // Vary the delay, so that kills fall at different points between probes.
         sleep(Duration::from_millis(2000 + 370 * round as u64 % 1000)).await;
         cluster.kill_victim();
         let begun = Instant::now();
@@ -149,7 +149,7 @@ async fn killed(cluster: &mut Cluster) -> Result<f64> {
     Ok(median(times.into_iter()))
 }
 
-/// What answers cost all agents together, in µs, and the memory of one agent in MiB.
+/// The CPU time per response across all agents in µs, and the memory of one agent in MiB.
 struct Costs {
     health: f64,
     dns: f64,
@@ -205,7 +205,8 @@ async fn total(mut work: JoinSet<Result<u32>>) -> Result<u32> {
     Ok(total)
 }
 
-/// The memory in MiB that many waiting clients cost all agents together, and when the last one has its answer, in milliseconds.
+/// The memory that many blocking clients cost across all agents in MiB, and the milliseconds until the last client gets
+/// its response.
 struct Crowd {
     memory: f64,
     last: f64,

@@ -1,9 +1,9 @@
-//! The figures as a table for a terminal.
+//! Formats the figures as a table for a terminal.
 
 use super::figures::{Figure, Figures, Kind, Summary};
 use std::fmt::Write as _;
 
-/// Widths of the columns: the names, a cluster's figures, a ratio.
+/// The widths of the name, cluster and ratio columns.
 const NAME: usize = 38;
 const CLUSTER: usize = 26;
 const RATIO: usize = 12;
@@ -34,7 +34,7 @@ pub(super) fn table(figures: &Figures) -> String {
     out
 }
 
-/// What a figure is of, with its unit.
+/// A figure's label, with its unit.
 pub(super) fn name(figure: &Figure) -> String {
     let what = figure.what;
     match figure.agents {
@@ -48,7 +48,7 @@ fn summary(summary: Summary) -> String {
     format!("{} ({} to {})", short(median), short(least), short(most))
 }
 
-/// A number with three digits that count.
+/// Formats a number with three significant digits.
 pub(super) fn short(value: f64) -> String {
     match value.abs() {
         size if size >= 99.95 => format!("{value:.0}"),

@@ -1,4 +1,4 @@
-//! The course with real agents on loopback.
+//! Runs the scenario with real agents on loopback.
 
 use super::{Course, Measured, PATIENCE, REST, SETTLE, next_victims};
 use crate::herd::{Herd, News, Place, What, failed, joined};
@@ -27,13 +27,13 @@ pub(super) fn measure(program: &Path, course: Course, logs: Option<&Path>) -> Re
 fn send(herd: &mut Herd, sender: usize, number: usize, measured: &mut Measured) -> Result<()> {
     herd.take_news();
     let event = format!("calibrate-{number}");
-    // Agents hold back what may be merged.
+    // Disable coalescing, which would delay the event.
     herd.ask(sender, &["event", "-coalesce=false", &event])?;
     let (what, agents) = (What::Event(event), herd.len());
     herd.wait(PATIENCE, |news| times(news, &what).len() == agents)
         .context("an event does not reach everybody")?;
     let times = times(&herd.take_news(), &what);
-    // The sender tells itself first.
+    // The sender delivers the event first.
     let since = times[&sender];
     let spans = times.values().map(|at| at.saturating_duration_since(since).as_secs_f64());
     measured.spread(spans.collect());
@@ -74,7 +74,7 @@ fn kill(herd: &mut Herd, rng: &mut SimRng, measured: &mut Measured) -> Result<()
     Ok(())
 }
 
-/// When each agent first told this.
+/// When each agent first logged this event.
 fn times(news: &[News], what: &What) -> BTreeMap<usize, Instant> {
     let mut times = BTreeMap::new();
     for it in news.iter().filter(|it| it.what == *what) {

@@ -1,4 +1,4 @@
-//! The course with simulated members.
+//! Runs the scenario with simulated members.
 
 use super::{Course, Measured, PATIENCE, REST, SETTLE, next_victims};
 use crate::herd::{What, failed, joined, name};
@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, time::Duration};
 use thane_core::{Event, Output, Replay, Time};
 use thane_sim::{Crash, HostId, Latency, Observer, ProcessId, Quality, SimRng, World};
 
-/// One way over loopback, with what a process takes to wake up.
+/// The one-way latency of loopback, including the time for a process to wake up.
 const LOOPBACK: Duration = Duration::from_micros(100);
 
-/// Keeps who learnt what when.
+/// Records each host's events and their times.
 #[derive(Debug, Default)]
 struct Diary(Vec<(Time, HostId, What)>);
 
@@ -28,7 +28,7 @@ impl Observer for Diary {
 }
 
 impl Diary {
-    /// When each host first learnt this.
+    /// When each host first saw this event.
     fn times(&self, what: &What) -> BTreeMap<HostId, Time> {
         let mut times = BTreeMap::new();
         for (at, host, _) in self.0.iter().filter(|(_, _, it)| it == what) {
@@ -37,7 +37,7 @@ impl Diary {
         times
     }
 
-    /// Seconds until each host learnt this.
+    /// Seconds until each host saw this event.
     fn spans(&self, what: &What, since: Time) -> Vec<f64> {
         self.times(what).values().map(|at| at.since(since).as_secs_f64()).collect()
     }
@@ -86,7 +86,7 @@ fn kill(world: &mut World<Diary>, hosts: &[HostId], rng: &mut SimRng, measured: 
         world.command(hosts[*victim], |node, now| node.join(now, &[seed], Replay::Ignore));
     }
     for victim in &victims {
-        // All others, and it of itself.
+        // All other members report the join, and so does the victim itself.
         wait(world, &joined(*victim), hosts.len())?;
     }
     Ok(())

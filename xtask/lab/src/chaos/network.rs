@@ -1,5 +1,5 @@
-//! A network of our own: a bridge in this namespace, and an agent's namespace at each of its ports. Loss and cuts are rules of nftables for what an
-//! agent sends; delay is netem's.
+//! A private network: a bridge in this namespace, with one agent's namespace on each port. Loss and cuts are nftables
+//! rules on an agent's outgoing packets, and delay uses netem.
 
 use crate::{
     herd::{Place, name},
@@ -13,22 +13,22 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// All agents' addresses begin so.
+/// The prefix of all agents' addresses.
 const NETWORK: [u8; 3] = [10, 77, 0];
-/// Where the agents live.
+/// Where the agents run.
 pub(crate) const PLACE: Place = Place::Namespaces(NETWORK);
 
-/// What happens to packets that an agent sends to others.
+/// A fault of an agent's outgoing packets.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
-    /// So many of a hundred are lost, whatever they are.
+    /// This percentage of all packets is dropped.
     Loss(u32),
-    /// Those to these agents are lost.
+    /// Packets to these agents are dropped.
     CutTo(Vec<usize>),
 }
 
 impl Fault {
-    /// As a rule of nftables.
+    /// The fault as an nftables rule.
     fn rule(&self) -> String {
         match self {
             Self::Loss(percent) => format!("numgen random mod 100 < {percent} drop"),
@@ -43,7 +43,7 @@ fn address_set(agents: &[usize]) -> String {
 }
 
 pub(crate) fn build(agents: usize) -> Result<()> {
-    // Names of namespaces are files: they go into memory that only we see.
+    // Namespace names are files, so put them on a private tmpfs.
     let mut script = String::from("set -e\nmount -t tmpfs tmpfs /run\nmkdir /run/netns\n");
     script.push_str("ip link set lo up\nip link add bridge type bridge\nip link set bridge up\n");
     for agent in 0..agents {
@@ -57,7 +57,7 @@ pub(crate) fn build(agents: usize) -> Result<()> {
     succeeds_quietly(Command::new("sh").args(["-c", &script])).context("cannot build the network")
 }
 
-/// Lets this namespace reach the agents, whatever they cannot reach.
+/// Gives this namespace an address from which it can reach the agents, regardless of the faults between them.
 pub(crate) fn come_in() -> Result<()> {
     let [a, b, c] = NETWORK;
     succeeds_quietly(Command::new("ip").args([
@@ -69,7 +69,7 @@ pub(crate) fn come_in() -> Result<()> {
     ]))
 }
 
-/// From now on this happens to what an agent sends to others, and nothing else.
+/// Sets the fault on an agent's outgoing packets, replacing any previous fault.
 pub(crate) fn set(agent: usize, fault: Option<&Fault>) -> Result<()> {
     let rule = fault.map(Fault::rule).unwrap_or_default();
     replace_rules(agent, "output", &format!("oif lo accept\n{rule}"))
@@ -131,7 +131,7 @@ pub(crate) fn can_delay() -> Result<bool> {
     Ok(can)
 }
 
-/// Begins or ends that what an agent sends takes 40 ms longer, give or take 20.
+/// Adds or removes a delay of 40 ± 20 ms on an agent's outgoing packets.
 pub(crate) fn delay(agent: usize, begins: bool) -> Result<()> {
     let words = if begins { "add dev eth0 root netem delay 40ms 20ms" } else { "del dev eth0 root netem" };
     succeeds_quietly(in_namespace(agent).args(["tc", "qdisc"]).args(words.split(' ')))

@@ -1,4 +1,4 @@
-//! What happens to the agents, one thing after the other, and what must hold meanwhile and afterwards.
+//! The sequence of faults, and the properties that must hold during and after each.
 
 use super::{
     Wishes,
@@ -17,24 +17,24 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Until all know all again. Serf's agents try a failed member twice a minute, one of all failed at a time.
+/// Maximum time to converge again. A Serf agent retries only one failed member at a time, twice per minute.
 const PATIENCE: Duration = Duration::from_secs(240);
-/// How long a member is stopped.
+/// How long a member is paused.
 const STOPPED: Duration = Duration::from_secs(20);
-/// How often agents are asked how they stand while a fault lasts, and how often it is said.
+/// How often agents are polled, and progress is printed, during a fault.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// An event of a Thane agent and one of a Serf agent are sent: even numbers are Thane's.
+/// One Thane agent and one Serf agent send events. Even-numbered agents run Thane.
 const SENDERS: [usize; 2] = [0, 1];
 
-/// Of whom it may be told in a phase that they failed.
+/// The members that may be reported as failed during a phase.
 #[derive(Clone, Debug)]
 enum MayFail {
     Nobody,
-    /// A member is gone; who was stopped itself may for a moment take others for gone as well.
+    /// One member is down. If it was paused, it may also briefly consider other members failed.
     Gone(usize),
-    /// Those of the other half; the first half ends before this number.
+    /// Members of the other half. The value is the size of the first half.
     OtherHalf(usize),
-    /// With so many packets lost, whoever is unlucky. They are counted.
+    /// Any member, because packet loss is so high. The failures are counted.
     Anybody,
 }
 
@@ -50,29 +50,29 @@ impl MayFail {
     }
 }
 
-/// What came of a phase.
+/// The result of a phase.
 #[derive(Debug)]
 struct Done {
     title: String,
     took: Duration,
     told_failed: usize,
-    /// From the end of the fault until all agents agreed.
+    /// The time from the end of the fault until all agents agreed.
     agreed_after: Option<Duration>,
     wrong: usize,
 }
 
-/// The agents, and what became of them so far.
+/// The agents, and the results so far.
 #[derive(Debug)]
 struct Chaos {
     herd: Herd,
     witness: Witness,
     agents: usize,
     events: usize,
-    /// Which agents have told which event.
+    /// The agents that have delivered each event.
     told: BTreeMap<String, BTreeSet<usize>>,
-    /// Agents that cannot answer at the moment.
+    /// The agents that currently cannot respond.
     stopped: BTreeSet<usize>,
-    /// In the phase under way.
+    /// The failures allowed in the current phase.
     may_fail: MayFail,
     told_failed: usize,
     wrong: Vec<String>,
@@ -127,7 +127,7 @@ impl Chaos {
         } else {
             println!("==> no delay: this kernel has no netem");
         }
-        // Others reach them, so nobody may be told failed.
+        // Other agents can still reach them, so no member may be declared failed.
         let title =
             format!("{} does not reach {}, nor {} {}, for {spell:?}", name(0), name(1), name(3), name(2));
         self.phase(&title, MayFail::Nobody, |it| {
@@ -150,7 +150,7 @@ impl Chaos {
         self.phase("nothing is wrong any more", MayFail::Nobody, Self::events_reach_all)
     }
 
-    /// Something happens; then all must agree again. What did not hold is told and kept.
+    /// Runs a fault, and then waits for convergence. Violations are printed and recorded.
     fn phase(
         &mut self,
         title: &str,
@@ -185,9 +185,9 @@ impl Chaos {
         Ok(())
     }
 
-    // ---- what happens ----
+    // ---- faults ----
 
-    /// An event of a Thane agent and one of a Serf agent, which all agents must be told of.
+    /// Sends one event from a Thane agent and one from a Serf agent. All agents must deliver both.
     fn events_reach_all(&mut self) -> Result<()> {
         for sender in SENDERS {
             let event = self.send_event(sender)?;
@@ -205,7 +205,7 @@ impl Chaos {
         (0..self.agents).try_for_each(|agent| network::delay(agent, false))
     }
 
-    /// Two halves, agents of both programs in each. What is sent in one half reaches the other when they are one again.
+    /// Partitions the cluster into two mixed halves. Events sent in one half must reach the other after healing.
     fn partition(&mut self, span: Duration) -> Result<()> {
         let (here, there): (Vec<usize>, Vec<usize>) =
             (0..self.agents).partition(|agent| *agent < self.agents / 2);
@@ -252,7 +252,7 @@ impl Chaos {
         self.herd.signal(victim, "CONT")
     }
 
-    /// Lets time pass, looks now and then, and says what was seen.
+    /// Waits for `span`, while periodically polling the agents and printing their state.
     fn pass(&mut self, span: Duration) -> Result<()> {
         let begun = Instant::now();
         loop {
@@ -275,7 +275,7 @@ impl Chaos {
         }
     }
 
-    // ---- what must hold ----
+    // ---- checks ----
 
     fn send_event(&mut self, sender: usize) -> Result<String> {
         let event = format!("chaos-{}", self.events);
@@ -285,7 +285,7 @@ impl Chaos {
         Ok(event)
     }
 
-    /// Waits until each agent has told this event.
+    /// Waits until every agent has delivered this event.
     fn event_is_everywhere(&mut self, event: &str) {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -303,7 +303,7 @@ impl Chaos {
         }
     }
 
-    /// Waits until each agent lists each as alive; how long that took.
+    /// Waits until every agent lists all agents as alive, and returns how long that took.
     fn all_agree(&mut self) -> Result<Option<Duration>> {
         let (begun, all) = (Instant::now(), (0..self.agents).collect::<Vec<_>>());
         loop {
@@ -321,7 +321,7 @@ impl Chaos {
         }
     }
 
-    /// Takes what was told: events for the checkers, failures to see whether they may be told.
+    /// Processes the agents' reports: passes events to the checkers, and checks that each failure is allowed.
     fn look(&mut self) {
         self.witness.listen();
         for news in self.herd.take_news() {

@@ -1,6 +1,7 @@
-//! Shows to the simulator's checkers what real agents tell: the events of their streams, and, time and again, their lists and numbers.
+//! Feeds the simulator's checkers with data from real agents: their event streams, and periodic samples of their member
+//! lists and statistics.
 //!
-//! Serf's agents tell no incarnations and nothing of their queries, so the rules about these are left out.
+//! Serf agents do not report incarnations or queries, so the rules about those are omitted.
 
 use crate::{
     herd::{Herd, name},
@@ -26,9 +27,9 @@ use thane_sim::check::{
 };
 use thane_sim::{Crash, Ending, HostId, ProcessId};
 
-/// Until a new agent answers.
+/// Maximum time for a new agent to respond.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// What both programs set by default.
+/// The default limits of both Thane and Serf.
 const LIMITS: Limits = Limits {
     queue_depth: 4096,
     min_queue_depth: 0,
@@ -37,20 +38,20 @@ const LIMITS: Limits = Limits {
     complaints: false,
 };
 
-/// The checkers, and what listens to the agents for them.
+/// The checkers, and the listeners that feed them.
 #[derive(Debug)]
 pub(super) struct Witness {
-    /// The client that listens and asks, at agents of both programs.
+    /// The client binary, which is used with both Thane and Serf agents.
     client: PathBuf,
     started: Instant,
     rules: Vec<Box<dyn Checker>>,
-    /// How often each agent was started, and what listens to it now.
+    /// Each agent's start count and current listener.
     listeners: BTreeMap<usize, (u32, Killed)>,
     heard: Receiver<(ProcessId, Event)>,
     teller: Sender<(ProcessId, Event)>,
-    /// How much was shown.
+    /// The number of observations checked.
     seen: usize,
-    /// What broke a rule.
+    /// The violations found.
     wrong: Vec<String>,
 }
 
@@ -78,14 +79,14 @@ impl Witness {
         self.seen
     }
 
-    /// What broke a rule since the last call.
+    /// Takes the violations found since the last call.
     pub(super) fn take_wrong(&mut self) -> Vec<String> {
         std::mem::take(&mut self.wrong)
     }
 
-    // ---- from one life of an agent to the next ----
+    // ---- agent lifecycle ----
 
-    /// An agent has just been started: listens to its events from when it answers.
+    /// Waits until a newly started agent responds, and subscribes to its events.
     pub(super) fn begins(&mut self, herd: &Herd, agent: usize) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
         while self.ask(herd, agent, "info").is_err() {
@@ -105,21 +106,21 @@ impl Witness {
         Ok(())
     }
 
-    /// An agent was killed.
+    /// Records that an agent was killed.
     pub(super) fn ends(&mut self, agent: usize) {
         self.listen();
         self.show(self.process(agent), &Observation::Stopped(Ending::Crashed(Crash::Process)));
     }
 
-    /// An agent is about to send an event of this name.
+    /// Records that an agent is about to send an event with this name.
     pub(super) fn sends(&mut self, agent: usize, event: &str) {
         let seen = Observation::Sending { name: event.to_owned(), payload: Bytes::new() };
         self.show(self.process(agent), &seen);
     }
 
-    // ---- looking ----
+    // ---- observing ----
 
-    /// Shows to the checkers what agents have told meanwhile.
+    /// Passes the events received since the last call to the checkers.
     pub(super) fn listen(&mut self) {
         let heard: Vec<_> = self.heard.try_iter().collect();
         for (process, event) in heard {
@@ -127,7 +128,7 @@ impl Witness {
         }
     }
 
-    /// Asks these agents how they stand, and shows it to the checkers; how many members each lists as alive.
+    /// Polls these agents, and passes their state to the checkers. Returns how many members each lists as alive.
     pub(super) fn ask_all(&mut self, herd: &Herd, agents: &[usize]) -> Result<Vec<usize>> {
         self.listen();
         let mut alive = Vec::new();
@@ -167,7 +168,7 @@ impl Witness {
     }
 }
 
-/// Tells the user events that an agent's stream brings, until it ends.
+/// Forwards the user events from an agent's stream until it closes.
 fn read(stream: ChildStdout, process: ProcessId, teller: &Sender<(ProcessId, Event)>) {
     for line in BufReader::new(stream).lines() {
         let Ok(line) = line else { return };
@@ -178,7 +179,7 @@ fn read(stream: ChildStdout, process: ProcessId, teller: &Sender<(ProcessId, Eve
     }
 }
 
-/// The user event in a line of a stream, if it is one.
+/// Parses a line of a stream, if it is a user event.
 fn user_event_in(line: &str) -> Option<UserEvent> {
     let record: Value = serde_json::from_str(line).ok()?;
     if record["event"] != "user" {
@@ -192,7 +193,7 @@ fn user_event_in(line: &str) -> Option<UserEvent> {
     })
 }
 
-/// The members that an answer lists. What agents do not tell is left at nothing.
+/// Parses the members in a response. Fields that agents do not report are left empty or zero.
 fn view_in(answer: &Value) -> Result<Vec<Member>> {
     let listed = answer["members"].as_array().context("a list of members has no members")?;
     listed.iter().map(|member| member_in(member).context("a list has a member that cannot be read")).collect()
@@ -220,7 +221,7 @@ fn member_in(member: &Value) -> Option<Member> {
     })
 }
 
-/// The numbers in an answer.
+/// Parses the statistics in a response.
 fn stats_in(answer: &Value) -> Stats {
     let number = |key: &str| answer["serf"][key].as_str().and_then(|text| text.parse().ok()).unwrap_or(0);
     let count = |key: &str| usize::try_from(number(key)).unwrap_or(usize::MAX);

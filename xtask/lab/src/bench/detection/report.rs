@@ -1,10 +1,10 @@
-//! What a bench has found: a table, JSON, and which of the bars held.
+//! The benchmark's results: a table, JSON, and which targets were met.
 
 use super::{Cluster, Times, storm::Alarm, storm::Spell};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
-/// How soon a Thane cluster shall know of a killed process, as a part of Serf's time.
+/// The target for Thane's time to detect a killed process, as a fraction of Serf's.
 const QUARTER: f64 = 0.25;
 
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub(super) struct Report<'a> {
     bars: Vec<Bar>,
 }
 
-/// Something that was asked for, and whether it is so.
+/// A target, and whether it was met.
 #[derive(Debug)]
 struct Bar {
     what: String,
@@ -129,7 +129,7 @@ impl<'a> Report<'a> {
     }
 }
 
-/// Whether a count is no more than another, as far as counts of chance can tell: two standard deviations of their difference are allowed.
+/// Whether `ours` is statistically no greater than `serfs`, allowing two standard deviations of their difference.
 fn no_more(ours: usize, serfs: usize) -> bool {
     ours as f64 <= serfs as f64 + 2.0 * ((ours + serfs) as f64).sqrt()
 }
@@ -140,7 +140,7 @@ fn summary(values: &[f64]) -> String {
     if values.is_empty() { "-".into() } else { format!("{:.2} ({least:.2} to {most:.2})", median(values)) }
 }
 
-/// The middle one, or the mean of the two in the middle; NaN of none.
+/// The median, or NaN if there are no values.
 fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);

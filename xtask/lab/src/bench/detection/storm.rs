@@ -1,4 +1,4 @@
-//! Members that are stopped and starved at random while nobody dies: each failure told is a false alarm.
+//! Pauses and starves random members. No member dies, so every reported failure is a false alarm.
 
 use super::Cluster;
 use crate::{
@@ -13,44 +13,44 @@ use std::{
 };
 use thane_sim::SimRng;
 
-/// The shortest and the longest spell.
+/// Minimum and maximum duration of a spell.
 const SPELLS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(8));
-/// From the beginning of one spell to that of the next.
+/// The time between the starts of consecutive spells.
 const SPELL_EVERY: Duration = Duration::from_secs(1);
-/// How often it is looked whose turn it is to run; a starved member runs so long at a time.
+/// The scheduling interval, which is also how long a starved member runs at a time.
 const TICK: Duration = Duration::from_millis(25);
-/// A starved member runs in one of so many ticks.
+/// A starved member runs for one in this many ticks.
 const STARVED_TICKS: u32 = 10;
-/// What is under way at the end may still come to a verdict.
+/// Extra time for suspicions that are still pending at the end.
 const AFTERMATH: Duration = Duration::from_secs(15);
-/// A member that is told failed by one and again by another within this time is one false alarm.
+/// Reports about the same member that are less than this far apart count as one false alarm.
 const ONE_ALARM: Duration = Duration::from_secs(10);
 
-/// What was done to one member of each cluster.
+/// A period during which one member of each cluster is paused or starved.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Spell {
     pub(super) victim: usize,
-    /// It runs a little at a time. Otherwise it is stopped.
+    /// Whether the member runs in short bursts rather than being paused.
     pub(super) starved: bool,
     from: Instant,
     until: Instant,
 }
 
-/// A member that lived and was told failed.
+/// A live member that was reported as failed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Alarm {
     pub(super) victim: usize,
-    /// Who told it first.
+    /// The first member to report it.
     pub(super) judge: usize,
-    /// How many members told it.
+    /// The number of members that reported it.
     pub(super) told_by: usize,
-    /// The spell under which the victim was at that moment, and for how long it had been.
+    /// The victim's spell at that moment, and how long it had lasted.
     pub(super) spell: Option<(Spell, Duration)>,
-    /// Whether the judge was under a spell, or had been within the last seconds.
+    /// Whether the first reporter was in a spell itself, or had been in the last few seconds.
     pub(super) judge_was_sick: bool,
 }
 
-/// Casts spells for as long as asked for, the same ones at the same times in each cluster, and counts the false alarms.
+/// Applies identical spells to all clusters for the given time, and counts the false alarms.
 pub(super) fn rage(clusters: &mut [Cluster], storm: Duration, rng: &mut SimRng) -> Result<Vec<Spell>> {
     for cluster in clusters.iter_mut() {
         cluster.herd.take_news();
@@ -96,7 +96,7 @@ pub(super) fn rage(clusters: &mut [Cluster], storm: Duration, rng: &mut SimRng) 
     Ok(all)
 }
 
-/// The false alarms among these news.
+/// Extracts the false alarms from these log events.
 fn alarms(news: &[News], agents: usize, spells: &[Spell]) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     for victim in 0..agents {

@@ -6,14 +6,14 @@ use crate::bench::{
 };
 use std::fmt::Write as _;
 
-/// All plots have this width, in units of their own; the page stretches them.
+/// The width of all plots in SVG units. The page scales them to fit.
 const WIDTH: f64 = 960.0;
 const ROW: f64 = 20.0;
-/// Where names end and plots begin, and where plots end.
+/// The left and right edges of the plot area. Labels are to its left.
 const LEFT: f64 = 320.0;
 const RIGHT: f64 = 800.0;
 
-/// How many times as good as Serf each figure is, on a logarithmic scale.
+/// Plots each figure's improvement over Serf, on a logarithmic scale.
 pub(super) fn overview(figures: &Figures) -> String {
     let good = |figure: &Figure, kind| {
         let ratio = figure.ratio(kind).filter(|ratio| *ratio > 0.0)?;
@@ -27,7 +27,7 @@ pub(super) fn overview(figures: &Figures) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    // Whole powers of two around all of them.
+    // Extend the axis to whole powers of two.
     let powers = || rows.iter().flat_map(|(_, good)| good.iter().flatten()).map(|it| it.log2());
     let (least, most) = (powers().fold(-1.0, f64::min).floor(), powers().fold(1.0, f64::max).ceil());
     let x = |power: f64| LEFT + (power - least) / (most - least) * (RIGHT - LEFT);
@@ -76,7 +76,7 @@ pub(super) fn overview(figures: &Figures) -> String {
     out + "</svg>\n"
 }
 
-/// All samples of one figure, a row a cluster, with a bar at the median.
+/// Plots all samples of one figure, with one row per cluster and a bar at the median.
 pub(super) fn strip(figure: &Figure) -> String {
     let most = figure.samples.values().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
     let x = |value: f64| LEFT + value / most * (RIGHT - LEFT);
@@ -117,7 +117,7 @@ fn text(out: &mut String, x: f64, y: f64, anchor: &str, class: &str, text: &str)
     );
 }
 
-/// A dot that tells more when one points at it.
+/// Draws a dot with a tooltip.
 fn dot(out: &mut String, x: f64, y: f64, radius: f64, class: &str, title: &str) {
     _ = writeln!(
         out,

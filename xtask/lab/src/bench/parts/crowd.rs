@@ -1,7 +1,7 @@
-//! An agent that knows 10,000 members, without 10,000 processes.
+//! Measures an agent that knows 10,000 members, without running 10,000 processes.
 //!
-//! One member of the bench's own joins the agent and brings a list of others in memberlist's state exchange, which both programs read. It answers pings for all of
-//! them, so that they stay alive.
+//! The benchmark joins the agent as a fake member, and sends the member list in a memberlist state exchange, which both
+//! Thane and Serf understand. It then responds to pings for all of those members, so that they stay alive.
 
 use super::{Part, members};
 use crate::{
@@ -38,18 +38,18 @@ const LEARNS: What = What {
     unit: "ms",
     more_is_better: false,
 };
-/// How many others there are.
+/// The number of fake members.
 pub(in crate::bench) const CROWD: usize = 10_000;
-/// All of them have this port; their agent has another one.
+/// The port that all fake members share. The agent uses a different port.
 const PORT: u16 = 7000;
 const AGENT_PORT: u16 = 7946;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Agents tell each newcomer in their logs, and to others.
+/// Time for the agent to log and gossip the new members.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Both versions: memberlist's and Serf's minimum, maximum and current.
+/// The minimum, maximum and current protocol versions of memberlist and Serf.
 const VERSIONS: [u8; 6] = [1, 5, 2, 2, 5, 4];
 
-/// Starts an agent, has it learn of the crowd, and asks it for the list.
+/// Starts an agent, sends it the fake members, and requests its member list.
 pub(in crate::bench) fn measure(kind: Kind, program: &Path, figures: &mut Figures) -> Result<()> {
     let ip = kind.place().ip(0);
     let mut command = Command::new(program);
@@ -78,7 +78,7 @@ pub(in crate::bench) fn measure(kind: Kind, program: &Path, figures: &mut Figure
     Ok(())
 }
 
-/// How many members the agent lists.
+/// The number of members that the agent lists.
 fn known(link: &mut Link) -> Result<usize> {
     match link.ask(&Request::Members)?.body {
         Some(ResponseBody::Members(members)) => Ok(members.len()),
@@ -86,7 +86,7 @@ fn known(link: &mut Link) -> Result<usize> {
     }
 }
 
-/// Sends the state, and reads the agent's to its end.
+/// Sends the state, and reads the agent's state to the end.
 fn exchange(agent: Ipv4Addr, state: &[u8]) -> Result<()> {
     let mut stream = TcpStream::connect((agent, AGENT_PORT)).context("the agent does not take a stream")?;
     stream.set_read_timeout(Some(PATIENCE))?;
@@ -95,7 +95,7 @@ fn exchange(agent: Ipv4Addr, state: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// The whole message of a state exchange.
+/// Encodes a complete state exchange.
 fn state() -> Vec<u8> {
     let mut records = Vec::new();
     let name = |number: usize| format!("web-{number:08}");
@@ -104,7 +104,7 @@ fn state() -> Vec<u8> {
         let tags = [("role", "web"), ("dc", "eu-west-1"), ("id", &id)];
         let tags: BTreeMap<String, String> =
             tags.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-        // Addresses of loopback on which nobody else is.
+        // Otherwise unused loopback addresses.
         let [_, _, high, low] = (number as u32).to_be_bytes();
         let member = NodeState {
             name: &name(number),
@@ -133,7 +133,7 @@ fn state() -> Vec<u8> {
     message
 }
 
-/// Answers the pings to all of the crowd, from now on until the program ends.
+/// Responds to pings for all fake members until this process exits.
 pub(in crate::bench) fn answer_pings() -> Result<()> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("cannot be the crowd")?;
     let codec = Codec::new(CodecConfig::default())?;
@@ -145,7 +145,7 @@ pub(in crate::bench) fn answer_pings() -> Result<()> {
                 let Ok(Message::Ping(ping)) = Message::decode(message) else { continue };
                 let mut ack = Vec::new();
                 Ack { seq: ping.seq, payload: None }.encode(&mut ack);
-                // One that is lost is asked for again.
+                // If the ack is lost, the agent retries.
                 socket.send_to(&codec.seal_packet(&[ack], Checksum::Add, [0; 12]), from).ok();
             }
         }

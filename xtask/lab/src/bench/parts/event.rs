@@ -1,4 +1,4 @@
-//! A user event on its way to all members, as their RPC tells of it.
+//! The time for a user event to reach all members, as reported over RPC.
 
 use super::{Cluster, Part};
 use crate::bench::{
@@ -15,13 +15,14 @@ use thane_wire::rpc::{Record, Request};
 
 const HALF: What = What { part: Part::Event, name: "half have it after", unit: "ms", more_is_better: false };
 const LAST: What = What { part: Part::Event, name: "all have it after", unit: "ms", more_is_better: false };
-/// How many are sent in each cluster, each by another member.
+/// The number of events per cluster, each sent by a different member.
 const EVENTS: usize = 8;
-/// An event that is still missing somewhere after this is lost.
+/// An event that has not reached every member after this long counts as lost.
 const PATIENCE: Duration = Duration::from_secs(12);
-/// Between full membership and the first event.
+/// The delay between convergence and the first event.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Between two events. A little is added each time, so that they fall everywhere between two rounds of gossip.
+/// The pause between events. It grows slightly each time, so that events fall at different points between gossip
+/// rounds.
 const REST: Duration = Duration::from_millis(400);
 
 pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {

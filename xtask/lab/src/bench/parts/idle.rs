@@ -1,4 +1,4 @@
-//! What members cost while nothing happens: bytes and packets on the network, processor time, memory.
+//! The cost of idle members: network bytes and packets, CPU time and memory.
 
 use super::{Cluster, Part};
 use crate::{
@@ -15,9 +15,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often a member exchanges its whole state with another one, where there are up to 32; the others do it more rarely.
+/// The state exchange interval in clusters of up to 32 members. It is longer in larger clusters.
 const EXCHANGES: Duration = Duration::from_secs(30);
-/// Between full membership and the first look. Each member's first exchange comes at a time of its own, within [`EXCHANGES`].
+/// The delay between convergence and the first sample. Each member's first exchange is at a random time within
+/// [`EXCHANGES`].
 const SETTLE: Duration = Duration::from_secs(35);
 
 const fn what(name: &'static str, unit: &'static str) -> What {
@@ -31,14 +32,14 @@ const PACKETS: What = what("packets of a node (UDP)", "1/s");
 const CPU: What = what("processor time of a node", "ms/s");
 const MEMORY: What = what("memory of a node (PSS)", "KiB");
 
-/// What was sent; headers of IP are included.
+/// Traffic sent, including IP headers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Traffic {
     packets: f64,
     bytes: f64,
 }
 
-/// Looks at these clusters at the same time. They do so little that none disturbs another.
+/// Measures these clusters concurrently. They are too idle to disturb each other.
 pub(in crate::bench) fn measure(clusters: &[Cluster], figures: &mut Figures) -> Result<()> {
     let agents = clusters[0].herd.len();
     for cluster in clusters {
@@ -69,13 +70,13 @@ pub(in crate::bench) fn measure(clusters: &[Cluster], figures: &mut Figures) -> 
     Ok(())
 }
 
-/// How long is looked: as long as it takes until each member has exchanged its state once more.
+/// The measurement window: long enough for every member to run one more state exchange.
 fn window(agents: usize) -> Duration {
     let doublings = (agents as f64).log2() - 5.0;
     EXCHANGES * (1 + doublings.ceil().max(0.0) as u32)
 }
 
-/// What a cluster has cost until now.
+/// A cluster's cumulative costs at one moment.
 #[derive(Debug)]
 struct Look {
     at: Instant,
@@ -104,7 +105,8 @@ fn counter_of(kind: Kind, protocol: &str) -> String {
     format!("{}_{protocol}", kind.name().to_lowercase())
 }
 
-/// Rules that count what leaves the processes of each cluster. Nothing is lost on loopback, so that is also what arrives.
+/// nftables rules that count each cluster's outgoing traffic. Loopback is lossless, so this equals the incoming
+/// traffic.
 fn counters(clusters: &[Cluster]) -> String {
     let (mut counters, mut rules) = (String::new(), String::new());
     for cluster in clusters {
@@ -112,7 +114,7 @@ fn counters(clusters: &[Cluster]) -> String {
         for protocol in ["udp", "tcp"] {
             let name = counter_of(cluster.kind, protocol);
             _ = writeln!(counters, "counter {name} {{ }}");
-            // Who opens a stream does so from the address of loopback itself.
+            // Outgoing connections use the default loopback address as their source, so match both directions.
             for side in ["saddr", "daddr"] {
                 _ = writeln!(
                     rules,

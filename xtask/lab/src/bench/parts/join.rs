@@ -1,4 +1,4 @@
-//! Many agents start at once and join through one, which is there already.
+//! Many agents start simultaneously, and join through one that is already running.
 
 use super::{Cluster, Part};
 use crate::{
@@ -10,10 +10,10 @@ use std::{path::Path, time::Duration};
 
 const ALL_KNOW: What =
     What { part: Part::Join, name: "all know all after", unit: "s", more_is_better: false };
-/// Until all know all.
+/// Maximum time to converge.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// Starts a cluster. Its members tell in their logs whom they know, as they do by default.
+/// Starts a cluster, and measures its convergence from the agents' default logs.
 pub(in crate::bench) fn cluster(kind: Kind, programs: &[&Path], figures: &mut Figures) -> Result<Cluster> {
     let mut herd = Herd::start(programs, kind.place(), None)?;
     let joined = herd.wait_for_all(PATIENCE)?;

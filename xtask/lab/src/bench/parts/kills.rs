@@ -1,6 +1,6 @@
-//! How soon all members know of one that was killed, as their RPC tells of it.
+//! The time until all members report a killed member over RPC.
 //!
-//! The clusters run at the same time: what they wait for are timers, not the processor.
+//! The clusters run concurrently, since detection depends on timers rather than CPU time.
 
 use super::{Cluster, Part};
 use crate::{
@@ -23,18 +23,18 @@ const FIRST: What =
 const ALL: What =
     What { part: Part::Kills, name: "all members tell after", unit: "s", more_is_better: false };
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Agents hold news of members back for some seconds, to tell it together with more. A kill comes when nothing is held back.
+/// Agents coalesce member events for a few seconds. Wait this long before a kill, so that no events are pending.
 const REST: Duration = Duration::from_secs(4);
 
-/// Kills one member after another in each cluster, and starts it again.
+/// Kills and restarts one member after another in each cluster.
 pub(in crate::bench) fn measure(clusters: &mut [Cluster], kills: usize, figures: &mut Figures) -> Result<()> {
     let ears: Result<Vec<Ears>> =
         clusters.iter().map(|cluster| Ears::of(&cluster.herd, "member-failed")).collect();
     let mut ears = ears?;
     for number in 0..kills {
-        // Members probe each other every second. A little is added, so that kills fall everywhere between two probes.
+        // Members probe once per second. Vary the delay, so that kills fall at different points between probes.
         thread::sleep(REST + Duration::from_millis(number as u64 * 170 % 1000));
-        // Never the one that the others joined through.
+        // Never kill the seed.
         let victim = 1 + number * 7 % (clusters[0].herd.len() - 1);
         let mut since = Vec::new();
         for cluster in clusters.iter_mut() {

@@ -1,4 +1,4 @@
-//! A key that somebody writes, on its way to the watches of all members. Serf has no store.
+//! The time for a write to reach the watches on all members. Serf has no store.
 
 use super::{Cluster, Part};
 use crate::bench::{
@@ -16,14 +16,15 @@ use thane_wire::rpc::{KeyEdit, KeyUpdate, KeyUpdates, Request, Response, Respons
 
 const HALF: What = What { part: Part::Kv, name: "half have a key after", unit: "ms", more_is_better: false };
 const LAST: What = What { part: Part::Kv, name: "all have a key after", unit: "ms", more_is_better: false };
-/// Keys that are written, each by another member.
+/// The number of keys, each written by a different member.
 const KEYS: usize = 16;
 const BYTES: usize = 64;
-/// How long a watch waits for the next key. What does not come by then is lost.
+/// How long a watch waits for the next key before it counts as lost.
 const WAIT: Duration = Duration::from_secs(8);
-/// Between full membership and the first key.
+/// The delay between convergence and the first write.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Between two keys. A little is added each time, so that they fall everywhere between two rounds of gossip.
+/// The pause between writes. It grows slightly each time, so that writes fall at different points between gossip
+/// rounds.
 const REST: Duration = Duration::from_millis(400);
 
 pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
@@ -34,7 +35,7 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     let (teller, told): (Sender<Instant>, Receiver<Instant>) = mpsc::channel();
     for agent in 0..agents {
         let (ip, teller): (Ipv4Addr, Sender<Instant>) = (place.rpc(agent), teller.clone());
-        // It ends with its agent.
+        // The thread exits when its agent does.
         thread::spawn(move || watch(ip, &teller));
     }
     cluster.settle(SETTLE);
@@ -58,7 +59,7 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     Ok(())
 }
 
-/// Says when each key comes to an agent.
+/// Reports the time at which each key arrives at an agent.
 fn watch(ip: Ipv4Addr, teller: &Sender<Instant>) -> Result<()> {
     let mut link: Link = Link::to(ip)?;
     let mut watch: u64 = 0;

@@ -1,4 +1,4 @@
-//! `members` over RPC: how often a second one client gets the whole list.
+//! `members` over RPC: how many times per second one client can fetch the whole list.
 
 use super::{Cluster, Part};
 use crate::bench::{
@@ -10,13 +10,13 @@ use std::time::Duration;
 
 pub(super) const CALLS: What =
     What { part: Part::Members, name: "lists of members by RPC", unit: "1/s", more_is_better: true };
-/// How long one client asks.
+/// How long the client sends requests.
 pub(super) const SPAN: Duration = Duration::from_secs(2);
 const SETTLE: Duration = Duration::from_secs(3);
 
 pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     cluster.settle(SETTLE);
-    // In a mixed cluster, one of each program.
+    // In a mixed cluster, query one agent of each kind.
     let asked: &[usize] = if cluster.kind == super::Kind::Mixed { &[0, 1] } else { &[1] };
     for agent in asked {
         let a_second = Link::to(cluster.herd.place().rpc(*agent))?.members_a_second(SPAN)?;

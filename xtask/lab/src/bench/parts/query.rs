@@ -1,4 +1,4 @@
-//! A query to all members, until each has acknowledged it to the member that asked.
+//! The time until all members have acknowledged a query to its sender.
 
 use super::{Cluster, Part};
 use crate::bench::{
@@ -15,12 +15,13 @@ use thane_wire::rpc::{Query, QueryRecordKind, Record, Request};
 
 const ALL_ANSWER: What =
     What { part: Part::Query, name: "all have answered after", unit: "ms", more_is_better: false };
-/// How many are asked in each cluster, each by another member.
+/// The number of queries per cluster, each sent by a different member.
 const QUERIES: usize = 8;
-/// How long a query may run. No member waits for it.
+/// The query timeout. The measurement does not wait for it to expire.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE: Duration = Duration::from_secs(3);
-/// Between two queries. A little is added each time, so that they fall everywhere between two rounds of gossip.
+/// The pause between queries. It grows slightly each time, so that queries fall at different points between gossip
+/// rounds.
 const REST: Duration = Duration::from_millis(400);
 
 pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {

@@ -1,6 +1,7 @@
-//! How many user events a second one member can send so that each member delivers each.
+//! The highest rate at which one member can send user events without any member missing one.
 //!
-//! The pace is doubled until events are lost, or until the agent takes no more of them. Where some were lost, two more paces are tried between the last two.
+//! The rate doubles until events are lost, or until the agent accepts no more. If events were lost, two more rates
+//! between the last two are tried.
 
 use super::{Cluster, Part};
 use crate::bench::{
@@ -16,31 +17,31 @@ use thane_wire::rpc::{Record, Request};
 
 const NONE_LOST: What =
     What { part: Part::Rate, name: "events of one member, none lost", unit: "1/s", more_is_better: true };
-/// How long events are sent at one pace: long enough for a backlog to come out.
+/// How long each rate is sustained. This is long enough to reveal a backlog.
 const SPAN: Duration = Duration::from_secs(10);
-/// When so long nothing has come, gossip is over.
+/// Gossip is considered finished after this long without a delivery.
 const SILENCE: Duration = Duration::from_secs(3);
-/// What gossip has missed comes with the next exchange of state, if it is not too much.
+/// Time for the next state exchange to repair what gossip missed, if only a few events are missing.
 const REPAIR: Duration = Duration::from_secs(33);
 const REPAIRED: f64 = 0.01;
-/// The first pace, which any cluster bears.
+/// The initial rate, which any cluster can sustain.
 const SLOWEST: f64 = 64.0;
-/// An agent that takes less than this share of a pace holds its sender back.
+/// An agent that accepts less than this fraction of the target rate is throttling its sender.
 const KEPT: f64 = 0.8;
-/// How many paces are tried between one that is slow enough and one that is too fast.
+/// The number of rates to try between one that works and one that is too fast.
 const STEPS: usize = 2;
 const SETTLE: Duration = Duration::from_secs(3);
 
-/// What became of events that were sent.
+/// The result of sending events at one rate.
 #[derive(Clone, Copy, Debug)]
 struct Trial {
-    /// From the first that was sent until nearly all were delivered.
+    /// The rate from the first send until nearly all events were delivered.
     a_second: f64,
     lost: usize,
     sent: usize,
 }
 
-/// A cluster that has lost events is still busy with them, so another one is started then.
+/// Starts a new cluster after any loss, because the old cluster is still busy with the lost events.
 pub(in crate::bench) fn measure(start: impl Fn() -> Result<Cluster>, figures: &mut Figures) -> Result<()> {
     let mut cluster = start()?;
     let (agents, kind) = (cluster.herd.len(), cluster.kind);
@@ -75,7 +76,8 @@ pub(in crate::bench) fn measure(start: impl Fn() -> Result<Cluster>, figures: &m
     Ok(())
 }
 
-/// Sends events at this pace, or as fast as they are taken if that is slower, and waits until all or no more are delivered.
+/// Sends events at this rate, or as fast as the agent accepts them, and waits until all are delivered or deliveries
+/// stop.
 fn trial(cluster: &Cluster, pace: f64) -> Result<Trial> {
     let (agents, name) = (cluster.herd.len(), format!("rate-{pace:.0}"));
     let ears = Ears::of(&cluster.herd, "user")?;

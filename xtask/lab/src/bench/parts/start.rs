@@ -1,4 +1,4 @@
-//! From the start of a process until its RPC answers.
+//! The time from starting a process until its RPC server responds.
 
 use super::Part;
 use crate::{
@@ -19,10 +19,10 @@ use std::{
 const ANSWERS: What =
     What { part: Part::Start, name: "RPC answers after", unit: "ms", more_is_better: false };
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Between two attempts to connect. One that is refused takes a tenth of it.
+/// The delay between connection attempts. A refused attempt takes a tenth of this.
 const RETRY: Duration = Duration::from_micros(200);
 
-/// Starts an agent alone, and ends it.
+/// Starts a single agent, and then stops it.
 pub(in crate::bench) fn measure(kind: Kind, program: &Path, figures: &mut Figures) -> Result<()> {
     let ip = kind.place().ip(0);
     let mut command = Command::new(program);

@@ -1,4 +1,4 @@
-//! Messages to topics, which Serf does not have: one small one on its way to all, and as many as one member can send to the others.
+//! The latency of a small topic message, and the throughput from one member to the rest. Serf has no topics.
 
 use super::{Cluster, Part};
 use crate::bench::{
@@ -29,17 +29,17 @@ const SIGNED: What = What {
     unit: "1/s",
     more_is_better: true,
 };
-/// Small messages on their way, each by another member.
+/// The number of messages in the latency measurement, each published by a different member.
 const SINGLE: usize = 8;
-/// Messages of the second measurement, their bytes, and how many are handed over at one time.
+/// The message count, message size and batch size of the throughput measurement.
 const MANY: usize = 100_000;
 const BYTES: usize = 256;
 const TOGETHER: usize = 1000;
-/// How long a reader waits for the next message. What does not come by then is lost.
+/// How long a reader waits for the next message before it counts as lost.
 const WAIT: Duration = Duration::from_secs(8);
-/// How soon a reader asks again for a topic that its agent has not heard of.
+/// The retry delay for a reader whose agent does not know the topic yet.
 const RETRY: Duration = Duration::from_millis(20);
-/// Between full membership and the first message.
+/// The delay between convergence and the first message.
 const SETTLE: Duration = Duration::from_secs(3);
 
 pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
@@ -62,7 +62,8 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     Ok(())
 }
 
-/// Has one member send so many messages to a new topic. Gives how long it took until each member had told the last one, in order.
+/// Publishes `count` messages from one member to a new topic. Returns the sorted times until each member delivered the
+/// last message.
 fn send(
     cluster: &Cluster,
     topic: &str,
@@ -84,7 +85,7 @@ fn send(
             thread::spawn(move || read(&mut Link::to(ip)?, &topic, count))
         })
         .collect();
-    // By then all know the topic and wait.
+    // Wait until all readers know the topic and are waiting.
     thread::sleep(Duration::from_millis(600));
     let since: Instant = Instant::now();
     for _ in 0..count.div_ceil(together) {
@@ -101,7 +102,7 @@ fn send(
     Ok(after)
 }
 
-/// Reads so many messages. Gives when the last one came.
+/// Reads `count` messages, and returns when the last one arrived.
 fn read(link: &mut Link, topic: &str, count: usize) -> Result<Instant> {
     let (mut from, mut left): (String, usize) = ("oldest".to_owned(), count);
     let begun: Instant = Instant::now();
@@ -116,7 +117,7 @@ fn read(link: &mut Link, topic: &str, count: usize) -> Result<Instant> {
         let part: TopicPart = match link.ask(&request) {
             Ok(Response { body: Some(ResponseBody::TopicPart(part)), .. }) => part,
             Ok(other) => bail!("an agent answers {other:?}"),
-            // It has not heard of the topic yet.
+            // The agent does not know the topic yet.
             Err(_refused) if begun.elapsed() < WAIT => {
                 thread::sleep(RETRY);
                 continue;

@@ -1,4 +1,4 @@
-//! Clients of Consul's HTTP API and of DNS.
+//! Clients for Consul's HTTP API and for DNS.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::PATIENCE;
 use super::cluster::{DNS_PORT, HTTP_PORT};
 
-/// A connection that is kept.
+/// A persistent connection.
 pub(super) struct Http {
     requests: SendRequest<Full<Bytes>>,
     host: String,
@@ -30,7 +30,7 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    /// Whether it is a list without elements.
+    /// Whether the body is an empty list.
     pub(super) fn is_empty(&self) -> bool {
         self.body.trim_ascii() == b"[]"
     }
@@ -41,7 +41,7 @@ impl Answer {
 }
 
 impl Http {
-    /// Connects to an agent that may not listen yet.
+    /// Connects to an agent that may not be listening yet.
     pub(super) async fn connect(ip: Ipv4Addr) -> Result<Self> {
         let begun = Instant::now();
         let stream = loop {
@@ -53,7 +53,7 @@ impl Http {
         };
         stream.set_nodelay(true)?;
         let (requests, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        // It ends with the connection.
+        // The task exits when the connection closes.
         tokio::spawn(async move { drop(connection.await) });
         Ok(Self { requests, host: format!("{ip}:{HTTP_PORT}") })
     }
@@ -75,7 +75,7 @@ impl Http {
 
     pub(super) async fn register(&mut self, name: &str, definition: &Value) -> Result<()> {
         let begun = Instant::now();
-        // Until a server of Consul leads, it refuses.
+        // Consul rejects the request until it has a leader.
         while let Err(error) =
             self.send(Method::PUT, "/v1/agent/service/register", definition.to_string().into()).await
         {
@@ -90,10 +90,10 @@ impl Http {
         self.send(Method::PUT, &path, Bytes::new()).await.map(drop)
     }
 
-    /// Asks again and again until the list in the answer is empty, or is not.
+    /// Polls until the emptiness of the returned list matches `is_empty`.
     pub(super) async fn wait_until(&mut self, path: &str, is_empty: bool) -> Result<()> {
         let begun = Instant::now();
-        // Consul answers with an error until a server leads.
+        // Consul returns an error until it has a leader.
         while !self.get(path).await.is_ok_and(|answer| answer.is_empty() == is_empty) {
             ensure!(begun.elapsed() < PATIENCE, "{path} does not change");
             sleep(Duration::from_millis(1)).await;
@@ -102,7 +102,7 @@ impl Http {
     }
 }
 
-/// Asks for the same records again and again; how many answers had some.
+/// Repeats the same DNS query until the deadline, and returns the number of responses that had records.
 pub(super) async fn ask_dns(ip: Ipv4Addr, name: &str, until: Instant) -> Result<u32> {
     let mut question = MessageBuilder::new_vec();
     question.header_mut().set_rd(true);

@@ -1,4 +1,4 @@
-//! Four agents with HTTP and DNS, on addresses of loopback.
+//! Four agents with HTTP and DNS, on loopback addresses.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ const ANSWERS: usize = 2;
 const VICTIM: usize = 3;
 const AGENTS: usize = 4;
 
-/// Consul closes the connections of a client that has more than 200, and asks its makers for new versions.
+/// By default, Consul limits each client to 200 connections and checks online for new versions.
 const CONSUL_SETTINGS: &str = "limits { http_max_conns_per_client = 100000 } disable_update_check = true";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(super) struct Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.agents.clear();
-        // What is left in the temporary folder harms nobody.
+        // A leftover temporary directory is harmless.
         fs::remove_dir_all(&self.folder).ok();
     }
 }
@@ -62,7 +62,7 @@ impl Cluster {
     fn spawn(&self, agent: usize) -> Result<Killed> {
         let (ip, seed) = (self.place.ip(agent), self.place.ip(0));
         let folder = self.folder.join(name(agent));
-        // Whoever was killed comes back without its former services.
+        // A killed agent restarts without its previous services.
         fs::remove_dir_all(&folder).ok();
         fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
         let mut command = tied_to_us(&self.program);
@@ -87,17 +87,17 @@ impl Cluster {
         Ok(Killed(child))
     }
 
-    /// Where services are registered.
+    /// The agent on which services are registered.
     pub(super) fn registers(&self) -> Ipv4Addr {
         self.place.ip(REGISTERS)
     }
 
-    /// Who is asked for them.
+    /// The agent that is queried.
     pub(super) fn answers(&self) -> Ipv4Addr {
         self.place.ip(ANSWERS)
     }
 
-    /// Who is killed.
+    /// The agent that is killed.
     pub(super) fn victim(&self) -> Ipv4Addr {
         self.place.ip(VICTIM)
     }
@@ -122,17 +122,17 @@ impl Cluster {
         Ok(sizes as f64 / 1024.0)
     }
 
-    /// Memory of the agent with all services, in MiB.
+    /// The memory of the agent on which the services are registered, in MiB.
     pub(super) fn memory_of_registering(&self) -> Result<f64> {
         Ok(own_memory_kib(self.agents[REGISTERS].0.id())? as f64 / 1024.0)
     }
 
-    /// Processor time of all agents until now.
+    /// The total CPU time of all agents so far.
     pub(super) fn cpu_time(&self) -> Result<Duration> {
         cpu_time(self.pids())
     }
 
-    /// Processor time of each of so many answers, in µs.
+    /// The CPU time per response since `before`, in µs.
     pub(super) fn cost_of_each(&self, before: Duration, answers: u32) -> Result<f64> {
         Ok(self.cpu_time()?.saturating_sub(before).as_secs_f64() * 1e6 / f64::from(answers))
     }
