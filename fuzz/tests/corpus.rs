@@ -50,7 +50,7 @@ fn each_folder_has_its_target() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn every_target_takes_bytes_at_random() {
-    // Any generator will do: this is SplitMix64.
+    // Any generator is good enough. This is SplitMix64.
     let mut state = 7_u64;
     let mut next = || {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);

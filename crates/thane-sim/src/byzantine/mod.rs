@@ -26,7 +26,7 @@ const OVERHEARS_ONE_IN: usize = 8;
 /// Maximum delay before the peer writes to a stream.
 const HESITATION_MAX: Duration = Duration::from_secs(2);
 
-/// The behaviour of a byzantine peer.
+/// The behavior of a byzantine peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Byzantine {

@@ -185,7 +185,7 @@ impl Checker for LeftStaysLeft {
 /// that lost it retries for as long as both are running.
 #[derive(Debug, Default)]
 pub struct NobodyIsGivenUp {
-    /// The members that each process must go on listing or contacting.
+    /// The members that each process must keep listing or trying to reach.
     owed: BTreeMap<ProcessId, BTreeSet<String>>,
     /// Members that a process tries to rejoin without listing them.
     sought: BTreeMap<ProcessId, BTreeSet<String>>,

@@ -86,7 +86,7 @@ pub(super) struct Run<'a> {
     ever_left: BTreeSet<HostId>,
     /// Hosts whose last leave must have reached all members.
     pub(super) heard_leaving: BTreeSet<HostId>,
-    /// Finished key commands, with the members' answers.
+    /// Finished key commands, with the members' responses.
     pub(super) key_reports: BTreeMap<(ProcessId, OpId), KeyReport>,
     pub(super) sent: u64,
     /// The keys that new processes start with.

@@ -22,7 +22,7 @@
     return digits(value);
   };
 
-  // Round numbers from 0 up to at least this one, or at most if it is the end.
+  // Round tick values from 0. The last is at least `end`, or at most `end` if `isEnd` is set.
   const ticks = (end, wanted, unit, isEnd) => {
     const scale = unit === "s" && end >= 7200 ? 3600 : unit === "s" && end >= 300 ? 60 : 1;
     const rough = Math.max(end / scale, 1e-9) / wanted;

@@ -63,17 +63,11 @@
 //! accuser processes about 25 after each block, and the suspicion expires after 63 s. At 20 µs per packet, 8 anomalous
 //! members give 1.4 times the paper's figure, but even at 30 µs SWIM has too few false positives with one anomalous
 //! member.
-//! 32. In the paper it is 3.6 with 4, 1.4 with 8, 1.9 with 12, and again 3.6 with 16, for which we know no reason. No model in which a member does no less harm among 8
-//! than among 4 is within a factor of 1.5 of both. Most come from blocks of 8 s and more with 1 or 4 ms between. A member accuses, at the end
-//! of its first block, whom it was just probing; the refutation waits behind hundreds of packets; of these it takes up some 25 after
-//! each block, and after 63 s the suspicion is over. With 20 µs a packet there are 1.4 times as many as in the paper with 8, but already
-//! with 30 SWIM's with one member are too few.
 //!
 //! With many anomalous members, it matters that a state exchange is abandoned after 10 s. If all exchanges that became
 //! due during a block took place at its end, members would use them to confirm each other's suspicions. False positives
 //! would then be 1.8 times the paper's with 28 members, and 2.5 times with 32. Having relays send their nacks earlier
 //! makes no difference.
-//! 32. Whether relays say sooner that they hear nothing makes no difference.
 //!
 //! Byte counts cover packets and streams, without compression.
 //!
