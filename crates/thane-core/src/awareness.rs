@@ -1,9 +1,9 @@
-//! Lifeguard's local health: how much this node doubts itself.
+//! Lifeguard's local health: this node's estimate of how degraded it is.
 
 use std::time::Duration;
 
-/// A score from 0 (healthy) to `max − 1`. It stretches the time that a probe may take, so that a node that is slow itself
-/// accuses others less. (Lifeguard, section 4, "LHA-Probe"; memberlist: `awareness.go`.)
+/// A score from 0 (healthy) to `max − 1`. It scales the time allowed for a probe, so that a slow node is less likely to
+/// accuse healthy members. (Lifeguard, section 4, "LHA-Probe"; memberlist: `awareness.go`.)
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Awareness {
     score: u32,
@@ -15,7 +15,7 @@ impl Awareness {
         Self { score: 0, max: max.max(1) }
     }
 
-    /// Adds to the score, within its range.
+    /// Adds `delta` to the score, clamping the result to its range.
     pub(crate) fn apply(&mut self, delta: i32) {
         self.score = self.score.saturating_add_signed(delta).min(self.max - 1);
     }

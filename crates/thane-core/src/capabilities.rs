@@ -1,49 +1,49 @@
-//! Capabilities: what Thane's members support beyond Serf's protocols, and how they announce it.
+//! Capabilities: what a Thane member supports beyond Serf's protocols, and how it announces that.
 //!
-//! Each capability is one bit. A member appends them to its six version bytes, the lowest first, without trailing
-//! zero bytes. Serf reads the six, and passes on all bytes when it gossips an announcement, but not in state
-//! exchanges. So the capabilities of a member that is known only through Serf's members may be missing here. An
-//! announcement that is otherwise no news still brings them.
+//! Each capability is one bit. A member appends the bits to its six version bytes, least significant byte first and
+//! without trailing zero bytes. Serf reads only the first six bytes. It forwards the rest when it gossips an
+//! announcement, but drops them in state exchanges, so a member known only through Serf members may appear to have no
+//! capabilities. A later announcement fills them in, even if it changes nothing else.
 
 use std::fmt;
 use std::ops::{BitOr, Deref};
 
-/// Bytes that Serf reads of a member's versions.
+/// Number of version bytes that Serf reads.
 const SERF_BYTES: usize = 6;
 
-/// A set of abilities.
+/// A set of capabilities.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct Capabilities(pub(crate) u64);
 
 impl Capabilities {
-    /// None: what Serf's members have.
+    /// The empty set, which is what Serf members have.
     pub const NONE: Self = Self(0);
     /// Understands short pings and acks.
     pub const SHORT_PINGS: Self = Self(1);
-    /// Understands exchanges of state that begin with a digest.
+    /// Understands state exchanges that begin with a digest.
     pub const DIGESTS: Self = Self(1 << 1);
-    /// Proves who it is when it [calls](crate::calls) another member.
+    /// Authenticates itself when it [calls](crate::calls) another member.
     pub const SIGNED_CALLS: Self = Self(1 << 2);
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(Self::SHORT_PINGS.0 | Self::DIGESTS.0);
 
-    /// To have this layer: its number is its bit. Layers have the bits from 16 on.
+    /// Returns the capability of running a layer. The layer's number is its bit; layers use bits 16 and up.
     pub const fn layer(number: u8) -> Self {
         Self(if number < 64 { 1 << number } else { 0 })
     }
 
-    /// Whether all of these are among them.
+    /// Returns whether this set contains every capability in `others`.
     pub const fn has(self, others: Self) -> bool {
         self.0 & others.0 == others.0
     }
 
-    /// The version bytes of an announcement, with these behind them.
+    /// Returns the version bytes of an announcement: `versions` followed by these capabilities.
     pub fn behind(self, versions: [u8; 6]) -> Vec<u8> {
         VersionBytes::new(versions, self).to_vec()
     }
 
-    /// Reads the capabilities behind Serf's version bytes. Bytes beyond the longest announcement of today are
-    /// ignored.
+    /// Parses the capabilities that follow Serf's version bytes, ignoring bytes beyond the longest current
+    /// announcement.
     pub(crate) fn announced(versions: &[u8]) -> Self {
         let mut bits = [0; 8];
         for (bit, byte) in bits.iter_mut().zip(versions.iter().skip(SERF_BYTES)) {
@@ -67,7 +67,7 @@ impl fmt::Debug for Capabilities {
     }
 }
 
-/// Versions and abilities, as an announcement has them.
+/// Versions and capabilities, encoded as in an announcement.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct VersionBytes {
     bytes: [u8; SERF_BYTES + 8],

@@ -1,4 +1,4 @@
-//! The cell of a member: its name, and the tags that announce it.
+//! A member's cell: its name, and the tags that announce it.
 
 use std::fmt;
 
@@ -10,44 +10,44 @@ use crate::digest::mix;
 
 /// The tag in which a member announces its cell, as `FLEET/CELL`.
 pub const CELL_TAG: &str = "thane_cell";
-/// The tag of a [gateway](Cell::is_gateway).
+/// The tag that marks a [gateway](Cell::is_gateway).
 pub const GATEWAY_TAG: &str = "thane_gateway";
-/// The most cells of one fleet.
+/// Maximum number of cells in a fleet.
 pub const CELLS_MAX: usize = 1024;
-/// The number of the layer that members of a cell run.
+/// The number of the layer that every member of a cell runs.
 pub(crate) const LAYER: u8 = 21;
-/// The name of a cell is a label in DNS.
+/// Maximum length of a cell name, which must be a valid DNS label.
 const NAME_BYTES_MAX: usize = 63;
 pub(crate) const NAME_RULE: &str = "must have 1 to 63 small letters, digits and dashes";
 
-/// The place of a member in a fleet of clusters: see [`crate::cells`].
+/// A member's position in a fleet of clusters. See [`crate::cells`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cell {
-    /// Cells of different fleets never talk. May be empty.
+    /// The fleet's name, which may be empty. Cells in different fleets never communicate.
     pub fleet: String,
-    /// Unique within the fleet.
+    /// The cell's name, which is unique within the fleet.
     pub name: String,
-    /// If a cell has live gateways, only they connect to other cells.
+    /// Whether this member is a gateway. If a cell has live gateways, only they connect to other cells.
     pub is_gateway: bool,
 }
 
-/// Why a text names no cell.
+/// An invalid cell name or spec.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("the cell {given:?} {rule}")]
 #[non_exhaustive]
 pub struct CellError {
-    /// The text.
+    /// The invalid input.
     pub given: String,
-    /// The rule that it breaks.
+    /// The rule that the input violates.
     pub rule: &'static str,
 }
 
 impl Cell {
-    /// The cell that `spec` assigns to the member of this name, in the fleet without a name.
+    /// Returns the cell that `spec` assigns to the named member, in the unnamed fleet.
     ///
-    /// `NAME/COUNT` is one of `NAME-1` to `NAME-COUNT`, chosen by rendezvous hashing: when the count grows,
-    /// members move only to the new cells.
+    /// `NAME/COUNT` selects one of `NAME-1` to `NAME-COUNT` by rendezvous hashing, so when the count grows, members
+    /// only move to the new cells.
     ///
     /// ```
     /// use thane_core::cells::Cell;
@@ -57,7 +57,7 @@ impl Cell {
     /// ```
     ///
     /// # Errors
-    /// If the name is no label for DNS, or the count is out of range.
+    /// Fails if the name is not a valid DNS label or the count is out of range.
     pub fn assign(spec: &str, member: &str) -> Result<Self, CellError> {
         let wrong = |rule| CellError { given: spec.to_owned(), rule };
         let name = match spec.split_once('/') {
@@ -66,7 +66,7 @@ impl Cell {
             Some((stem, count)) => {
                 let count = count.parse().ok().filter(|count| (1..=CELLS_MAX as u64).contains(count));
                 let count = count.ok_or_else(|| wrong("must have a count from 1 to 1024 after its slash"))?;
-                // The longest name decides, so that all members accept the same specs.
+                // Validate the longest possible name, so that all members accept the same specs.
                 if stem.is_empty() || !is_name(&format!("{stem}-{count}")) {
                     return Err(wrong(NAME_RULE));
                 }
@@ -92,18 +92,19 @@ impl Cell {
         CellId { fleet: self.fleet.as_bytes(), name: self.name.as_bytes() }
     }
 
-    /// The cell that encoded tags announce, if it is another one. Every cell admits members without one.
+    /// Returns the cell announced in the encoded tags if it differs from this cell. Every cell admits members that
+    /// announce no cell.
     pub(crate) fn other_in<'a>(&self, meta: &'a [u8]) -> Option<CellId<'a>> {
         CellId::announced(meta).filter(|theirs| *theirs != self.id())
     }
 
-    /// Stands for fleet and name in each state exchange.
+    /// A short hash of the fleet and cell names, sent in each state exchange.
     pub(crate) fn fingerprint(&self) -> [u8; 4] {
         (mix(mix(digest(self.fleet.as_bytes())) ^ digest(self.name.as_bytes())) as u32).to_le_bytes()
     }
 }
 
-/// Fleet and cell as a peer announces them: any bytes.
+/// The fleet and cell names that a peer announces, as unvalidated bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CellId<'a> {
     pub(crate) fleet: &'a [u8],
@@ -113,7 +114,7 @@ pub(crate) struct CellId<'a> {
 impl<'a> CellId<'a> {
     pub(crate) fn announced(meta: &'a [u8]) -> Option<Self> {
         let tag = tags::raw_value(meta, CELL_TAG).filter(|tag| !tag.is_empty())?;
-        // Operators type the tag for Serf's members, and may leave out the slash of a fleet without a name.
+        // Operators set this tag by hand on Serf members, and may omit the slash if the fleet has no name.
         Some(match tag.iter().position(|byte| *byte == b'/') {
             Some(at) => Self { fleet: &tag[..at], name: &tag[at + 1..] },
             None => Self { fleet: &[], name: tag },
@@ -153,7 +154,7 @@ mod tests {
         }
     }
 
-    /// With another hash, an upgrade would move members.
+    /// Changing the hash would move members between cells on upgrade.
     #[test]
     fn members_keep_their_cells_in_every_release() {
         assert_eq!(["pump-4711", "web-1"].map(|it| assigned("edge/200", it)), ["edge-196", "edge-163"]);

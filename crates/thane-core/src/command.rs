@@ -1,4 +1,4 @@
-//! Commands to Thane's own layers: values inside the process, and bytes for recordings and for [`Layer::command`].
+//! Commands to the built-in layers: typed values within the process, and bytes for recordings and [`Layer::command`].
 
 use std::any::Any;
 
@@ -9,7 +9,7 @@ use thane_wire::wire::{self, Wire};
 use crate::layer::{Layer, LayerContext};
 use crate::output::CommandError;
 
-/// A command to one of Thane's own layers.
+/// A command to one of the built-in layers.
 pub(crate) trait Command: Wire {
     type Layer: Layer;
     type Answer: Wire;
@@ -17,7 +17,7 @@ pub(crate) trait Command: Wire {
     fn execute(self, layer: &mut Self::Layer, cx: &mut LayerContext<'_>) -> Result<Self::Answer, Error>;
 }
 
-/// Executes a command on the layer that has its number.
+/// Executes a command on the layer registered under its number.
 pub(crate) fn execute<C: Command>(
     layer: &mut dyn Layer,
     cx: &mut LayerContext<'_>,
@@ -27,12 +27,12 @@ pub(crate) fn execute<C: Command>(
     if let Some(own) = own.downcast_mut() {
         return command.execute(own, cx).map_err(CommandError::Typed);
     }
-    // An application may wrap the layer in one of its own, which has only the public interface.
+    // An application may have wrapped the layer in its own type, which exposes only the public interface.
     let answer = layer.command(cx, &wire::encode(&command)).map_err(CommandError::Layer)?;
     wire::decode(&answer).map_err(|error| CommandError::Layer(error.to_string()))
 }
 
-/// Like [`execute`], for a command and an answer in their encoded form.
+/// Like [`execute`], but the command and its result are encoded.
 pub(crate) fn execute_bytes<C: Command>(
     layer: &mut dyn Layer,
     cx: &mut LayerContext<'_>,
@@ -45,7 +45,7 @@ pub(crate) fn execute_bytes<C: Command>(
     }
 }
 
-/// [`Layer::command`] of Thane's own layers.
+/// Implements [`Layer::command`] for the built-in layers.
 pub(crate) fn execute_encoded<C: Command>(
     layer: &mut C::Layer,
     cx: &mut LayerContext<'_>,

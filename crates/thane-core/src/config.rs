@@ -1,4 +1,4 @@
-//! Settings of a node, their presets and their limits.
+//! Node settings, with their presets and limits.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,149 +16,157 @@ use crate::detector::Detector;
 use crate::interner::Interner;
 use crate::networks::{NETWORKS_MAX, Network, announced_tags, is_reachable};
 
-/// The settings of a [`crate::Node`]. Begin with a preset ([`Config::lan`], [`Config::wan`], [`Config::local`]), and
-/// change what you must. [`crate::Node::new`] checks all of them, and reports all problems together.
+/// The settings of a [`crate::Node`]. Start from a preset ([`Config::lan`], [`Config::wan`], [`Config::local`]) and
+/// override what you need. [`crate::Node::new`] validates the settings and reports all problems together.
 ///
-/// The presets are memberlist's and Serf's. The comment of each field gives LAN / WAN / local where they differ.
+/// The presets match memberlist's and Serf's. Where they differ, a field's defaults are listed as LAN / WAN / local.
 #[derive(Debug, Clone)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a switch of its own in Serf's configuration too")]
 pub struct Config {
-    /// The member's name, its identity in the cluster. Not empty; at most [`NAME_BYTES_MAX`] bytes.
+    /// The member's name, which identifies it in the cluster. Must have 1 to [`NAME_BYTES_MAX`] bytes.
     pub name: String,
     /// The address that this node announces to other members. Its IP must not be unspecified.
     pub advertise: SocketAddr,
-    /// The networks of this node with its address on each, the preferred ones first. At most [`NETWORKS_MAX`]. A
-    /// member that announces one of these networks is reached at its address there, any other at the address that it
-    /// announces. None by default.
+    /// The networks that this node is on and its address on each, in order of preference; at most [`NETWORKS_MAX`]. A
+    /// member that announces one of these networks is reached at its address on that network. Any other member is
+    /// reached at its announced address. Empty by default.
     pub networks: Vec<Network>,
-    /// The port of the sockets. It replaces the port in messages of peers that speak protocol 1.
+    /// The port that the sockets are bound to. It replaces the port in messages from peers that speak protocol 1.
     pub bind_port: u16,
-    /// The tags of this node; encoded at most 512 bytes.
+    /// This node's tags. At most 512 bytes when encoded.
     pub tags: Tags,
-    /// Serf protocol version spoken, 2 to 5. Below 3 only the tag `role` travels.
+    /// The Serf protocol version to speak, from 2 to 5. Version 2 carries only the `role` tag.
     pub protocol: u8,
 
-    /// Label of the cluster, empty for none; at most 255 bytes. Peers with another label are refused.
+    /// The cluster's label, at most 255 bytes, or empty for no label. Peers with a different label are rejected.
     pub label: String,
-    /// For proxies that strip labels. Default false.
+    /// Whether to skip the label check on incoming traffic, for proxies that strip labels. Default false.
     pub skip_inbound_label_check: bool,
-    /// Keys; an empty ring turns encryption off.
+    /// The gossip keys. An empty keyring disables encryption.
     pub keyring: Keyring,
-    /// Refuse plaintext while there are keys. Default true; false while encryption is being introduced.
+    /// Whether to reject plaintext when keys are installed. Default true; set it to false while rolling out encryption.
     pub verify_incoming: bool,
-    /// Encrypt while there are keys. Default true; false in the first stage of introducing encryption.
+    /// Whether to encrypt when keys are installed. Default true; set it to false in the first stage of rolling out
+    /// encryption.
     pub verify_outgoing: bool,
-    /// Compress outgoing messages. Default true.
+    /// Whether to compress outgoing messages. Default true.
     pub compression: bool,
 
-    /// How long a stream may take: to connect, to deliver its request, to deliver its reply. 10 s / 30 s / 1 s.
+    /// Timeout for a stream to connect, to deliver its request, and to deliver its reply. Default 10 s / 30 s / 1 s.
     pub tcp_timeout: Duration,
-    /// The number of relays for indirect pings, after a direct ping without an answer. 3 / 3 / 1.
+    /// Number of relays asked for indirect pings when a direct ping gets no ack. Default 3 / 3 / 1.
     pub indirect_checks: usize,
-    /// A broadcast is sent `retransmit_mult × ceil(log10(n + 1))` times. More spreads surer and costs bytes. 4 / 4 / 2.
+    /// A broadcast is sent `retransmit_mult × ceil(log10(n + 1))` times. Higher values make delivery more reliable but
+    /// use more bandwidth. Default 4 / 4 / 2.
     pub retransmit_mult: u32,
-    /// The shortest suspicion is `suspicion_mult × log10(n) × probe_interval`. A higher value gives an accused member
-    /// more time to refute, and takes longer to detect a failure. 4 / 6 / 3.
+    /// The minimum suspicion timeout is `suspicion_mult × log10(n) × probe_interval`. Higher values give an accused
+    /// member more time to refute, but delay the detection of failures. Default 4 / 6 / 3.
     pub suspicion_mult: u32,
-    /// The longest suspicion, as a multiple of the shortest; it shrinks as others confirm (Lifeguard). 6.
+    /// Maximum suspicion timeout, as a multiple of the minimum. The timeout shrinks as other members confirm the
+    /// suspicion (Lifeguard). Default 6.
     pub suspicion_max_timeout_mult: u32,
-    /// Time between full exchanges with a random member, stretched in clusters over 32. Zero turns them off. 30 s / 60 s / 15 s.
+    /// Time between full state exchanges with a random member, scaled up in clusters of more than 32 members. Zero
+    /// disables them. Default 30 s / 60 s / 15 s.
     pub push_pull_interval: Duration,
-    /// Time between probes. Zero turns failure detection off. 1 s / 5 s / 1 s.
+    /// Time between probes. Zero disables failure detection. Default 1 s / 5 s / 1 s.
     pub probe_interval: Duration,
-    /// How long a direct ping may take before others are asked. Less than the interval. 500 ms / 3 s / 200 ms.
+    /// How long to wait for the ack to a direct ping before trying relays. Must be less than the probe interval.
+    /// Default 500 ms / 3 s / 200 ms.
     pub probe_timeout: Duration,
-    /// Try a ping over TCP when a probe fails, against networks that lose only UDP. Default true.
+    /// Whether to fall back to a TCP ping when a probe fails, for networks that drop only UDP. Default true.
     pub tcp_pings: bool,
-    /// By which rules others are taken for failed. Default [`Detector::thane`].
+    /// The rules that decide when a member is declared failed. Default [`Detector::thane`].
     pub detector: Detector,
-    /// One more than the worst health score (Lifeguard's local health multiplier). 8.
+    /// Maximum of Lifeguard's local health multiplier, which is the worst health score plus one. Default 8.
     pub awareness_max_multiplier: u32,
-    /// The fan-out of a gossip round. 3 / 4 / 3.
+    /// The fan-out of a gossip round. Default 3 / 4 / 3.
     pub gossip_nodes: usize,
-    /// Time between gossip rounds. Zero turns gossip off. 200 ms / 500 ms / 100 ms.
+    /// Time between gossip rounds. Zero disables gossip. Default 200 ms / 500 ms / 100 ms.
     pub gossip_interval: Duration,
-    /// How long a dead member is still gossiped to, so that it may refute, and remembered by the detector. 30 s / 60 s / 15 s.
+    /// How long the detector remembers a dead member and keeps gossiping to it, so that it can refute. Default 30 s /
+    /// 60 s / 15 s.
     pub gossip_to_the_dead_time: Duration,
-    /// After how long a dead member's name may be taken over from another address. Zero: never while remembered.
+    /// How long a member must be dead before its name can be reclaimed from a different address. With zero, the name
+    /// stays reserved for as long as the member is remembered.
     pub dead_node_reclaim_time: Duration,
-    /// Bytes that a packet may have before the operating system splits it. 1400.
+    /// Maximum packet size in bytes, chosen so that the operating system does not fragment packets. Default 1400.
     pub udp_buffer_size: usize,
 
-    /// How long leave, force-leave and a tag update wait for their message to have been sent out. 5 s.
+    /// How long a leave, force-leave or tag update waits for its broadcast to finish. Default 5 s.
     pub broadcast_timeout: Duration,
-    /// How long a leaving member stays to let its leave spread. 1 s.
+    /// How long a leaving member keeps running so that its leave can propagate. Default 1 s.
     pub leave_propagate_delay: Duration,
-    /// Time between passes of the reaper. 15 s.
+    /// Time between passes of the reaper. Default 15 s.
     pub reap_interval: Duration,
-    /// Time between attempts to reach a failed member. 30 s.
+    /// Time between attempts to reach a failed member. Default 30 s.
     pub reconnect_interval: Duration,
-    /// How long a failed member is remembered and tried. 24 h.
+    /// How long a failed member is remembered and retried. Default 24 h.
     pub reconnect_timeout: Duration,
-    /// How long a member that left is remembered. 24 h.
+    /// How long a member is remembered after it has left. Default 24 h.
     pub tombstone_timeout: Duration,
-    /// A member that comes back within this time counts as flapping. 60 s.
+    /// A member that comes back within this time counts as flapping. Default 60 s.
     pub flap_timeout: Duration,
-    /// How long an intent about an unknown member is kept. 5 min.
+    /// How long an intent about an unknown member is kept. Default 5 min.
     pub recent_intent_timeout: Duration,
-    /// The number of Lamport times of user events that are remembered to detect duplicates. 512.
+    /// Number of Lamport times for which user events are remembered, to detect duplicates. Default 512.
     pub event_buffer_size: usize,
-    /// The number of Lamport times of queries that are remembered to detect duplicates. 512.
+    /// Number of Lamport times for which queries are remembered, to detect duplicates. Default 512.
     pub query_buffer_size: usize,
-    /// A query lives `gossip_interval × query_timeout_mult × ceil(log10(n + 1))`. 16.
+    /// The default query timeout is `gossip_interval × query_timeout_mult × ceil(log10(n + 1))`. Default 16.
     pub query_timeout_mult: u32,
-    /// Largest encoded query, in bytes. 1024.
+    /// Maximum size of an encoded query, in bytes. Default 1024.
     pub query_size_limit: usize,
-    /// Largest encoded query response, in bytes. 1024.
+    /// Maximum size of an encoded query response, in bytes. Default 1024.
     pub query_response_size_limit: usize,
-    /// Largest encoded user event, in bytes; at most [`USER_EVENT_BYTES_MAX`]. 512.
+    /// Maximum size of an encoded user event, in bytes; at most [`USER_EVENT_BYTES_MAX`]. Default 512.
     pub user_event_size_limit: usize,
-    /// Time between checks of the queues' depth. 30 s.
+    /// Time between queue depth checks. Default 30 s.
     pub queue_check_interval: Duration,
-    /// Depth of a Serf queue at which a notice is given. 128.
+    /// Depth at which a Serf queue triggers a notice. Default 128.
     pub queue_depth_warning: usize,
-    /// Depth over which a Serf queue loses its most transmitted messages. 4096.
+    /// Maximum depth of a Serf queue. Beyond it, the most transmitted messages are dropped. Default 4096.
     pub max_queue_depth: usize,
-    /// When over zero, the limit is `max(min_queue_depth, 2 × members)` instead. 0.
+    /// If nonzero, the maximum queue depth is `max(min_queue_depth, 2 × members)` instead. Default 0.
     pub min_queue_depth: usize,
-    /// Write the key ring after each change that a member asks for, before it is answered. Default false.
+    /// Whether to persist the keyring after each requested change, before responding to the request. Default false.
     pub persist_keyring: bool,
-    /// If another node claims this node's name, let the cluster vote, and stop after a defeat. Default true.
+    /// Whether the cluster votes when another node claims this node's name. This node stops if it loses. Default true.
     pub name_conflict_resolution: bool,
-    /// Compute a network coordinate from probes, and send it in acks: 130 bytes each. Default true.
+    /// Whether to compute a network coordinate from probes and send it in acks, at 130 bytes each. Default true.
     pub coordinates: bool,
-    /// Turn to members nearby first, as far as it makes nothing slower: most gossip then stays within a region. Needs `coordinates`.
-    /// Default true.
+    /// Whether to prefer nearby members where that slows nothing down, which keeps most gossip within a region.
+    /// Requires `coordinates`. Default true.
     pub near_first: bool,
-    /// Take part in [topics](crate::topics). Default false.
+    /// Whether to take part in [topics](crate::topics). Default false.
     pub topics: bool,
-    /// Whether this node has the store of keys and values ([`crate::kv`]).
+    /// Whether this node runs the key-value store ([`crate::kv`]).
     pub kv: bool,
-    /// Whether this node has the directory of services ([`crate::services`]). Default false.
+    /// Whether this node runs the service catalog ([`crate::services`]). Default false.
     pub services: bool,
-    /// The cell of this node, if its cluster is one of a fleet ([`crate::cells`]). Default none.
+    /// This node's cell, if its cluster is part of a fleet ([`crate::cells`]). Default none.
     pub cell: Option<Cell>,
-    /// The capabilities that this node announces beyond Serf's protocols. By default all that the core has. Without
-    /// one of them, members treat this node as one of Serf's.
+    /// The capabilities that this node announces beyond Serf's protocols. Defaults to all of the core's capabilities.
+    /// Where one is missing, other members treat this node as a Serf member.
     pub abilities: Capabilities,
-    /// The application's rules about who is admitted, and how long departed members are remembered. Default none.
+    /// The application's rules for admitting members and for how long to remember departed members. Default none.
     pub delegate: Option<Arc<dyn Delegate>>,
-    /// Where several nodes of one process keep what members announce, once for all. It shows in memory only. Default none.
+    /// Storage that lets several nodes in one process share a single copy of each announcement. It affects only memory
+    /// use. Default none.
     pub interner: Option<Interner>,
 }
 
-/// Largest user event limit that may be configured, in bytes. (Serf: `serf.go`, `UserEventSizeLimit`.)
+/// Maximum configurable user event size, in bytes. (Serf: `serf.go`, `UserEventSizeLimit`.)
 pub const USER_EVENT_BYTES_MAX: usize = 9216;
-/// The longest duration in the settings, about 292 years, as in Serf's own. Products of durations and factors stay
-/// far below the limit of a [`Duration`].
+/// Maximum value of a duration setting: about 292 years, as in Serf. Multiplied by any factor, it stays far below the
+/// limit of a [`Duration`].
 const SPAN_MAX: Duration = Duration::from_nanos(i64::MAX as u64);
-/// The most that a multiplier, or a number of members to turn to at once, may be.
+/// Maximum value of a multiplier or fan-out setting.
 const FACTOR_MAX: u64 = 10_000;
-/// Longest name, in bytes: it must fit several times into one packet.
+/// Maximum length of a name, in bytes. A name must fit into one packet several times.
 pub const NAME_BYTES_MAX: usize = 255;
 
 impl Config {
-    /// Settings for one data centre: memberlist's LAN profile and Serf's defaults.
+    /// Returns settings for a single datacenter: memberlist's LAN profile and Serf's defaults.
     pub fn lan(name: impl Into<String>, advertise: SocketAddr) -> Self {
         Self {
             name: name.into(),
@@ -221,7 +229,7 @@ impl Config {
         }
     }
 
-    /// Settings for members far apart: memberlist's WAN profile.
+    /// Returns settings for geographically distributed members: memberlist's WAN profile.
     pub fn wan(name: impl Into<String>, advertise: SocketAddr) -> Self {
         Self {
             tcp_timeout: Duration::from_secs(30),
@@ -236,7 +244,7 @@ impl Config {
         }
     }
 
-    /// Settings for one machine: memberlist's local profile.
+    /// Returns settings for a single machine: memberlist's local profile.
     pub fn local(name: impl Into<String>, advertise: SocketAddr) -> Self {
         Self {
             tcp_timeout: Duration::from_secs(1),
@@ -252,10 +260,10 @@ impl Config {
         }
     }
 
-    /// Checks the whole and reports every problem.
+    /// Validates all settings.
     ///
     /// # Errors
-    /// One [`ConfigError`] a problem.
+    /// Returns one [`ConfigError`] for each problem.
     pub fn validate(&self) -> Result<(), Vec<ConfigError>> {
         let mut wrong = Vec::new();
         let mut check = |ok: bool, field: &'static str, value: String, rule: &'static str| {
@@ -352,7 +360,7 @@ impl Config {
         if wrong.is_empty() { Ok(()) } else { Err(wrong) }
     }
 
-    /// All settings that are factors or numbers of members.
+    /// All multiplier and fan-out settings.
     fn factors(&self) -> [(&'static str, u64); 7] {
         [
             ("retransmit_mult", self.retransmit_mult.into()),
@@ -365,7 +373,7 @@ impl Config {
         ]
     }
 
-    /// All settings that are durations.
+    /// All duration settings.
     fn spans(&self) -> [(&'static str, Duration); 16] {
         [
             ("tcp_timeout", self.tcp_timeout),
@@ -419,7 +427,7 @@ impl Config {
         }
     }
 
-    /// Node metadata for these tags. Serf protocol 2 knows only the role, without a frame.
+    /// Encodes tags as node metadata. Serf protocol 2 carries only the role, unframed.
     pub(crate) fn encode_meta(&self, own: &Tags) -> Vec<u8> {
         if self.protocol < 3 {
             own.get("role").map(|role| role.clone().into_bytes()).unwrap_or_default()
@@ -438,14 +446,14 @@ impl Config {
     }
 }
 
-/// A setting that cannot be used. The operator has to correct it.
+/// An invalid setting, which the operator must correct.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{field} is {value}, but it {rule}")]
 pub struct ConfigError {
-    /// The field of [`Config`].
+    /// The name of the field in [`Config`].
     pub field: &'static str,
-    /// Its value.
+    /// The invalid value.
     pub value: String,
-    /// The rule for its value, as the end of a sentence.
+    /// The rule that the value violates, phrased as the end of a sentence.
     pub rule: &'static str,
 }

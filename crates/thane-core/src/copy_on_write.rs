@@ -1,9 +1,9 @@
-//! Values whose clones share their memory until one of them changes.
+//! Values whose clones share memory until one of them is modified.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-/// With it, 100,000 simulated members need one copy of the directory of cells.
+/// Lets 100,000 simulated members share a single copy of the cell directory.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CopyOnWrite<T>(Arc<T>);
 

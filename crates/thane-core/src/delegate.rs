@@ -1,4 +1,4 @@
-//! Decisions of the application: which members are admitted, and how long departed ones are remembered.
+//! Application hooks that decide which members are admitted and how long departed members are remembered.
 //!
 //! Source: Serf `merge_delegate.go` (`MergeDelegate`), `config.go` (`ReconnectTimeoutOverrider`); memberlist
 //! `merge_delegate.go`, `alive_delegate.go`, `conflict_delegate.go`.
@@ -13,11 +13,13 @@ use thiserror::Error;
 
 use crate::member::{Member, State, Versions};
 
-/// The application's say in what the node does; given with [`crate::Config::delegate`]. Each method has a default that changes nothing.
+/// Hooks that let the application influence the node, set with [`crate::Config::delegate`]. Each method's default
+/// implementation leaves the node's behavior unchanged.
 ///
-/// The node calls it in the middle of an input, so it must answer at once: while it thinks, no probe is answered. It must not panic;
-/// that ends the node. What it remembers is its own affair (a `Mutex` will do, for the node is the only one who calls it). A
-/// node is as deterministic as its delegate: in a simulation it should read no clock and draw nothing at random.
+/// The node calls the delegate while handling an input and cannot acknowledge probes in the meantime, so every method
+/// must return quickly. A panic in the delegate stops the node. The delegate manages its own state; a `Mutex` is
+/// enough, because the node is the only caller. A node is only as deterministic as its delegate, so in a simulation the
+/// delegate should not read a clock or use randomness.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -40,49 +42,55 @@ use crate::member::{Member, State, Versions};
 /// config.delegate = Some(Arc::new(OneDataCentre("north".into())));
 /// ```
 pub trait Delegate: fmt::Debug + Send + Sync {
-    /// Whether a member that was just announced, by gossip or in an exchange, is admitted. A veto ignores the
-    /// announcement. Each announcement is asked about, thus often the same member, but not those of this node itself.
-    /// (The default [`Delegate::admit_merge`] does pass on the others' record of this node.) A member that is vetoed
-    /// only after it was admitted will fail, since its refutations are ignored. (memberlist:
+    /// Decides whether to admit a member that was just announced by gossip or in a state exchange. A veto makes the
+    /// node ignore the announcement.
+    ///
+    /// This is called for every announcement, so it often sees the same member. It is not called for announcements of
+    /// this node, although the default [`Delegate::admit_merge`] does pass it the peer's record of this node. A member
+    /// that is vetoed after it was admitted eventually fails, because its refutations are ignored. (memberlist:
     /// `AliveDelegate.NotifyAlive`.)
     ///
     /// # Errors
-    /// The veto.
+    /// Returns a veto to reject the member.
     fn admit_member(&self, member: &Candidate<'_>) -> Result<(), Veto> {
         let _ = member;
         Ok(())
     }
 
-    /// Whether to merge with these members: all that the other side of a join knows, in any state, perhaps with an
-    /// earlier life of this node among them. It is asked at a join of this node, at one by another node, and when a
-    /// failed member is reached again. A veto ends the exchange. None of its records are merged, and the other side
-    /// receives the reason. By default each of them is passed to [`Delegate::admit_member`]. (memberlist:
-    /// `MergeDelegate.NotifyMerge`. Serf: `MergeDelegate`, which is this and [`Delegate::admit_member`] in one.)
+    /// Decides whether to merge with the other side of a join. `members` holds every member that the peer knows, in any
+    /// state, and may include a previous run of this node.
+    ///
+    /// This is called when this node joins a peer, when a peer joins this node, and when this node reconnects to a
+    /// failed member. A veto aborts the exchange: no records are merged, and the peer receives the reason. The default
+    /// passes each member to [`Delegate::admit_member`]. (memberlist: `MergeDelegate.NotifyMerge`. Serf:
+    /// `MergeDelegate`, which combines this method and [`Delegate::admit_member`].)
     ///
     /// # Errors
-    /// The veto.
+    /// Returns a veto to reject the merge.
     fn admit_merge(&self, members: &[Candidate<'_>]) -> Result<(), Veto> {
         members.iter().try_for_each(|member| self.admit_member(member))
     }
 
-    /// The name of `holder` is claimed from another address, and the claim is refused. This is called at every such
-    /// announcement, thus often. If the name is this node's own, the cluster votes next. (memberlist:
+    /// Reports a rejected claim to the name of `holder` from a different address. This is called for every such
+    /// announcement, so expect repeated calls. If the name is this node's own, a cluster vote follows. (memberlist:
     /// `ConflictDelegate.NotifyConflict`.)
     fn name_conflict(&self, holder: &Member, claimant: &Candidate<'_>) {
         let _ = (holder, claimant);
     }
 
-    /// How long this member, which has failed or left (see [`Member::status`]), is listed after it did. (One that failed is
-    /// still asked now and then whether it is back.) `default` is
-    /// [`crate::Config::reconnect_timeout`] or [`crate::Config::tombstone_timeout`]. Asked about each such member at every
-    /// [`crate::Config::reap_interval`]. (Serf: `ReconnectTimeoutOverrider.ReconnectTimeout`.)
+    /// Returns how long a member stays listed after it has failed or left (see [`Member::status`]). A failed member is
+    /// retried periodically while it is listed.
+    ///
+    /// `default` is [`crate::Config::reconnect_timeout`] or [`crate::Config::tombstone_timeout`]. This is called for
+    /// each such member once per [`crate::Config::reap_interval`]. (Serf:
+    /// `ReconnectTimeoutOverrider.ReconnectTimeout`.)
     fn forget_after(&self, member: &Member, default: Duration) -> Duration {
         let _ = member;
         default
     }
 }
 
-/// The reason of a refusal, which the other side reads.
+/// A rejection, with a reason that the peer can read.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{reason}")]
 pub struct Veto {
@@ -90,42 +98,42 @@ pub struct Veto {
 }
 
 impl Veto {
-    /// A veto with this reason.
+    /// Creates a veto with the given reason.
     pub fn new(reason: impl Into<String>) -> Self {
         Self { reason: reason.into() }
     }
 
-    /// The reason.
+    /// Returns the reason.
     pub fn reason(&self) -> &str {
         &self.reason
     }
 }
 
-/// A member as others describe it, before that is accepted.
+/// A member as a peer describes it, before this node has accepted the description.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub struct Candidate<'a> {
-    /// The name that it bears.
+    /// The member's name.
     pub name: &'a str,
-    /// The address that it announces. IPv4 addresses are always shown as such, however they were announced.
+    /// The announced address. An IPv4 address always appears as IPv4, even if it was announced in mapped form.
     pub addr: SocketAddr,
-    /// Its encoded tags; see [`Candidate::tags`].
+    /// The encoded tags. See [`Candidate::tags`].
     pub meta: &'a [u8],
-    /// Its state in the view of the sender; for an announcement [`State::Alive`].
+    /// The member's state according to the sender. Always [`State::Alive`] in an announcement.
     pub state: State,
-    /// Its incarnation.
+    /// The member's incarnation.
     pub incarnation: u32,
-    /// Protocol versions; all zero if the teller does not know them.
+    /// The protocol versions, or all zeros if the sender does not know them.
     pub versions: Versions,
 }
 
 impl<'a> Candidate<'a> {
-    /// Decodes its tags.
+    /// Decodes the member's tags.
     pub fn tags(&self) -> Tags {
         tags::decode(self.meta)
     }
 
-    /// From an announcement; `None` if its address cannot be used. `bind_port` stands in for port 0.
+    /// Converts an announcement, replacing port 0 with `bind_port`. Returns `None` if the address is unusable.
     pub(crate) fn announced(alive: &Alive<'a>, bind_port: u16) -> Option<Self> {
         Some(Self {
             name: alive.node,
@@ -137,7 +145,7 @@ impl<'a> Candidate<'a> {
         })
     }
 
-    /// From a peer's table; `None` for what would not be taken over either.
+    /// Converts a record from a peer's table. Returns `None` for records that a merge would also skip.
     pub(crate) fn recorded(record: &NodeState<'a>, bind_port: u16) -> Option<Self> {
         let state = match record.state {
             NodeStateKind::Alive => State::Alive,

@@ -1,59 +1,66 @@
-//! Which rules the failure detector follows: each part of it is a switch.
+//! The failure detector's rules, each of which can be switched on or off.
 
 use std::str::FromStr;
 
-/// The rules of failure detection. Begin with a constructor, and change what you must.
+/// The rules of failure detection. Start from a constructor and override what you need.
 ///
-/// Every combination speaks the same protocol, and members with different rules work together in one cluster. A rule
-/// only determines when this node checks others, which evidence it accepts, and when it reports. The default is
-/// [`Detector::thane`].
+/// Every combination speaks the same protocol, so members with different rules can share a cluster. A rule only
+/// determines when this node checks other members, which evidence it accepts, and when it reports a failure. The
+/// default is [`Detector::thane`].
 ///
-/// SWIM is Das, Gupta, Motivala (DSN 2002). Lifeguard is Dadgar, Phillips, Currey (DSN 2018), whose section 4 names
-/// the three parts. The length of suspicions is set by [`crate::Config::suspicion_mult`] (Lifeguard's alpha) and
-/// [`crate::Config::suspicion_max_timeout_mult`] (its beta).
+/// SWIM is described by Das, Gupta and Motivala (DSN 2002). Lifeguard is described by Dadgar, Phillips and Currey (DSN
+/// 2018), who name its three components in section 4. Suspicion timeouts are set by [`crate::Config::suspicion_mult`]
+/// (Lifeguard's alpha) and [`crate::Config::suspicion_max_timeout_mult`] (its beta).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(
     clippy::struct_excessive_bools,
     reason = "each is a rule of its own, and all combinations make sense"
 )]
 pub struct Detector {
-    /// Lifeguard's LHA-Probe: a node keeps a health score, asks relays for nacks, and takes longer over a probe while
-    /// it is unhealthy. Off: the score stays 0, and no nacks are requested.
+    /// Lifeguard's LHA-Probe: the node keeps a health score, requests nacks from relays, and allows more time for
+    /// probes while it is unhealthy. When off, the score stays at 0 and no nacks are requested.
     pub lha_probe: bool,
-    /// Lifeguard's LHA-Suspicion: a suspicion begins long and becomes shorter as others confirm it. Off: as in SWIM, it lasts
-    /// `suspicion_mult × log10(n) × probe_interval` and no confirmation is awaited or passed on.
+    /// Lifeguard's LHA-Suspicion: the suspicion timeout starts long and shrinks as other members confirm it. When off,
+    /// it is fixed at `suspicion_mult × log10(n) × probe_interval` as in SWIM, and confirmations are neither awaited
+    /// nor forwarded.
     pub lha_suspicion: bool,
-    /// Lifeguard's Buddy System: the ping to a suspect carries the accusation. Off: the suspect receives it by
-    /// gossip, like everybody.
+    /// Lifeguard's Buddy System: a ping to a suspect carries the accusation. When off, the suspect learns of the
+    /// accusation by gossip, like any other member.
     pub buddy: bool,
-    /// A node that wakes much later than it asked for has been paused. It drops the present probe, gives suspects the
-    /// lost time back, and exchanges state before it accuses a member. While its packets cannot be sent, it neither
-    /// accuses nor fails members for what it has missed. Thane's own.
+    /// Treats waking up much later than scheduled as a pause. After a pause, the node abandons the current probe,
+    /// extends suspicions by the lost time, and exchanges state before accusing any member. Likewise, while it cannot
+    /// send packets, it does not accuse or fail members over missed responses. Thane only.
     pub pause_doubt: bool,
-    /// A relay sends a nack after 80 % of the probe timeout, as in the Lifeguard paper (section 4.1). Off: after all
-    /// of it, as in memberlist, which is too late with the usual settings.
+    /// Makes a relay send its nack after 80% of the probe timeout, as in the Lifeguard paper (section 4.1). When off,
+    /// the relay waits for the full timeout as memberlist does, which is too late with typical settings.
     pub early_nacks: bool,
-    /// A process that is gone while its machine lives refuses connections. A ping that is not answered within a few round trips is
-    /// followed by one over TCP at once, a refusal makes an accusation at once, and refusals that are repeated and confirmed by others make a
-    /// verdict without waiting for the suspicion to end. Needs [`crate::Config::tcp_pings`]. Thane's own.
+    /// Treats a refused connection as evidence that the process has died while its host is still up. If a ping gets no
+    /// ack within a few round trips, a TCP ping follows immediately, and a refusal triggers an accusation. Repeated
+    /// refusals that other members confirm fail the member without waiting for the suspicion timeout. Requires
+    /// [`crate::Config::tcp_pings`]. Thane only.
     pub refusals: bool,
-    /// A member that receives an accusation checks the accused itself, over UDP and TCP, and tells it of the
-    /// accusation. Needs [`crate::Config::tcp_pings`]. Thane's own.
+    /// Makes a member that receives an accusation check the accused directly, over UDP and TCP, and notify it of the
+    /// accusation. Requires [`crate::Config::tcp_pings`]. Thane only.
     pub look_for_yourself: bool,
-    /// A member that checks an accused one and gets no answer (over UDP, through relays or over TCP) accuses it too,
-    /// and four accusers make a verdict at once. Only those count that need not doubt themselves: their health score
-    /// is 0, or a relay has just confirmed that the target is silent for it too. After an accusation a member also
-    /// pings another one out of turn, and checks relays that are silent while others are not. Silent members fail
-    /// within some two seconds. That includes members that are paused for so long, which come back when they answer.
-    /// Needs [`Self::look_for_yourself`]. Thane's own, and off by default.
+    /// Makes a member join an accusation if its own check gets no response over UDP, through relays or over TCP. Four
+    /// accusers fail the member immediately. An accuser counts only if it can trust its own observation: its health
+    /// score is 0, or a relay has just confirmed that it cannot reach the target either. After an accusation, a member
+    /// also sends an unscheduled ping to one other member, and checks any relays that stayed silent while others
+    /// responded.
+    ///
+    /// Unresponsive members fail in about two seconds. That includes members that are merely paused for that long; they
+    /// return once they respond. Requires [`Self::look_for_yourself`]. Thane only, and off by default.
     pub silent_witnesses: bool,
-    /// Reports an unsteady member as failed. Such a member answers only now and then, since it loses most of its
-    /// packets, or receives nothing for half of the time. Five others must each have lost four of five pings to it
-    /// while it was alive, and this node three of five (two, if eight have). It is reported as back a minute after
-    /// they no longer do. Its refutations do not count meanwhile. Needs a dozen members. Thane's own, and off by
+    /// Reports an unsteady member as failed. An unsteady member responds only intermittently, because it loses most of
+    /// its packets or receives nothing half of the time.
+    ///
+    /// Five other members must each have lost four of five pings to it while it was alive, and this node must have lost
+    /// three of five (or two, if eight members report losses). The member is reported as back one minute after the
+    /// losses stop. Until then, its refutations are ignored. Requires at least twelve members. Thane only, and off by
     /// default.
     pub unsteady: bool,
-    /// News of a death, and its refutation, go out in an extra round of gossip at once instead of with the next one. Thane's own.
+    /// Sends death notices and their refutations in an immediate extra gossip round instead of waiting for the next
+    /// round. Thane only.
     pub spread_at_once: bool,
 }
 
@@ -74,27 +81,27 @@ impl Detector {
         }
     }
 
-    /// SWIM, and of Lifeguard only the health score and what it does to probes.
+    /// SWIM plus Lifeguard's health score and its effect on probes.
     pub const fn lha_probe() -> Self {
         Self { lha_probe: true, ..Self::swim() }
     }
 
-    /// SWIM, and of Lifeguard only the suspicions that shrink.
+    /// SWIM plus Lifeguard's shrinking suspicion timeouts.
     pub const fn lha_suspicion() -> Self {
         Self { lha_suspicion: true, ..Self::swim() }
     }
 
-    /// SWIM, and of Lifeguard only the accusation that goes along with a ping.
+    /// SWIM plus Lifeguard's Buddy System, which sends the accusation with the ping.
     pub const fn buddy() -> Self {
         Self { buddy: true, ..Self::swim() }
     }
 
-    /// All of Lifeguard and nothing else, as in memberlist, and so in Serf.
+    /// All of Lifeguard and nothing else, as in memberlist and Serf.
     pub const fn lifeguard() -> Self {
         Self { lha_probe: true, lha_suspicion: true, buddy: true, ..Self::swim() }
     }
 
-    /// Lifeguard, and Thane's own rules.
+    /// Lifeguard plus Thane's own rules.
     pub const fn thane() -> Self {
         Self {
             pause_doubt: true,
@@ -106,21 +113,22 @@ impl Detector {
         }
     }
 
-    /// [`Detector::thane`] for clusters that would rather fail a paused member than wait for a dead one.
+    /// Like [`Detector::thane`], for clusters that would rather fail a paused member than wait for a dead one.
     pub const fn eager() -> Self {
         Self { silent_witnesses: true, ..Self::thane() }
     }
 
-    /// [`Detector::thane`] for clusters that would rather do without a member than with one that is reached only now and then.
+    /// Like [`Detector::thane`], for clusters that would rather drop a member than keep one that is only intermittently
+    /// reachable.
     pub const fn steady() -> Self {
         Self { unsteady: true, ..Self::thane() }
     }
 }
 
-/// A set of rules with a name.
+/// A named rule set.
 type Named = (&'static str, Detector);
 
-/// The names by which flags and files call the sets of rules, those for users first.
+/// The rule sets by the names used in flags and configuration files, with the user-facing sets first.
 const NAMED: [Named; 9] = [
     ("thane", Detector::thane()),
     ("eager", Detector::eager()),
@@ -133,12 +141,13 @@ const NAMED: [Named; 9] = [
     ("buddy", Detector::buddy()),
 ];
 
-/// No set of rules has this name.
+/// The error for an unknown detector name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is no detector; there are {names}", names = NAMED.map(|(name, _)| name).join(", "))]
 pub struct UnknownDetector(String);
 
-/// By name: `thane`, `eager`, `steady`, `serf` or `lifeguard`, and for comparison `swim`, `lha-probe`, `lha-suspicion`, `buddy`.
+/// Parses `thane`, `eager`, `steady`, `serf` or `lifeguard`. The names `swim`, `lha-probe`, `lha-suspicion` and `buddy`
+/// are available for comparisons.
 ///
 /// ```
 /// # use thane_core::Detector;

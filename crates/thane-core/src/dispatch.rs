@@ -1,6 +1,6 @@
-//! [`Node::handle`]: one way in for all inputs, so that a driver can record them.
+//! [`Node::handle`]: a single entry point for all inputs, so that a driver can record them.
 //!
-//! Nothing imports this module, so it may know every layer.
+//! Nothing imports this module, so it can depend on every layer.
 
 use crate::calls;
 use crate::command::{execute, execute_bytes};
@@ -16,7 +16,7 @@ use crate::topics;
 use crate::topics::command::{TopicAnswer, TopicCommand};
 
 impl Node {
-    /// Passes one input to the method that it stands for. As after every such call, the driver must take the outputs next.
+    /// Dispatches an input to the corresponding method. As with those methods, the driver must then drain the outputs.
     ///
     /// ```
     /// use thane_core::{Answer, Config, Input, Node, Seed, Time};
@@ -76,31 +76,32 @@ impl Node {
         Answer::Nothing
     }
 
-    /// Whether this input needs fresh [`Entropy`](crate::Entropy) before it: every input of a node that encrypts, and those that send a query or an event.
+    /// Returns whether this input must be preceded by fresh [`Entropy`](crate::Entropy). That applies to every input if
+    /// the node encrypts, and otherwise to inputs that send a query or a user event.
     pub fn wants_entropy(&self, input: &Input) -> bool {
         self.encrypts() || matches!(input, Input::Query { .. } | Input::Keys { .. } | Input::UserEvent { .. })
     }
 
-    /// Gives topics a command.
+    /// Executes a command on the topics layer.
     ///
     /// # Errors
-    /// If the node has no topics, or they refuse the command.
+    /// Fails if topics are disabled or the layer rejects the command.
     pub fn command_topics(&mut self, now: Time, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
         self.ask_layer(now, topics::NUMBER, |it, cx| execute(it, cx, command))
     }
 
-    /// Gives the key-value store a command.
+    /// Executes a command on the key-value store.
     ///
     /// # Errors
-    /// If the node has no store, or it refuses the command.
+    /// Fails if the store is disabled or rejects the command.
     pub fn command_kv(&mut self, now: Time, command: KvCommand) -> Result<KvAnswer, CommandError> {
         self.ask_layer(now, kv::NUMBER, |it, cx| execute(it, cx, command))
     }
 
-    /// Gives the directory of services a command.
+    /// Executes a command on the service catalog.
     ///
     /// # Errors
-    /// If the node has no directory, or it refuses the command.
+    /// Fails if the catalog is disabled or rejects the command.
     pub fn command_services(
         &mut self,
         now: Time,
@@ -109,10 +110,10 @@ impl Node {
         self.ask_layer(now, services::NUMBER, |it, cx| execute(it, cx, command))
     }
 
-    /// Calls another member, or answers its call.
+    /// Calls another member, or responds to a call.
     ///
     /// # Errors
-    /// If the node has no topics, or the call cannot be sent.
+    /// Fails if topics are disabled or the call cannot be sent.
     pub fn command_calls(&mut self, now: Time, command: calls::Command) -> Result<(), CommandError> {
         self.ask_layer(now, calls::NUMBER, |it, cx| execute(it, cx, command))
     }

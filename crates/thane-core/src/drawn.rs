@@ -1,4 +1,4 @@
-//! Values that are the same on every machine. Tests hold the bytes of messages by hashes of many of them.
+//! Pseudorandom values that are identical on every machine. Tests pin message encodings by hashing many of them.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use thane_wire::DecodeError;
 use crate::digest::mix;
 use crate::interval_set::IntervalSet;
 
-/// So many values of each type are written.
+/// Number of values encoded for each type.
 const VALUES: usize = 4_000;
 
 #[derive(Debug)]
 pub(crate) struct Drawn(u64);
 
 impl Drawn {
-    /// Small numbers take fewer bytes, and are the common ones.
+    /// Favors small numbers, which are the common case and take fewer bytes.
     pub(crate) fn number(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let number = mix(self.0);
@@ -67,7 +67,7 @@ impl Drawn {
     }
 }
 
-/// The hash (FNV-1a) of the bytes of many values. Each must be read as it was written.
+/// Returns the FNV-1a hash of many encoded values, and asserts that each value round-trips.
 pub(crate) fn hash_of<T: Debug + PartialEq>(
     draw: impl Fn(&mut Drawn) -> T,
     write: impl Fn(&T) -> Bytes,

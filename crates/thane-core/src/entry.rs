@@ -1,6 +1,6 @@
-//! The entry of one member. A cluster of any size has one for each member, so it is kept small. What several nodes
-//! may share is behind one pointer, and what few members have behind another. The first piece of evidence, the only
-//! one that most members ever have, takes twelve bytes.
+//! A member's entry in the table. There is one per member however large the cluster is, so it is kept small. Data that
+//! nodes can share sits behind one pointer, and fields that few members need sit behind another. The first piece of
+//! evidence, which is all that most members ever have, takes twelve bytes.
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::Deref;
@@ -17,38 +17,38 @@ use crate::suspicion::Suspicion;
 use crate::time::Time;
 use crate::vivaldi::LatencyFilter;
 
-/// The number of recent changes of a member that are kept as evidence.
+/// Maximum number of recent changes kept as evidence for each member.
 pub(crate) const EVIDENCE_MAX: usize = 8;
 
-/// The state of one member. The entry dereferences to what the member announces (name, address, metadata, versions).
+/// The state of one member. Dereferences to the member's announced identity (name, address, metadata, versions).
 #[derive(Debug)]
 pub(crate) struct Entry {
     identity: Arc<Identity>,
-    /// The number of the identity in the interner, copied here to save a cache miss; [`u32::MAX`] for none.
+    /// The identity's number in the interner, or [`u32::MAX`] if it has none. Copied here to avoid a cache miss.
     number: u32,
     pub(crate) incarnation: u32,
     pub(crate) state: State,
     pub(crate) status: Option<Status>,
-    /// The only evidence, unless there is more in `rare`.
+    /// The only piece of evidence, in compact form. Unused once the evidence has moved to `rare`.
     first: Option<Joining>,
     state_since: Time,
     pub(crate) status_ltime: u64,
     rare: Option<Box<Rare>>,
 }
 
-// A hundred million of them fit into the memory of one ordinary machine.
+// At this size, a hundred million entries fit in the memory of an ordinary machine.
 const _: () = assert!(size_of::<Option<Entry>>() == 56);
 
 /// Fields that only some members have.
 #[derive(Debug, Default)]
 struct Rare {
-    /// Where it is to be reached, if that is not the address that it announces.
+    /// The address used to reach the member, if it differs from the announced address.
     route: Option<Arc<SocketAddr>>,
-    /// The one of its addresses at which it did not answer while it did at the other.
+    /// The address at which the member was silent while it responded at its other address.
     silent_at: Option<SocketAddr>,
-    /// The member has answered a direct ping at the address in use.
+    /// Whether the member has acknowledged a direct ping at the address in use.
     way_works: bool,
-    /// When it became leaving, failed or left, for the reaper.
+    /// When the member became leaving, failed or left. Used by the reaper.
     gone_since: Time,
     suspicion: Option<Box<Suspicion>>,
     measured: Option<Box<Measured>>,
@@ -56,19 +56,19 @@ struct Rare {
     evidence: Vec<Evidence>,
 }
 
-/// The member's coordinate, and its latency filter.
+/// The member's coordinate and latency filter.
 #[derive(Debug)]
 pub(crate) struct Measured {
-    /// As it was received.
+    /// The coordinate as received.
     pub(crate) coordinate: Coordinate,
     pub(crate) filter: LatencyFilter,
 }
 
-/// When and how a member last answered a probe.
+/// When and how a member last responded to a probe.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Answered {
     pub(crate) at: Time,
-    /// The last one measured; [`u32::MAX`] for none, or for more than an hour.
+    /// The last measured round trip, or [`u32::MAX`] if there is none or it took more than an hour.
     rtt_us: u32,
     pub(crate) way: AnswerWay,
 }
@@ -81,18 +81,19 @@ impl Answered {
         Self { at, rtt_us, way }
     }
 
-    /// The round trip of this very answer, if it came directly.
+    /// The round-trip time of this particular response, if it arrived directly.
     pub(crate) fn rtt(&self) -> Option<Duration> {
         self.usual_rtt().filter(|_| self.way == AnswerWay::Direct)
     }
 
-    /// The last round trip that is still to be expected.
+    /// The most recent round-trip time that still applies.
     pub(crate) fn usual_rtt(&self) -> Option<Duration> {
         (self.rtt_us < u32::MAX).then(|| Duration::from_micros(self.rtt_us.into()))
     }
 }
 
-/// The evidence that an announcement from an IPv4 address brought a member in, at the moment of its last change of state.
+/// Compact evidence that an announcement from an IPv4 address added the member. Its time is the member's last state
+/// change.
 #[derive(Debug, Clone, Copy)]
 struct Joining {
     incarnation: u32,
@@ -103,7 +104,7 @@ struct Joining {
 }
 
 impl Joining {
-    /// The short form, if the evidence has one.
+    /// Returns the compact form of the evidence, if it can be represented that way.
     fn of(evidence: &Evidence, since: Time) -> Option<Self> {
         let Cause::Announced { incarnation, via } = &evidence.cause else { return None };
         let (in_exchange, addr) = match via {
@@ -148,7 +149,7 @@ impl Deref for Entry {
 }
 
 impl Entry {
-    /// A member that neither layer remembers yet.
+    /// Creates an entry that neither the detector nor Serf's layer tracks yet.
     pub(crate) fn new(identity: Arc<Identity>, now: Time) -> Self {
         Self {
             number: identity.number().unwrap_or(u32::MAX),
@@ -167,13 +168,13 @@ impl Entry {
         &self.identity
     }
 
-    /// The number of its name in the interner, if it has one.
+    /// The name's number in the interner, if any.
     pub(crate) fn number(&self) -> Option<u32> {
         Some(self.number).filter(|number| *number < u32::MAX)
     }
 
-    /// Replaces the announced identity. Measurements at another address do not apply to the new one. Differs from
-    /// Serf: it keeps the round trips to the old address.
+    /// Replaces the announced identity, discarding measurements if the address has changed. Differs from Serf: it keeps
+    /// the round-trip times measured to the old address.
     pub(crate) fn set_identity(&mut self, identity: Arc<Identity>) {
         let before = self.addr();
         self.number = identity.number().unwrap_or(u32::MAX);
@@ -186,12 +187,12 @@ impl Entry {
         }
     }
 
-    /// The address that it announces.
+    /// The announced address.
     pub(crate) fn addr(&self) -> SocketAddr {
         SocketAddr::new(self.ip.to_canonical(), self.port)
     }
 
-    /// Where to send to it.
+    /// The address this node uses to reach the member.
     pub(crate) fn reached_at(&self) -> SocketAddr {
         self.route().map_or_else(|| self.addr(), |route| **route)
     }
@@ -200,8 +201,8 @@ impl Entry {
         self.rare.as_ref()?.route.as_ref()
     }
 
-    /// Replaces the address to send to; `None` for the announced one. Measurements on another path do not apply to
-    /// this one. Returns whether this is a change.
+    /// Sets the address to send to, or `None` for the announced address. Returns whether it changed, in which case the
+    /// measurements for the old path are discarded.
     pub(crate) fn reach_at(&mut self, route: Option<SocketAddr>) -> bool {
         let route = route.filter(|route| *route != self.addr());
         if self.route().map(|known| **known) == route {
@@ -212,12 +213,12 @@ impl Entry {
         true
     }
 
-    /// The member does not answer at this address, but at another one.
+    /// Records that the member is silent at this address but responds at another.
     pub(crate) fn avoid(&mut self, silent: SocketAddr) {
         self.rare().silent_at = Some(silent);
     }
 
-    /// The member has answered a direct ping at the address in use.
+    /// Records that the member acknowledged a direct ping at the address in use.
     pub(crate) fn prove_way(&mut self) {
         self.rare().way_works = true;
     }
@@ -234,7 +235,7 @@ impl Entry {
         matches!(self.state, State::Alive | State::Suspect)
     }
 
-    /// Greatest memberlist protocol it understands.
+    /// The highest memberlist protocol version that the member understands.
     pub(crate) fn protocol_max(&self) -> u8 {
         self.versions[1]
     }
@@ -244,9 +245,9 @@ impl Entry {
         self.state_since
     }
 
-    /// For the table, which counts states.
+    /// Sets the detector's state. Meant for the table, which keeps a count of each state.
     pub(crate) fn set_state(&mut self, state: State, now: Time) {
-        // The short form of evidence has no time of its own.
+        // The compact evidence takes its time from `state_since`, which is about to change.
         self.spell_out_evidence();
         self.state = state;
         self.state_since = now;
@@ -256,9 +257,9 @@ impl Entry {
         self.rare.get_or_insert_default()
     }
 
-    // ---- what few have ----
+    // ---- rarely used fields ----
 
-    /// When it became leaving, failed or left; the start of time if never.
+    /// When the member became leaving, failed or left, or time zero if it never did.
     pub(crate) fn gone_since(&self) -> Time {
         self.rare.as_ref().map_or(Time::ZERO, |rare| rare.gone_since)
     }
@@ -291,7 +292,7 @@ impl Entry {
         self.rare().measured = Some(Box::new(measured));
     }
 
-    /// Forgets its coordinate and the round trips to it.
+    /// Discards the member's coordinate and round-trip times.
     pub(crate) fn forget_measured(&mut self) {
         if let Some(rare) = &mut self.rare {
             rare.measured = None;
@@ -314,7 +315,7 @@ impl Entry {
 
     // ---- evidence ----
 
-    /// The last changes of the member, the oldest first.
+    /// The member's most recent changes, oldest first.
     pub(crate) fn evidence(&self) -> Vec<Evidence> {
         match (&self.first, &self.rare) {
             (Some(first), _) => vec![first.evidence(self.state_since)],
@@ -339,7 +340,7 @@ impl Entry {
         kept.push(evidence);
     }
 
-    /// Turns the short form of the first evidence into the full one.
+    /// Expands the first piece of evidence from its compact form.
     fn spell_out_evidence(&mut self) {
         if let Some(first) = self.first.take() {
             let evidence = first.evidence(self.state_since);
@@ -418,7 +419,7 @@ mod tests {
             let short = matches!(via, Path::Packet(SocketAddr::V4(_)) | Path::PushPull(SocketAddr::V4(_)));
             assert_eq!(entry.rare.is_none(), short, "{via:?}");
             assert_eq!(entry.evidence(), given);
-            // Neither another incarnation nor another state changes what was known then.
+            // A later incarnation or state must not alter the recorded evidence.
             entry.incarnation = 8;
             entry.set_state(State::Left, at(2));
             assert_eq!(entry.evidence(), given);

@@ -12,36 +12,37 @@ use crate::member::State;
 use crate::query::QueryEvent;
 use crate::time::Time;
 
-/// Something that happened in the cluster, in the order in which this node saw it.
+/// Something that happened in the cluster. Events are emitted in the order in which this node observed them.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A member has joined, or come back. The first event of all is about this node itself.
+    /// A member joined or came back. A node's very first event is its own join.
     Joined(Change),
-    /// A member has left of its own accord, or by a force-leave.
+    /// A member left, either voluntarily or through a force-leave.
     Left(Change),
     /// A member failed.
     Failed(Change),
-    /// A member's tags or versions changed. (A new address comes with [`Event::Joined`]: only who was gone may move.)
+    /// A member's tags or versions changed. Only a member that was gone can change its address, so a new address is
+    /// reported with [`Event::Joined`].
     Updated(Change),
-    /// A member was forgotten.
+    /// A member was removed from the list.
     Reaped(Change),
-    /// A member is suspected to have failed. Serf has no such event.
+    /// A member is suspected of having failed. Serf has no such event.
     Suspected(Change),
-    /// A suspected member has answered. Serf has no such event.
+    /// A suspect refuted its suspicion. Serf has no such event.
     Refuted(Change),
     /// A user event.
     User(UserEvent),
-    /// A query for the application, to be answered with [`crate::Node::respond`].
+    /// A query for the application, which can respond with [`crate::Node::respond`].
     Query(QueryEvent),
 }
 
-/// A member and why it changed.
+/// A change to a member, and its cause.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Change {
     /// The member after the change.
     pub member: Member,
-    /// The evidence.
+    /// The reason for the change.
     pub cause: Cause,
 }
 
@@ -50,229 +51,230 @@ pub struct Change {
 pub struct UserEvent {
     /// Lamport time on the event clock.
     pub ltime: u64,
-    /// Name.
+    /// The event's name.
     pub name: Arc<str>,
-    /// Payload, possibly empty.
+    /// The payload, which may be empty.
     pub payload: Bytes,
-    /// Whether receivers may merge it with others of its name.
+    /// Whether receivers may coalesce this event with others of the same name.
     pub coalesce: bool,
 }
 
-/// The path of a piece of news to this node.
+/// How an update reached this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
-    /// In a packet from this address (which need not be the author's).
+    /// In a packet from this address, which is not necessarily the author's.
     Packet(SocketAddr),
     /// In a full state exchange with this address.
     PushPull(SocketAddr),
-    /// From ourselves.
+    /// Originated on this node.
     Local,
 }
 
-/// Why a member is in the state it is in: the evidence that design rule 4 asks for.
+/// The evidence for a member's current state, as design rule 4 requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// This node itself has started.
+    /// This node started.
     Started,
     /// An alive message.
     Announced {
-        /// Incarnation announced.
+        /// The announced incarnation.
         incarnation: u32,
-        /// How it came.
+        /// How the message arrived.
         via: Path,
     },
-    /// This node has refuted a statement about itself.
+    /// This node refuted a claim about itself.
     Refuted {
-        /// The author of the statement; `None` for a forged announcement in this node's own name.
+        /// The author of the claim, or `None` for a forged announcement in this node's name.
         by: Option<Arc<str>>,
-        /// The incarnation that it was about. This node's is higher from then on.
+        /// The incarnation that the claim referred to. This node's incarnation is now higher.
         incarnation: u32,
-        /// How it came.
+        /// How the claim arrived.
         via: Path,
     },
-    /// A probe of this node has failed.
+    /// A probe by this node failed.
     ProbeFailed(ProbeFailure),
-    /// Another member accuses it.
+    /// Another member accused this member.
     Accused {
         /// The accuser.
         by: Arc<str>,
-        /// Incarnation accused.
+        /// The incarnation that was accused.
         incarnation: u32,
-        /// How it came.
+        /// How the accusation arrived.
         via: Path,
     },
     /// The member did not refute its suspicion in time.
     SuspicionExpired {
-        /// All accusers, the first one first.
+        /// The accusers, earliest first.
         accusers: Vec<Arc<str>>,
-        /// When it became suspect.
+        /// When the member became suspect.
         since: Time,
-        /// How long it was given in the end.
+        /// The final suspicion timeout.
         timeout: Duration,
     },
-    /// The member refuses connections repeatedly, and others accuse it too: its process is gone, but not its machine.
+    /// The member repeatedly refused connections, and other members accuse it too. Its process has died, but its host
+    /// is up.
     Refused {
-        /// The number of refused connections, some time apart, without an answered ping in between.
+        /// The number of refused connections, spaced apart and with no acknowledged ping in between.
         refusals: u32,
-        /// When the first of them was.
+        /// When the first connection was refused.
         since: Time,
-        /// The first who accused it; this node does too, even if it is not among them.
+        /// The earliest accusers. This node also accuses the member, even if it is not listed.
         accusers: Vec<Arc<str>>,
     },
-    /// The member answers only few pings, as several members have each found.
+    /// Several members have independently found that the member responds to few pings.
     Unsteady {
-        /// These members.
+        /// The members that reported it.
         by: Vec<Arc<str>>,
     },
-    /// The member had answered only few pings, and is steady again.
+    /// The member was unsteady and now responds reliably again.
     Steady {
-        /// The time for which it was reported as failed.
+        /// How long it was reported as failed.
         after: Duration,
     },
-    /// The member is silent at one of its addresses, and answers at another one.
+    /// The member is silent at one of its addresses but responds at another.
     Rerouted {
-        /// Where it did not answer.
+        /// The address at which it did not respond.
         silent: SocketAddr,
-        /// Where it is reached from now on.
+        /// The address used from now on.
         to: SocketAddr,
     },
-    /// Another member declared it dead.
+    /// Another member declared this member dead.
     DeclaredDead {
-        /// The author.
+        /// The author of the death notice.
         by: Arc<str>,
-        /// Incarnation declared dead.
+        /// The incarnation that was declared dead.
         incarnation: u32,
-        /// How it came.
+        /// How the notice arrived.
         via: Path,
     },
-    /// The member has announced that it leaves.
+    /// The member announced that it is leaving.
     SaidGoodbye {
-        /// How it came.
+        /// How the leave message arrived.
         via: Path,
     },
-    /// A leave intent: the member's own, or a force-leave.
+    /// A leave intent, either from the member itself or from a force-leave.
     LeaveIntent {
         /// Lamport time of the intent.
         ltime: u64,
-        /// How it came.
+        /// How the intent arrived.
         via: Path,
     },
-    /// A join intent: it is back, or refutes a leave intent.
+    /// A join intent: the member is back, or is refuting a leave intent.
     JoinIntent {
         /// Lamport time of the intent.
         ltime: u64,
-        /// How it came.
+        /// How the intent arrived.
         via: Path,
     },
-    /// Force-leave with prune.
+    /// A force-leave with prune.
     Pruned,
-    /// The member had failed or left, and its time in the list has ended.
+    /// The member had failed or left, and its retention period expired.
     TimedOut {
-        /// How long.
+        /// The retention period.
         after: Duration,
     },
-    /// Unknown, since events were missed ([`crate::Coalescer::catch_up`]).
+    /// The cause is unknown because events were missed ([`crate::Coalescer::catch_up`]).
     Missed,
 }
 
-/// The attempts of a failed probe.
+/// The attempts made during a failed probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeFailure {
-    /// When the ping left.
+    /// When the ping was sent.
     pub sent: Time,
-    /// The relays that were asked for indirect pings; at most [`crate::Config::indirect_checks`].
+    /// The relays chosen for indirect pings; at most [`crate::Config::indirect_checks`].
     pub relays: Vec<Relay>,
-    /// The number of relays that got no answer either.
+    /// The number of relays that reported that they got no ack either.
     pub nacks: u32,
-    /// The result of the ping over TCP.
+    /// The result of the TCP ping.
     pub tcp: TcpProbe,
     /// The health score of this node at the time; 0 is healthy.
     pub health: u32,
 }
 
-/// A relay of an indirect ping.
+/// A member that relays an indirect ping.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Relay {
-    /// Its name.
+    /// The relay's name.
     pub name: Arc<str>,
-    /// Whether a nack was requested. If not, its absence means nothing: members of old versions cannot send one, and
-    /// after a refused connection there is no time to wait for it.
+    /// Whether a nack was requested. If not, a missing nack means nothing: older members cannot send nacks, and after a
+    /// refused connection there is no time to wait for one.
     pub asked_to_nack: bool,
-    /// The relay has sent a nack, from the address at which it was asked.
+    /// Whether the relay sent a nack from the address at which it was contacted.
     pub nacked: bool,
 }
 
-/// The result of a ping over TCP.
+/// The result of a TCP ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TcpProbe {
     /// Not tried.
     NotTried,
-    /// The connection was refused: the host lives, the process does not.
+    /// The connection was refused: the host is up, but the process is not running.
     Refused,
-    /// No connection or no answer.
+    /// The connection failed or the ping got no response.
     NoAnswer,
 }
 
-/// A member's last answer to a probe of this node.
+/// A member's most recent response to a probe by this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LastAnswer {
-    /// When it came.
+    /// When the response arrived.
     pub at: Time,
-    /// The round trip in whole microseconds, if it came directly.
+    /// The round-trip time in whole microseconds, if the response arrived directly.
     pub rtt: Option<Duration>,
-    /// How it came.
+    /// How the response arrived.
     pub way: AnswerWay,
 }
 
-/// The result of an exchange of state that this node began with a digest.
+/// The result of a state exchange that this node started with a digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Comparison {
-    /// When it was.
+    /// When the exchange took place.
     pub at: Time,
     /// The address of the other member.
     pub with: SocketAddr,
-    /// The number of members about which the two knew different things. Afterwards they know the same.
+    /// The number of members on which the two sides disagreed before the exchange reconciled them.
     pub differing: usize,
 }
 
-/// How an answer to a probe came.
+/// How the response to a probe arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AnswerWay {
-    /// To a direct ping.
+    /// As the ack to a direct ping.
     Direct,
-    /// After relays were asked, or a second ping was sent: either a late direct answer, or a relayed one.
+    /// After relays were contacted or a second ping was sent, so it was either relayed or a late direct ack.
     Relayed,
-    /// To a ping over TCP, while one over UDP was on its way too. This proves nothing about UDP.
+    /// Over TCP while a UDP ping was still in flight, which proves nothing about UDP.
     Tcp,
-    /// Only over TCP: UDP does not come through.
+    /// Only over TCP: UDP is not getting through.
     TcpOnly,
 }
 
 /// One change of a member's state, as this node saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
-    /// When.
+    /// When the change happened.
     pub at: Time,
-    /// The state in the failure detector afterwards.
+    /// The member's state in the failure detector after the change.
     pub state: State,
-    /// The incarnation it was about.
+    /// The incarnation that the change referred to.
     pub incarnation: u32,
-    /// Why.
+    /// The reason for the change.
     pub cause: Cause,
     /// The health score of this node at the time.
     pub health: u32,
-    /// The member's last measured round trip until then, in whole microseconds; `None` if it had not answered a
-    /// direct ping of this node.
+    /// The last round-trip time measured before the change, in whole microseconds, or `None` if the member had not
+    /// acknowledged a direct ping from this node.
     pub rtt: Option<Duration>,
 }
 
-/// A packet, or a part of one, that could not be used.
+/// A packet, or part of a packet, that was dropped as unusable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DroppedPacket {
-    /// When it came.
+    /// When the packet arrived.
     pub at: Time,
-    /// From where.
+    /// The source address.
     pub from: SocketAddr,
     /// The error.
     pub error: PacketError,

@@ -1,13 +1,13 @@
-//! Whether a query is meant for this node. (Serf: `query.go`, shouldProcessQuery.)
+//! Decides whether a query is addressed to this node. (Serf: `query.go`, shouldProcessQuery.)
 
 use thane_wire::filter::Filter;
 
 use crate::pattern::PatternCache;
 
-/// Whether all filters of a query admit the node of this name. `tag` returns the value of a tag that is set.
+/// Returns whether the named node matches all of a query's filters. `tag` looks up the value of one of its tags.
 ///
-/// A filter that is malformed, is of an unknown kind, or has an invalid expression admits no node, and neither does
-/// an empty list of names. A tag that is not set is empty.
+/// A filter matches no node if it is malformed, is of an unknown kind, has an invalid expression or lists no names. A
+/// missing tag is treated as empty.
 pub(crate) fn admits<'f, 't>(
     filters: impl IntoIterator<Item = &'f [u8]>,
     name: &str,
@@ -46,7 +46,7 @@ mod tests {
         let mut cache = PatternCache::default();
         let cases = recorded["evaluate"].as_array().unwrap();
         assert_eq!(cases.len(), 62);
-        // Once with the cache empty, once with it full.
+        // Run each case twice: with a cold cache, then a warm one.
         for case in cases.iter().chain(cases) {
             let filters: Vec<Vec<u8>> = case["filters_hex"]
                 .as_array()

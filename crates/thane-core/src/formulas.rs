@@ -2,44 +2,44 @@
 
 use std::time::Duration;
 
-/// How often one broadcast is sent in a cluster of `n` members. (memberlist: `util.go`, retransmitLimit.)
+/// The number of times a broadcast is sent in a cluster of `n` members. (memberlist: `util.go`, retransmitLimit.)
 pub(crate) fn retransmit_limit(mult: u32, n: usize) -> u32 {
     mult * ceil_log10_of_next(n)
 }
 
-/// The shortest suspicion in a cluster of `n`. (memberlist: `util.go`, suspicionTimeout.)
+/// The minimum suspicion timeout in a cluster of `n` members. (memberlist: `util.go`, suspicionTimeout.)
 pub(crate) fn suspicion_timeout(mult: u32, n: usize, interval: Duration) -> Duration {
     let scale_thousandths = (1000.0 * (n.max(1) as f64).log10().max(1.0)).floor() as u128;
     let nanos = u128::from(mult) * scale_thousandths * interval.as_nanos() / 1000;
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// How long a suspect has in total once `confirmations` of the hoped-for `k` have come. (Lifeguard, section 4, "LHA-Suspicion";
-/// memberlist: `suspicion.go`, remainingSuspicionTime, without the elapsed part.)
+/// The total suspicion timeout once `confirmations` of the expected `k` have arrived. (Lifeguard, section 4,
+/// "LHA-Suspicion"; memberlist: `suspicion.go`, remainingSuspicionTime, without subtracting the elapsed time.)
 pub(crate) fn suspicion_total(confirmations: u32, k: u32, min: Duration, max: Duration) -> Duration {
     if k == 0 {
         return min;
     }
     let fraction = (f64::from(confirmations) + 1.0).ln() / (f64::from(k) + 1.0).ln();
     let seconds = max.as_secs_f64() - fraction * (max.as_secs_f64() - min.as_secs_f64());
-    // memberlist cuts to whole milliseconds.
+    // memberlist truncates to whole milliseconds.
     let total = Duration::from_millis((seconds.max(0.0) * 1000.0).floor() as u64);
     total.max(min)
 }
 
-/// By how much the time between state exchanges is stretched. (memberlist: `util.go`, pushPullScale.)
+/// The multiplier for the interval between state exchanges. (memberlist: `util.go`, pushPullScale.)
 pub(crate) fn push_pull_scale(n: usize) -> u32 {
     const THRESHOLD: usize = 32;
     if n <= THRESHOLD { 1 } else { ((n as f64).log2() - 5.0).ceil() as u32 + 1 }
 }
 
-/// How long a query may be answered by default. (Serf: `query.go`, `DefaultQueryTimeout`.)
+/// The default query timeout. (Serf: `query.go`, `DefaultQueryTimeout`.)
 pub(crate) fn query_timeout(gossip_interval: Duration, mult: u32, n: usize) -> Duration {
     gossip_interval * mult * ceil_log10_of_next(n).max(1)
 }
 
-/// How likely a member is to try one of the failed now: all members together try each about once an interval. May exceed 1.
-/// (Serf: `serf.go`, reconnect; in single precision, as there.)
+/// The probability that a member retries a failed member now, chosen so that the cluster as a whole retries each one
+/// about once per interval. May exceed 1. (Serf: `serf.go`, reconnect, which also uses single precision.)
 pub(crate) fn reconnect_chance(members: usize, failed: usize, left: usize) -> f32 {
     let others = members.saturating_sub(failed + left).max(1);
     failed as f32 / others as f32
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use crate::Config;
 
-    /// Rows that the real implementation computed.
+    /// Returns rows computed by the Go implementation.
     fn recorded(formula: &str) -> Vec<Value> {
         let all: Value = serde_json::from_str(include_str!("../tests/vectors/gossip/formulas.json")).unwrap();
         let rows = all[formula].as_array().unwrap();
@@ -133,7 +133,7 @@ mod tests {
         eprintln!("compat: default timeouts of queries | cases={0} same={0} listed=0", rows.len());
     }
 
-    /// Rows of Serf's own copy of the formula, by its count of members.
+    /// Uses rows from Serf's own copy of the formula, which is based on Serf's member count.
     #[test]
     fn serfs_retransmissions_are_the_same() {
         let rows = serfs("retransmit_limit");

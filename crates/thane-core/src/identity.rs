@@ -10,7 +10,7 @@ use crate::broadcast_queue::Message;
 use crate::capabilities::{Capabilities, VersionBytes};
 use crate::digest::mix;
 
-/// The encoding of no tags.
+/// The encoding of an empty tag set.
 const NO_TAGS: &[u8] = &[0xff, 0x80];
 
 /// Everything that a member announces about itself.
@@ -23,19 +23,19 @@ pub(crate) struct Identity {
     pub(crate) meta: Bytes,
     pub(crate) versions: [u8; 6],
     pub(crate) abilities: Capabilities,
-    /// Of all above.
+    /// A hash of all the fields above.
     digest: u64,
-    /// Present only in the copy of an interner.
+    /// Present only in the interner's copy.
     numbered: Option<Box<Numbered>>,
 }
 
-/// Encodings of one member that many nodes of a simulation share.
+/// Cached encodings of one member, shared by the nodes of a simulation.
 #[derive(Debug)]
 struct Numbered {
-    /// The number of its name in the interner.
+    /// The name's number in the interner.
     number: u32,
-    /// The record of an alive member in state exchanges, and its announcement in gossip, each with the incarnation
-    /// that it is for.
+    /// The member's alive record for state exchanges and its announcement for gossip, each paired with the incarnation
+    /// that it encodes.
     alive_record: OnceLock<(u32, Box<[u8]>)>,
     alive_message: OnceLock<(u32, Arc<Message>)>,
 }
@@ -60,7 +60,7 @@ impl PartialEq for Identity {
     }
 }
 
-/// An announced identity, still in the bytes of the message.
+/// An announced identity that borrows from the message's bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Announced<'a> {
     pub(crate) name: &'a str,
@@ -72,7 +72,7 @@ pub(crate) struct Announced<'a> {
 }
 
 impl Identity {
-    /// Whether they are the same in all but the name.
+    /// Returns whether the identities are equal, ignoring the name.
     pub(crate) fn is(&self, heard: &Announced<'_>) -> bool {
         self.port == heard.port
             && self.ip == heard.ip
@@ -100,22 +100,22 @@ impl Identity {
         }
     }
 
-    /// A number for all that it announces, the same everywhere.
+    /// A hash of everything the member announces, identical on every node.
     pub(crate) fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// The version bytes of its announcement: protocol versions and capabilities.
+    /// The version bytes of the announcement: protocol versions and capabilities.
     pub(crate) fn version_bytes(&self) -> VersionBytes {
         VersionBytes::new(self.versions, self.abilities)
     }
 
-    /// The number of its name in the interner, if there is one.
+    /// The name's number in the interner, if any.
     pub(crate) fn number(&self) -> Option<u32> {
         Some(self.numbered.as_ref()?.number)
     }
 
-    /// Its record in state exchanges while it is alive, from the cache if many nodes send it. `encode` makes it.
+    /// Returns the member's alive record for state exchanges, if it can be cached. `encode` fills the cache.
     pub(crate) fn alive_record(&self, incarnation: u32, encode: impl FnOnce(&mut Vec<u8>)) -> Option<&[u8]> {
         let record = ready(&self.numbered.as_ref()?.alive_record, incarnation, || {
             let mut record = Vec::new();
@@ -125,7 +125,7 @@ impl Identity {
         record.map(|record| &**record)
     }
 
-    /// The announcement that is gossiped of it, ready-made if many nodes gossip it.
+    /// Returns the member's announcement for gossip, if it can be cached. `make` fills the cache.
     pub(crate) fn alive_message(
         &self,
         incarnation: u32,
@@ -135,7 +135,7 @@ impl Identity {
     }
 }
 
-/// A number for an announcement. An IPv4 address counts the same in both of its forms.
+/// Hashes an announcement. Both forms of an IPv4 address give the same hash.
 fn digest_of(heard: &Announced<'_>) -> u64 {
     let (ip, versions) = (heard.ip.to_canonical(), VersionBytes::new(heard.versions, heard.abilities));
     let (addr, addr_len) = ip_bytes(ip);
@@ -144,8 +144,8 @@ fn digest_of(heard: &Announced<'_>) -> u64 {
     parts.iter().fold(0, |sum, part| mix(sum ^ digest(part)))
 }
 
-/// The cached value for this incarnation. Only that of the first requested incarnation is cached, since few members
-/// have several.
+/// Returns the cached value for this incarnation. Only the first incarnation requested is cached, since few members
+/// ever have more than one.
 fn ready<T>(place: &OnceLock<(u32, T)>, incarnation: u32, make: impl FnOnce() -> T) -> Option<&T> {
     let (known, ready) = place.get_or_init(|| (incarnation, make()));
     (*known == incarnation).then_some(ready)

@@ -1,8 +1,8 @@
 //! Inputs as values, so that they can be recorded, sent, generated at random and replayed.
 //!
-//! [`Node::handle`] is the only way in that a driver needs: there is one [`Input`] for each method of [`Node`] that changes its decisions. A
-//! driver that uses nothing else can be recorded without a gap, and a replay makes the same decisions.
-//! ([`Node::take_measurements`] has no input, since measurements change no decision.)
+//! [`Node::handle`] is the only entry point that a driver needs: there is one [`Input`] for each method of [`Node`]
+//! that affects its decisions. A driver that uses nothing else can be recorded completely, and a replay makes the same
+//! decisions. ([`Node::take_measurements`] has no input, since measurements affect no decisions.)
 
 use std::net::SocketAddr;
 
@@ -21,7 +21,7 @@ use crate::snapshot::Restored;
 use crate::topics::command::{TopicAnswer, TopicCommand};
 use crate::{calls, kv, services, topics};
 
-/// An event from outside, or a command of the application. Each stands for the method in its description.
+/// An external event or an application command. Each variant corresponds to the method it links to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// [`Node::handle_timeout`].
@@ -30,16 +30,16 @@ pub enum Input {
     Entropy(Entropy),
     /// [`Node::handle_packet`].
     Packet {
-        /// Its source.
+        /// The source address.
         from: SocketAddr,
         /// The whole payload.
         packet: Bytes,
     },
     /// [`Node::handle_send_failed`].
     SendFailed {
-        /// Where the packet was to go.
+        /// The packet's destination.
         to: SocketAddr,
-        /// The operating system's words.
+        /// The operating system's error message.
         error: String,
     },
     /// [`Node::handle_sends_held`].
@@ -53,31 +53,31 @@ pub enum Input {
     },
     /// [`Node::handle_stream_connected`].
     StreamConnected {
-        /// Which.
+        /// The stream that connected.
         stream: StreamId,
     },
     /// [`Node::handle_stream_data`].
     StreamData {
-        /// On which stream.
+        /// The stream that received data.
         stream: StreamId,
         /// The received bytes.
         bytes: Bytes,
     },
     /// [`Node::handle_stream_ended`].
     StreamEnded {
-        /// Which.
+        /// The stream that ended.
         stream: StreamId,
     },
     /// [`Node::handle_stream_failed`].
     StreamFailed {
-        /// Which.
+        /// The stream that failed.
         stream: StreamId,
-        /// Why.
+        /// The reason for the failure.
         failure: StreamFailure,
     },
     /// [`Node::handle_keyring_persisted`].
     KeyringPersisted {
-        /// Which writing.
+        /// The token of the request.
         token: u64,
         /// The result.
         result: Result<(), String>,
@@ -89,14 +89,14 @@ pub enum Input {
     },
     /// [`Node::seeds_changed`].
     SeedsChanged {
-        /// The number of names.
+        /// The number of seed names.
         count: usize,
     },
     /// [`Node::handle_kept`].
     Kept {
-        /// Which layer.
+        /// The layer's number.
         layer: u8,
-        /// Which record.
+        /// The record's number.
         record: u64,
         /// The result.
         result: Result<(), String>,
@@ -107,57 +107,57 @@ pub enum Input {
     Join {
         /// The addresses to exchange state with.
         addrs: Vec<SocketAddr>,
-        /// Whether events from before are wanted.
+        /// Whether to deliver user events from before the join.
         replay: Replay,
     },
     /// [`Node::leave`].
     Leave,
     /// [`Node::force_leave`].
     ForceLeave {
-        /// The member.
+        /// The member's name.
         name: String,
-        /// Whether to forget it at once.
+        /// Whether to remove the member from the list immediately.
         prune: Prune,
     },
     /// [`Node::user_event`].
     UserEvent {
-        /// Its name.
+        /// The event's name.
         name: String,
-        /// Its payload.
+        /// The event's payload.
         payload: Bytes,
-        /// Whether receivers may merge it with others of its name.
+        /// Whether receivers may coalesce the event with others of the same name.
         coalesce: bool,
     },
     /// [`Node::set_tags`].
     SetTags(Tags),
     /// [`Node::query`].
     Query {
-        /// Its name.
+        /// The query's name.
         name: String,
-        /// Its payload.
+        /// The query's payload.
         payload: Bytes,
-        /// The receivers and options.
+        /// The recipients and options.
         params: QueryParams,
     },
     /// [`Node::cancel_query`].
     CancelQuery(QueryId),
     /// [`Node::respond`].
     Respond {
-        /// Which query.
+        /// The query to respond to.
         query: QueryToken,
-        /// The answer.
+        /// The response.
         payload: Bytes,
     },
     /// [`Node::keys`].
     Keys {
-        /// The change, or the request for a list.
+        /// The keyring operation.
         command: KeyCommand,
-        /// As in [`QueryParams::relay_factor`].
+        /// See [`QueryParams::relay_factor`].
         relay_factor: u8,
     },
     /// [`Node::command_layer`].
     Layer {
-        /// Which layer.
+        /// The layer's number.
         layer: u8,
         /// The encoded command.
         command: Bytes,
@@ -177,30 +177,31 @@ pub enum Input {
 pub enum Answer {
     /// The method returns nothing.
     Nothing,
-    /// Of [`Input::StreamAccepted`].
+    /// The result of [`Input::StreamAccepted`].
     Stream(Option<StreamId>),
-    /// Of the commands that take time.
+    /// The result of starting a command that completes asynchronously.
     Op(Result<OpId, CommandError>),
-    /// Of [`Input::UserEvent`]: its Lamport time.
+    /// The result of [`Input::UserEvent`]: the event's Lamport time.
     UserEvent(Result<u64, CommandError>),
-    /// Of [`Input::Query`].
+    /// The result of [`Input::Query`].
     Query(Result<QueryId, CommandError>),
-    /// Of [`Input::Respond`].
+    /// The result of [`Input::Respond`].
     Respond(Result<(), RespondError>),
-    /// Of [`Input::Layer`].
+    /// The result of [`Input::Layer`].
     Layer(Result<Bytes, CommandError>),
-    /// Of [`Input::Topics`].
+    /// The result of [`Input::Topics`].
     Topics(Result<TopicAnswer, CommandError>),
-    /// Of [`Input::Kv`].
+    /// The result of [`Input::Kv`].
     Kv(Result<KvAnswer, CommandError>),
-    /// Of [`Input::Services`].
+    /// The result of [`Input::Services`].
     Services(Result<ServicesAnswer, CommandError>),
-    /// Of [`Input::Call`].
+    /// The result of [`Input::Call`].
     Call(Result<(), CommandError>),
 }
 
 impl Input {
-    /// The layer that gets a command, and the command's bytes: the form of recordings, and of [`Node::command_layer`].
+    /// Returns the layer number and encoded bytes of a layer command, as used by recordings and
+    /// [`Node::command_layer`].
     pub fn layer_command(&self) -> Option<(u8, Bytes)> {
         match self {
             Self::Layer { layer, command } => Some((*layer, command.clone())),

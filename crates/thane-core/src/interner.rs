@@ -1,4 +1,4 @@
-//! Interning of what members announce, for several nodes in one process.
+//! Interning of member announcements across several nodes in one process.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,15 +10,15 @@ use crate::name_index::NameIndex;
 use crate::rng::Seed;
 use crate::shared_state::SharedStates;
 
-/// Slots of the cache for messages.
+/// Number of slots in the message cache.
 const MESSAGES: usize = 1 << 18;
 
-/// Shares between several nodes of one process what each member announces, the messages that many of them queue, and
-/// their state exchanges. In a simulation all nodes know the same members, so this saves most of the memory and of
-/// the work. A single node needs none. See [`crate::Config::interner`].
+/// Lets several nodes in one process share announcements, queued messages and state exchanges. In a simulation all
+/// nodes know the same members, so this saves most of the memory and CPU time. A single node does not need an interner.
+/// See [`crate::Config::interner`].
 ///
-/// Nodes that share behave as nodes that do not, except for the order in which a state exchange lists members, which
-/// means nothing. One copy is kept for each of at most 2^20 names, the latest one, as long as the interner lives.
+/// Sharing does not change how nodes behave, except for the order of members in a state exchange, which is not
+/// significant. The interner keeps the latest announcement for each of up to 2^20 names until it is dropped.
 #[derive(Debug, Clone)]
 pub struct Interner(Arc<Mutex<Shared>>);
 
@@ -26,19 +26,19 @@ pub struct Interner(Arc<Mutex<Shared>>);
 struct Shared {
     by_name: NameIndex,
     identities: Vec<Arc<Identity>>,
-    /// Messages that nodes have queued lately, each where its hash puts it.
+    /// Recently queued messages, indexed by hash.
     messages: Vec<Option<Arc<Message>>>,
     states: SharedStates,
 }
 
 impl Interner {
-    /// An empty interner. `seed` keys its hash, so that names from a network cannot be chosen to collide.
+    /// Creates an empty interner. `seed` keys its hash, so that peers cannot choose names that collide.
     pub fn new(seed: Seed) -> Self {
         let (by_name, identities, messages) = (NameIndex::new(seed), Vec::new(), Vec::new());
         Self(Arc::new(Mutex::new(Shared { by_name, identities, messages, states: SharedStates::default() })))
     }
 
-    /// An interned copy of this message. It is usually the one that another node has queued.
+    /// Returns an interned copy of the message, usually one that another node has already queued.
     pub(crate) fn message(&self, about: Option<&Arc<str>>, message: &[u8]) -> Arc<Message> {
         let mut shared = self.lock();
         if shared.messages.is_empty() {
@@ -51,20 +51,20 @@ impl Interner {
         }
     }
 
-    /// The name of a member that some node knows.
+    /// Returns the interned name, if any node knows the member.
     pub(crate) fn name(&self, name: &str) -> Option<Arc<str>> {
         let shared = self.lock();
         let found = shared.by_name.find(name, |id| &shared.identities[id.0 as usize].name)?;
         Some(shared.identities[found.0 as usize].name.clone())
     }
 
-    /// Looks into, or adds to, the state exchanges that are shared.
+    /// Gives `look` access to the shared state exchanges.
     pub(crate) fn states<R>(&self, look: impl FnOnce(&mut SharedStates) -> R) -> R {
         look(&mut self.lock().states)
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        // A panic cannot leave an inconsistent state, only a copy too few or too many.
+        // A panic cannot corrupt the state; at worst a copy is missing or redundant.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -90,7 +90,7 @@ impl Interner {
     }
 }
 
-/// The announced identity: `known` if it is the same, else the shared copy, or a new one.
+/// Returns the announced identity: `known` if it is unchanged, otherwise the interned copy or a new allocation.
 pub(crate) fn identify(
     interner: Option<&Interner>,
     known: Option<&Arc<Identity>>,

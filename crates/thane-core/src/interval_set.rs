@@ -1,13 +1,13 @@
-//! Sets of sequence numbers, stored as ranges, such as the numbers that were seen of one publisher or writer.
+//! Sets of sequence numbers stored as ranges, such as the numbers received from one publisher or writer.
 
 use std::ops::Range;
 
 use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Wire, Writer};
 
-/// The highest sequence number. No member lives long enough to reach it.
+/// Maximum sequence number. No member runs long enough to reach it.
 pub(crate) const NUMBER_MAX: u64 = 1 << 56;
-/// Most gaps in the numbers of one sender.
+/// Maximum number of gaps in one sender's sequence numbers.
 pub(crate) const GAPS_MAX: usize = 1024;
 
 /// A sorted list of ranges. Numbers arrive nearly in order, so it stays short.
@@ -27,7 +27,7 @@ impl IntervalSet {
         self.0.last().map_or(1, |range: &Range<u64>| range.end)
     }
 
-    /// The lowest missing number, from 1 on.
+    /// The lowest missing number, counting from 1.
     pub(crate) fn first_missing(&self) -> u64 {
         match self.0.first() {
             Some(range) if range.start <= 1 => range.end,
@@ -46,7 +46,7 @@ impl IntervalSet {
         !wanted.is_empty() && range.is_some_and(|range: &Range<u64>| range.start < wanted.end)
     }
 
-    /// The index of the first range that ends above a number.
+    /// The index of the first range that ends above `number`.
     fn first_beyond(&self, number: u64) -> usize {
         self.0.partition_point(|range: &Range<u64>| range.end <= number)
     }
@@ -69,7 +69,7 @@ impl IntervalSet {
         (!self.0.is_empty()).then(|| self.0.remove(0))
     }
 
-    /// The difference: numbers of this set that `other` lacks.
+    /// Returns the numbers in this set that are not in `other`.
     pub(crate) fn without(&self, other: &Self) -> Vec<Range<u64>> {
         let mut left = Vec::new();
         for range in &self.0 {
@@ -89,7 +89,7 @@ impl IntervalSet {
     }
 }
 
-/// A list of numbers: the start and the end of each range.
+/// Encoded as a flat list with the start and end of each range.
 impl Wire for IntervalSet {
     fn write(&self, w: &mut Writer<'_>) {
         w.array(2 * self.0.len());

@@ -1,15 +1,15 @@
 //! Lamport clocks.
 
-/// A message that is further ahead of this node's clock than this is refused. No cluster sends 2^40 messages between
-/// two exchanges, and after such a jump every later message would look too old.
+/// Maximum distance by which a message may be ahead of the local clock. No cluster sends 2^40 messages between two
+/// exchanges, and after such a jump every later message would look too old.
 pub(crate) const LAMPORT_JUMP_MAX: u64 = 1 << 40;
 
-/// A counter that runs ahead of everything it has seen. (Serf: `lamport.go`.)
+/// A counter that stays ahead of every time it has seen. (Serf: `lamport.go`.)
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LamportClock(u64);
 
 impl LamportClock {
-    /// A fresh node's clock stands at 1: 0 means "no time".
+    /// Creates a clock at 1, because 0 means "no time".
     pub(crate) fn new() -> Self {
         Self(1)
     }
@@ -19,15 +19,16 @@ impl LamportClock {
         self.0
     }
 
-    /// Advances past a message of this node.
+    /// Advances the clock after this node has sent a message.
     pub(crate) fn increment(&mut self) {
         self.0 = self.0.saturating_add(1);
     }
 
-    /// Moves past a time that was seen.
+    /// Advances the clock past an observed time.
     ///
     /// # Errors
-    /// When it lies more than [`LAMPORT_JUMP_MAX`] ahead; the clock is unchanged, and the message should be dropped.
+    /// Fails if the time is more than [`LAMPORT_JUMP_MAX`] ahead. The clock is unchanged, and the caller should drop
+    /// the message.
     pub(crate) fn witness(&mut self, seen: u64) -> Result<(), LamportJump> {
         if seen > self.0.saturating_add(LAMPORT_JUMP_MAX) {
             return Err(LamportJump);
@@ -37,7 +38,7 @@ impl LamportClock {
     }
 }
 
-/// A Lamport time too far ahead to be true.
+/// A Lamport time that is implausibly far ahead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LamportJump;
 
@@ -58,7 +59,8 @@ mod tests {
         }
     }
 
-    /// Recorded operations of Serf's clock; it has no bound, so those near the end of the numbers are refused here.
+    /// Replays operations recorded from Serf's clock. That clock is unbounded, so ours rejects the times near the end
+    /// of the range.
     #[test]
     fn every_recorded_operation_is_ours_too() {
         let all: serde_json::Value =

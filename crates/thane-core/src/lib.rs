@@ -1,27 +1,30 @@
-//! Cluster membership as one deterministic state machine: SWIM with Lifeguard, and Serf's layer above it.
+//! Cluster membership as a deterministic state machine: SWIM with Lifeguard, and Serf's layer on top.
 //!
-//! A [`Node`] owns no socket, thread, clock, file or global randomness. Given the same configuration, [`Seed`] and
-//! inputs it gives the same outputs, bit for bit: the driver in the crate `thane` and the simulator run the very same code.
+//! A [`Node`] has no sockets, threads, clocks, files or global randomness. Given the same configuration, [`Seed`] and
+//! inputs, it produces the same outputs, bit for bit. The driver in the `thane` crate and the simulator therefore run
+//! exactly the same code.
 //!
 //! # The contract
 //!
 //! There are four kinds of methods:
 //!
-//! * **`handle_…`**: what the world did. A packet arrived, a stream connected, time passed.
-//! * **commands** ([`Node::join`], [`Node::leave`], [`Node::user_event`], ...): what the application wants.
-//! * **`poll_…`**: what the driver must do now ([`Node::poll_output`]) and when it must come back at the latest
+//! * **`handle_…`** methods report external events: a packet arrived, a stream connected, time passed.
+//! * **Commands** ([`Node::join`], [`Node::leave`], [`Node::user_event`], ...) carry out the application's requests.
+//! * **`poll_…`** methods return what the driver must do now ([`Node::poll_output`]) and its next deadline
 //!   ([`Node::poll_timeout`]).
-//! * **getters**, which change nothing.
+//! * **Getters** read state without changing it.
 //!
-//! All of the first two kinds can be given as a value as well, an [`Input`] to [`Node::handle`]: for drivers that are recorded, and
-//! for whoever draws inputs at random.
+//! Every call of the first two kinds can also be expressed as an [`Input`] and passed to [`Node::handle`]. That lets a
+//! driver record its inputs, and a test generate them at random.
 //!
-//! The rule: **after every `handle_…` and every command, take outputs until there are none**, then wait for input or for
-//! [`Node::poll_timeout`], whichever comes first. Outputs of one stream are in order; everything is in the order in which
-//! it was decided. Time never goes back: a moment earlier than the last one is taken as the last one.
+//! **After every `handle_…` call and every command, drain all outputs.** Then wait for the next input or for
+//! [`Node::poll_timeout`], whichever comes first. Outputs are returned in the order in which they were produced, which
+//! preserves the order within each stream. Time never goes backward: a time earlier than the previous input's is
+//! clamped to that input's time.
 //!
-//! A driver of real nodes gives fresh [`Entropy`] before each input for which [`Node::wants_entropy`]. Without it, two copies of one virtual
-//! machine would encrypt different packets with the same nonces. A simulation may leave it out.
+//! A production driver must supply fresh [`Entropy`] before each input for which [`Node::wants_entropy`] returns true.
+//! Otherwise, two clones of a virtual machine would encrypt different packets with the same nonces. A simulation may
+//! omit the entropy.
 //!
 //! ```
 //! use thane_core::{Config, Node, Output, Seed, Time};
@@ -42,37 +45,37 @@
 //!
 //! # The parts
 //!
-//! | part | what |
+//! | Module | Purpose |
 //! | --- | --- |
-//! | `node` | membership, failure detection, gossip and state exchanges, in parts that own their state; `node.rs` lists them |
+//! | `node` | membership, failure detection, gossip and state exchanges, split into parts that `node.rs` lists |
 //! | `context` | the state and services that all parts use: time, randomness, settings, members, queues, streams |
-//! | `table`, `entry`, `identity` | one entry for each member, for the detector *and* for Serf's layer, which forget at different times |
-//! | `broadcast_queue` | messages that wait to be gossiped, in four queues: statements about members, intents, queries, events |
-//! | `suspicion`, `awareness`, `lamport`, `formulas`, `vivaldi` | the arithmetic of the papers and protocols, without state of the node |
-//! | `query`, `pattern`, `filter` | queries, and the regular expressions that select their receivers, in Go's syntax |
+//! | `table`, `entry`, `identity` | one entry per member, shared by the detector *and* Serf's layer, which forget members at different times |
+//! | `broadcast_queue` | messages waiting to be gossiped, in four queues: membership statements, intents, queries, events |
+//! | `suspicion`, `awareness`, `lamport`, `formulas`, `vivaldi` | the arithmetic from the papers and protocols, independent of node state |
+//! | `query`, `pattern`, `filter` | queries, and the Go-syntax regular expressions that select their recipients |
 //! | `coalesce` | a stage that delays events and merges them, for the agent and other applications |
 //! | `snapshot` | the state that survives a restart, in Serf's format |
 //! | `networks` | members with an address on each of several networks |
-//! | `interner`, `shared_state` | data that large simulations keep once for all nodes |
-//! | `timers` | all future events in one ordered table, with one earliest deadline |
+//! | `interner`, `shared_state` | data that the nodes of a large simulation share |
+//! | `timers` | all pending timers in one ordered table, which yields a single deadline |
 //! | `event`, `output`, `notice`, `stats`, `measure` | the outputs: events, tasks for the driver, log lines, counters, measurements |
 //! | `input`, `dispatch`, `recording` | inputs as values, and recordings of them for a replay |
-//! | `start` | a new node, with the layers that its settings request |
-//! | `delegate` | the application's decisions about members |
+//! | `start` | creates a node with the layers that its settings enable |
+//! | `delegate` | application hooks for decisions about members |
 //!
 //! # The layers
 //!
-//! These are optional, replicated state machines on top of membership. `node` and `context` depend on none of them.
+//! Layers are optional replicated state machines on top of membership. `node` and `context` depend on none of them.
 //!
-//! | part | what |
+//! | Module | Purpose |
 //! | --- | --- |
 //! | `layer`, `capabilities` | the interface between a layer and the node, and how members announce their layers |
 //! | `topics` | pub/sub |
 //! | `kv` | an eventually consistent key-value store of CRDTs |
-//! | `services` | a directory in which each member lists its services |
-//! | `cell`, `cells` | the cell of a member, and the layer that links cells to a fleet |
+//! | `services` | a catalog in which each member lists its services |
+//! | `cell`, `cells` | a member's cell, and the layer that links cells into a fleet |
 //! | `calls` | remote procedure calls between applications |
-//! | [`consistent`] | consistent keys, sessions and locks; driven by the Raft log of the voters, not by the node |
+//! | [`consistent`] | consistent keys, sessions and locks; driven by the voters' Raft log, not by the node |
 //! | `replication`, `stop`, `interval_set` | shared by `topics`, `kv` and `services`: rumor mongering, anti-entropy, a journal |
 
 mod awareness;

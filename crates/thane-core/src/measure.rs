@@ -1,40 +1,38 @@
-//! How long single things took and how large single messages were, for metrics that need more than a sum.
+//! Individual durations and message sizes, for metrics that need more than a sum.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Measurements kept until they are taken. A reader that comes once a second meets this many only on a node that moves
-/// thousands of messages a second; the oldest make room then, and are counted.
+/// Maximum number of buffered measurements. With a reader that polls once a second, only a node handling thousands of
+/// messages per second reaches it. The oldest measurements are then dropped and counted.
 const KEPT_MAX: usize = 4096;
 
 /// The kind of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Measure {
-    /// Seconds that a round of gossip took to decide and to send. The driver's: a core has no clock of its own.
+    /// Seconds taken to prepare and send a gossip round. Measured by the driver, since the core has no clock.
     GossipRound,
     /// Seconds from a probe's ping to its verdict. (memberlist: `state.go`, probeNode.)
     Probe,
-    /// Seconds from the dial of a state exchange by this node to its end, successful or not. (memberlist: `state.go`,
-    /// pushPullNode.)
+    /// Seconds from dialing a state exchange to its end, successful or not. (memberlist: `state.go`, pushPullNode.)
     StateExchange,
-    /// Bytes of a peer's state in an exchange, as they came over the stream.
+    /// Size in bytes of a peer's state in an exchange, as received on the stream.
     RemoteState,
-    /// Bytes of one of Serf's messages that was gossiped, once for each packet that it went into. (Serf: `delegate.go`,
+    /// Size in bytes of a gossiped Serf message, measured once per packet that carried it. (Serf: `delegate.go`,
     /// `GetBroadcasts`.)
     MessageSent,
-    /// Bytes of one of Serf's messages that arrived. (Serf: `delegate.go`, `NotifyMsg`.)
+    /// Size in bytes of a received Serf message. (Serf: `delegate.go`, `NotifyMsg`.)
     MessageReceived,
-    /// Seconds, as coordinates measure them, by which a probe has moved this node's coordinate. (Serf:
-    /// `ping_delegate.go`.)
+    /// Distance in seconds by which a probe moved this node's coordinate. (Serf: `ping_delegate.go`.)
     CoordinateMoved,
-    /// Seconds that a message to a topic waited for one that must come before it.
+    /// Seconds that a topic message waited for a message that must be delivered before it.
     TopicWait,
-    /// The number of direct causal dependencies of a message to a topic.
+    /// The number of direct causal dependencies of a topic message.
     TopicFollows,
-    /// Seconds to write what waited for the snapshot, usually one line. The driver's.
+    /// Seconds taken to append pending data, usually one line, to the Serf snapshot. Measured by the driver.
     SnapshotAppend,
-    /// Seconds to write the snapshot anew. The driver's.
+    /// Seconds taken to rewrite the Serf snapshot. Measured by the driver.
     SnapshotCompact,
 }
 
@@ -42,24 +40,24 @@ pub enum Measure {
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub struct Measurement {
-    /// The kind.
+    /// The quantity that was measured.
     pub measure: Measure,
     /// In seconds or bytes, depending on the [`Measure`].
     pub value: f64,
 }
 
-/// Measurements since they were last taken, in their order.
+/// The measurements made since they were last taken, oldest first.
 #[derive(Debug, Clone, PartialEq, Default)]
 #[non_exhaustive]
 pub struct Measurements {
-    /// The last ones, at most 4,096.
+    /// The most recent measurements, up to 4,096.
     pub kept: VecDeque<Measurement>,
-    /// The number of earlier measurements that were dropped to make room.
+    /// The number of older measurements dropped because the buffer was full.
     pub missed: u64,
 }
 
 impl Measurements {
-    /// Adds one; the oldest makes room if there are too many.
+    /// Adds a measurement, dropping the oldest if the buffer is full.
     pub fn add(&mut self, measure: Measure, value: f64) {
         if self.kept.len() == KEPT_MAX {
             self.kept.pop_front();
@@ -68,12 +66,12 @@ impl Measurements {
         self.kept.push_back(Measurement { measure, value });
     }
 
-    /// Adds the time that something took.
+    /// Adds a duration, in seconds.
     pub fn add_time(&mut self, measure: Measure, took: Duration) {
         self.add(measure, took.as_secs_f64());
     }
 
-    /// Adds another's measurements after these.
+    /// Appends the measurements in `later`.
     pub fn append(&mut self, later: Self) {
         self.missed += later.missed;
         for Measurement { measure, value } in later.kept {

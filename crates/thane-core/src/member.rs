@@ -12,9 +12,9 @@ use crate::time::Time;
 /// A member's status in Serf's view. (Serf: `serf.go`, `MemberStatus`.)
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Status {
-    /// In the cluster, suspected or not.
+    /// In the cluster, whether or not it is suspected.
     Alive,
-    /// Has announced that it leaves.
+    /// Has announced that it is leaving.
     Leaving,
     /// Has left.
     Left,
@@ -36,13 +36,13 @@ impl fmt::Display for Status {
 /// A member's state in the failure detector. (memberlist: `state.go`.)
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum State {
-    /// The member answers probes, as far as is known.
+    /// The member responds to probes, as far as this node knows.
     Alive,
-    /// Accused; it has until the suspicion's end to refute.
+    /// Accused of having failed. The member can refute until the suspicion times out.
     Suspect,
     /// Declared dead.
     Dead,
-    /// Left by its own word.
+    /// Announced its own departure.
     Left,
     /// No longer remembered by the detector; Serf's layer still lists it as failed or left.
     Forgotten,
@@ -63,22 +63,22 @@ impl fmt::Display for State {
 /// The protocol versions that a member announces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Versions {
-    /// Least memberlist protocol understood.
+    /// Lowest memberlist protocol version understood.
     pub protocol_min: u8,
-    /// Greatest memberlist protocol understood.
+    /// Highest memberlist protocol version understood.
     pub protocol_max: u8,
-    /// memberlist protocol spoken.
+    /// The memberlist protocol version in use.
     pub protocol_current: u8,
-    /// Least Serf protocol understood.
+    /// Lowest Serf protocol version understood.
     pub delegate_min: u8,
-    /// Greatest Serf protocol understood.
+    /// Highest Serf protocol version understood.
     pub delegate_max: u8,
-    /// Serf protocol spoken.
+    /// The Serf protocol version in use.
     pub delegate_current: u8,
 }
 
 impl Versions {
-    /// The six bytes of an announcement.
+    /// Encodes the versions as the six bytes of an announcement.
     pub fn to_bytes(self) -> [u8; 6] {
         [
             self.protocol_min,
@@ -90,7 +90,7 @@ impl Versions {
         ]
     }
 
-    /// From the six bytes of an announcement.
+    /// Decodes the six version bytes of an announcement.
     pub fn from_bytes(b: [u8; 6]) -> Self {
         Self {
             protocol_min: b[0],
@@ -103,39 +103,39 @@ impl Versions {
     }
 }
 
-/// A member at one moment. Cheap to clone: name and metadata are shared.
+/// A point-in-time view of a member. Cheap to clone, because the name and metadata are shared.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Member {
-    /// Its name, unique in the cluster.
+    /// The member's name, which is unique in the cluster.
     pub name: Arc<str>,
-    /// The address that it announces. IPv4 addresses are always shown as such, however they were announced.
+    /// The announced address. An IPv4 address always appears as IPv4, even if it was announced in mapped form.
     pub addr: SocketAddr,
-    /// Its encoded tags; see [`Member::tags`].
+    /// The encoded tags. See [`Member::tags`].
     pub meta: Bytes,
-    /// Its status in Serf's view.
+    /// The member's status in Serf's view.
     pub status: Status,
-    /// Its state in the failure detector.
+    /// The member's state in the failure detector.
     pub state: State,
     /// When the detector's state last changed.
     pub state_since: Time,
-    /// Its incarnation. Only the member itself raises it, to refute.
+    /// The member's incarnation. Only the member itself increments it, in order to refute.
     pub incarnation: u32,
-    /// Lamport time of the last intent that was applied to it.
+    /// Lamport time of the last intent applied to the member.
     pub status_ltime: u64,
     /// Protocol versions.
     pub versions: Versions,
-    /// Its address on a network that this node shares ([`crate::Config::networks`]), if that is not the announced
-    /// one.
+    /// The member's address on a network shared with this node ([`crate::Config::networks`]), if it differs from the
+    /// announced address.
     pub route: Option<Arc<SocketAddr>>,
 }
 
 impl Member {
-    /// Where this node sends to it.
+    /// Returns the address this node uses to reach the member.
     pub fn reached_at(&self) -> SocketAddr {
         self.route.as_deref().copied().unwrap_or(self.addr)
     }
 
-    /// Decodes its tags.
+    /// Decodes the member's tags.
     pub fn tags(&self) -> Tags {
         tags::decode(&self.meta)
     }

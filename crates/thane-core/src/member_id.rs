@@ -1,8 +1,9 @@
-//! The number by which the tables of a node know a member.
+//! The number that identifies a member in a node's tables.
 
-/// The most members that are remembered. A cluster that reports more is an attack, or needs another design.
+/// Maximum number of members tracked. Anything beyond it is either an attack or a cluster that needs a different
+/// design.
 pub(crate) const MEMBERS_MAX: usize = 1 << 20;
 
-/// A member's place in the table; used again after the member is gone.
+/// A member's index in the table. It is reused after the member is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MemberId(pub(crate) u32);

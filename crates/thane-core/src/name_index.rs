@@ -1,40 +1,39 @@
-//! Members by name: an open-addressed hash table of their numbers.
+//! An open-addressed hash table from member names to member IDs.
 //!
-//! A node looks up a name for every message, so a look-up should touch as little memory as possible. A slot has four
-//! bytes: the member's number, and eleven bits of its name's hash, which distinguish nearly all other names without
-//! reading them. Slots are probed linearly, so they mostly lie in one cache line. The names themselves stay with the
-//! members.
+//! A node looks up a name for every message, so a lookup should touch as little memory as possible. Each four-byte slot
+//! holds a member ID and eleven bits of the name's hash, which rule out nearly all other names without reading them.
+//! Linear probing usually keeps a lookup within one cache line. The names themselves are stored with the members.
 //!
-//! The hash is keyed by the node's seed, so names cannot be chosen to collide without knowing it. The order of the
-//! slots is never visible, so the key does not show in the behaviour.
+//! The hash is keyed by the node's seed, so an attacker who does not know the seed cannot choose colliding names. Slot
+//! order is never exposed, so the key does not affect behavior.
 
 use crate::member_id::MemberId;
 use crate::rng::Seed;
 
-/// The bits of a slot for a member's number plus one, so that zero is an empty slot.
-/// [`crate::member_id::MEMBERS_MAX`] fits.
+/// Number of bits in a slot for the member ID, which is stored plus one so that zero means empty. Large enough for
+/// [`crate::member_id::MEMBERS_MAX`].
 const ID_BITS: u32 = 21;
 const ID_MASK: u32 = (1 << ID_BITS) - 1;
-/// Fewest slots of an index that is in use.
+/// Minimum number of slots in a non-empty index.
 const SLOTS_MIN: usize = 16;
 
 const _: () = assert!(crate::member_id::MEMBERS_MAX < ID_MASK as usize);
 
-/// A map from names to members. The caller provides the name of a member.
+/// A map from names to members. The caller supplies a function that returns a member's name.
 #[derive(Debug)]
 pub(crate) struct NameIndex {
     key: [u64; 2],
-    /// A power of two of them, or none; at least a quarter is empty.
+    /// The length is zero or a power of two, and at least a quarter of the slots are empty.
     slots: Vec<u32>,
     len: usize,
 }
 
 impl NameIndex {
-    /// An empty index with a key of its own.
+    /// Creates an empty index whose hash key is derived from `seed`.
     pub(crate) fn new(seed: Seed) -> Self {
         let (words, _) = seed.0.as_chunks::<8>();
         let [a, b, c, d] = [0, 1, 2, 3].map(|at| u64::from_le_bytes(words[at]));
-        // An odd multiplier loses nothing; the constants keep a seed of mostly zeroes from being a weak key.
+        // An odd multiplier loses no bits, and the constants keep a mostly zero seed from producing a weak key.
         let key = [a ^ c.rotate_left(32) ^ 0x9e37_79b9_7f4a_7c15, (b ^ d ^ 0xa076_1d64_78bd_642f) | 1];
         Self { key, slots: Vec::new(), len: 0 }
     }
@@ -61,9 +60,9 @@ impl NameIndex {
         }
     }
 
-    /// Which members these names most likely belong to.
+    /// Returns the members that these names most likely refer to.
     ///
-    /// For many names at once: no look-up waits for the memory that another one needs.
+    /// The lookups are independent of each other, so their memory accesses can overlap.
     pub(crate) fn likely<'a>(&self, names: impl Iterator<Item = &'a str>) -> Vec<MemberId> {
         let first = |name: &str| {
             let hash = self.hash(name.as_bytes());
@@ -73,7 +72,7 @@ impl NameIndex {
         if self.len == 0 { Vec::new() } else { names.filter_map(first).collect() }
     }
 
-    /// Adds a member whose name is not there. `name_of` must know it already.
+    /// Adds a member whose name is not yet in the index. `name_of` must already know the member.
     pub(crate) fn insert<'a>(&mut self, name: &str, id: MemberId, name_of: impl Fn(MemberId) -> &'a str) {
         if (self.len + 1) * 4 > self.slots.len() * 3 {
             self.grow(self.slots.len() * 2, name_of);
@@ -82,7 +81,7 @@ impl NameIndex {
         self.len += 1;
     }
 
-    /// Makes room for a number of members in all, so that it need not be made bit by bit.
+    /// Reserves capacity for `members` in total, to avoid growing repeatedly.
     pub(crate) fn expect<'a>(&mut self, members: usize, name_of: impl Fn(MemberId) -> &'a str) {
         let slots = (members * 4).div_ceil(3).next_power_of_two();
         if slots > self.slots.len() && slots > SLOTS_MIN {
@@ -108,7 +107,7 @@ impl NameIndex {
         }
     }
 
-    /// Removes a member; `name_of` must still know its name, and those of all others.
+    /// Removes a member. `name_of` must still know every member, including this one.
     pub(crate) fn remove<'a>(&mut self, id: MemberId, name_of: impl Fn(MemberId) -> &'a str) {
         let mask = self.slots.len() - 1;
         let mut hole = self.home(self.hash(name_of(id).as_bytes()));
@@ -116,7 +115,7 @@ impl NameIndex {
             assert_ne!(self.slots[hole], 0, "invariant: a member that is removed is in the index");
             hole = (hole + 1) & mask;
         }
-        // Closes the hole: later entries move up, unless it lies before the first slot in which they may be.
+        // Backward-shift deletion: move later entries into the hole, unless the hole is before their home slot.
         let mut at = hole;
         loop {
             at = (at + 1) & mask;
@@ -134,7 +133,7 @@ impl NameIndex {
         self.len -= 1;
     }
 
-    /// Forgets all, and gives the memory back.
+    /// Removes all members and frees the memory.
     pub(crate) fn clear(&mut self) {
         (self.slots, self.len) = (Vec::new(), 0);
     }
@@ -143,7 +142,7 @@ impl NameIndex {
         self.len
     }
 
-    /// The first slot to look at.
+    /// The first slot to probe.
     fn home(&self, hash: u64) -> usize {
         (hash >> 32) as usize & (self.slots.len() - 1)
     }
@@ -162,7 +161,7 @@ impl NameIndex {
     }
 }
 
-/// Multiplies and lays the two halves of the product over each other.
+/// Multiplies, then XORs the two halves of the product.
 fn fold(a: u64, b: u64) -> u64 {
     let wide = u128::from(a) * u128::from(b);
     (wide >> 64) as u64 ^ wide as u64
@@ -173,7 +172,7 @@ fn tag(hash: u64) -> u32 {
     (hash as u32) << ID_BITS
 }
 
-/// The member in a slot. For an empty slot this is a number that no member has.
+/// The member in a slot. An empty slot yields an ID that no member has.
 fn member(slot: u32) -> MemberId {
     MemberId((slot & ID_MASK).wrapping_sub(1))
 }
@@ -196,7 +195,7 @@ mod tests {
             let number = rng.below(names.len());
             let (name, id) = (names[number].as_str(), MemberId(number as u32));
             assert_eq!(index.find(name, name_of), model.get(name).copied());
-            // Mostly full at times, mostly empty at others.
+            // Alternate between a mostly full and a mostly empty index.
             if model.contains_key(name) {
                 model.remove(name);
                 index.remove(id, name_of);

@@ -1,49 +1,49 @@
-//! Several networks for one member, while the wire has one address.
+//! Support for members on several networks, although the wire format carries only one address.
 //!
-//! A member announces one address. A machine often has more: a private one for its own data centre, a public one for
-//! the others, one that only containers reach. So a member can list its networks, with its address on each, in a tag
-//! ([`NETWORKS_TAG`]). Members on a network of the same name send to that address. All others, Serf's agents among
-//! them, send to the announced one. Networks are identified by name, not by address range, because the same private
-//! ranges are used in many places.
+//! A member announces one address, but a machine often has more: a private address for its own datacenter, a public
+//! address for the others, and one that only containers can reach. A member can therefore list its networks, with its
+//! address on each, in a tag ([`NETWORKS_TAG`]). Members on a network with the same name use the listed address. All
+//! other members, including Serf agents, use the announced address. Networks are identified by name rather than by
+//! address range, because the same private ranges are reused in many places.
 //!
-//! A node on several networks leaves its address out of its pings, so that acks return the way the ping went.
+//! A node on several networks omits its address from pings, so that acks return along the path the ping took.
 //! (memberlist: `net.go`, handlePing.)
 
 use std::net::{IpAddr, SocketAddr};
 
 use thane_wire::tags::{self, Tags};
 
-/// The tag by which a member names its networks: `lan=10.0.0.5:7946,wan=203.0.113.5:7946`.
+/// The tag in which a member lists its networks: `lan=10.0.0.5:7946,wan=203.0.113.5:7946`.
 ///
-/// A Serf agent may be given it as an ordinary tag; it cannot use that of others.
+/// You can set it on a Serf agent as an ordinary tag, but Serf ignores it on other members.
 pub const NETWORKS_TAG: &str = "thane_networks";
 
-/// Most networks that a member can be on. More would not fit its tags.
+/// Maximum number of networks per member. More would not fit in its tags.
 pub const NETWORKS_MAX: usize = 16;
 
-/// Longest name of a network, in bytes.
+/// Maximum length of a network name, in bytes.
 pub const NETWORK_NAME_BYTES_MAX: usize = 32;
 
-/// A network of this node.
+/// A network that this node is on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
-    /// Its name, the same for all members on it: 1 to [`NETWORK_NAME_BYTES_MAX`] letters, digits, dots, dashes and
-    /// underscores.
+    /// The network's name, which must be the same on all of its members: 1 to [`NETWORK_NAME_BYTES_MAX`] letters,
+    /// digits, dots, dashes and underscores.
     pub name: String,
-    /// The address of this node on it. Its IP must not be unspecified, and its port not 0.
+    /// This node's address on the network. The IP must not be unspecified, and the port must not be 0.
     pub addr: SocketAddr,
 }
 
 impl Network {
-    /// Whether a text can name a network.
+    /// Returns whether a string is a valid network name.
     pub fn is_name(text: &str) -> bool {
         (1..=NETWORK_NAME_BYTES_MAX).contains(&text.len())
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
     }
 }
 
-/// The tags that a node announces: its own, and the one that lists its networks, if it has any. That one replaces a
-/// tag that was set by hand.
+/// Returns the tags that a node announces: `tags`, plus the networks tag if it has any networks. The generated tag
+/// overrides one that was set by hand.
 pub fn announced_tags(tags: &Tags, networks: &[Network]) -> Tags {
     let mut tags = tags.clone();
     if !networks.is_empty() {
@@ -54,8 +54,8 @@ pub fn announced_tags(tags: &Tags, networks: &[Network]) -> Tags {
     tags
 }
 
-/// The address at which to reach a member with these tags: on the first of this node's networks that both share.
-/// `None` if there is none, or if the member's address there is unusable.
+/// Returns the first of this node's networks on which a member with these tags has a usable address, along with that
+/// address.
 pub(crate) fn route<'a>(own: &'a [Network], meta: &[u8]) -> Option<(&'a str, SocketAddr)> {
     if own.is_empty() {
         return None;
@@ -70,8 +70,8 @@ pub(crate) fn route<'a>(own: &'a [Network], meta: &[u8]) -> Option<(&'a str, Soc
     })
 }
 
-/// Over which network, and at which address there, the member that announces the tags `from` sends to the one that announces `to`, if both
-/// are on one: the first of its own that the other is on as well.
+/// Returns the network and address that the member with the encoded tags `from` uses to reach the member with the tags
+/// `to`. This is the first of the sender's networks that both are on, if any.
 pub fn shared_network(from: &[u8], to: &[u8]) -> Option<(String, SocketAddr)> {
     let own = str::from_utf8(tags::raw_value(from, NETWORKS_TAG)?).ok()?;
     let own = own.split(',').take(NETWORKS_MAX).filter_map(|entry| {
@@ -82,7 +82,7 @@ pub fn shared_network(from: &[u8], to: &[u8]) -> Option<(String, SocketAddr)> {
     route(&own, to).map(|(name, addr)| (name.to_owned(), addr))
 }
 
-/// Whether an address is that of one machine, in either form of an IPv4 address.
+/// Returns whether an address identifies a single host. Accepts both forms of an IPv4 address.
 pub(crate) fn is_reachable(addr: SocketAddr) -> bool {
     let ip = addr.ip().to_canonical();
     let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
@@ -113,7 +113,7 @@ mod tests {
             ("lan=[::ffff:10.0.0.2]:7", Some(("lan", "10.0.0.2:7"))),
             ("LAN=10.0.0.2:7", None),
             ("storage=10.9.0.2:7", None),
-            // An unspecified address is unusable, so the next network counts.
+            // An unspecified address is unusable, so the next network is used.
             ("lan=0.0.0.0:7,wan=203.0.113.2:7", Some(("wan", "203.0.113.2:7"))),
             ("lan=10.0.0.2:0", None),
             ("lan=224.0.0.1:7", None),

@@ -1,21 +1,21 @@
 //! The node: one member of the cluster, and everything it knows.
 //!
-//! This file has the entry points: it routes each input to a part, and each timer. Parts own their state. What all of them use is in the [`Context`], which a
-//! part's methods take beside it.
+//! This file holds the entry points, which route each input and timer to one of the parts below. Each part owns its
+//! state. Shared state is in the [`Context`], which the parts' methods take as an argument.
 //!
-//! | part | what |
+//! | Part | Purpose |
 //! | --- | --- |
-//! | [`detector`] | who is there: SWIM |
-//! | [`dissemination`] | how news reach everybody: gossip |
-//! | [`anti_entropy`] | how two members exchange all that they know |
-//! | [`serf`] | Serf's view of members, its events and queries, and commands that take time |
-//! | [`packets`] | a packet's way in |
-//! | [`cell_guard`] | keeps members of other cells out |
+//! | [`detector`] | failure detection (SWIM) |
+//! | [`dissemination`] | spreading updates by gossip |
+//! | [`anti_entropy`] | state exchanges between two members |
+//! | [`serf`] | Serf's view of members, its events and queries, and asynchronous commands |
+//! | [`packets`] | decoding and dispatching incoming packets |
+//! | [`cell_guard`] | keeping out members of other cells |
 //! | [`streams`] | TCP exchanges from dial to close |
-//! | [`held`] | when packets cannot leave for a while |
-//! | [`layers`] | commands to the layers that ride on the node |
-//! | [`occupancy`] | how full everything is, and its limits |
-//! | [`evidence`] | why members are in their states, and what was dropped |
+//! | [`held`] | periods in which packets cannot be sent |
+//! | [`layers`] | commands to the layers on top of the node |
+//! | [`occupancy`] | sizes and limits of internal tables |
+//! | [`evidence`] | the reasons for members' states, and dropped packets |
 
 mod anti_entropy;
 mod cell_guard;
@@ -65,32 +65,32 @@ use crate::time::Time;
 use crate::timers::Timer;
 use crate::vivaldi::VivaldiClient;
 
-/// Whether a join wants the user events that happened before it.
+/// Whether to deliver user events that were sent before a join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Replay {
-    /// Deliver what the peers still remember.
+    /// Deliver the earlier events that the peers still remember.
     Old,
-    /// Only what happens from now on.
+    /// Deliver only new events.
     Ignore,
 }
 
 /// Whether a force-leave also erases the member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prune {
-    /// Forget the member at once.
+    /// Remove the member from the list immediately.
     Erase,
-    /// Keep it as left until the tombstone timeout.
+    /// List the member as left until the tombstone timeout.
     Keep,
 }
 
-/// Why the operating system could not open or keep a stream.
+/// The reason the operating system could not open a stream or keep it open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StreamFailure {
     /// The connection was refused: the machine is up, but the port is closed.
     Refused(String),
-    /// No answer in time.
+    /// The operation timed out.
     TimedOut(String),
-    /// Anything else, in its words.
+    /// Any other error, with the operating system's message.
     Other(String),
 }
 
@@ -103,22 +103,22 @@ pub struct Node {
     anti_entropy: AntiEntropy,
     serf: Serf,
     layers: Layers,
-    /// Commands under way.
+    /// Commands in progress.
     ops: BTreeMap<OpId, Op>,
     next_op: u64,
     rejoin: Rejoin,
     seeds: Seeds,
 }
 
-/// A node that was not woken for this much longer than it asked for takes itself for paused (stopped, swapped out, starved), when
-/// this is longer than its probe interval.
+/// Minimum wake-up delay that counts as a pause (the process was stopped, swapped out or starved). The delay must also
+/// exceed the probe interval.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Room for outputs that is kept from one input to the next.
+/// Maximum capacity of the output queue that is retained between inputs.
 const OUTPUTS_KEPT: usize = 64;
-/// Above this size the invariants, which look at every member, are no longer checked after every input of a debug build.
+/// Maximum cluster size at which debug builds check the invariants after every input. The check visits every member.
 const CHECKED_MEMBERS_MAX: usize = 48;
 
-/// The codec that seals and opens this node's packets.
+/// Creates the codec that encodes and decodes this node's packets.
 pub(crate) fn codec(config: &Config) -> Result<Codec, Vec<ConfigError>> {
     Codec::new(CodecConfig {
         label: config.label.clone(),
@@ -136,7 +136,7 @@ pub(crate) fn codec(config: &Config) -> Result<Codec, Vec<ConfigError>> {
 }
 
 impl Node {
-    /// A node of valid settings, which has these layers and no others.
+    /// Creates a node with exactly these layers. The settings must already be validated.
     pub(crate) fn assemble(
         config: Config,
         seed: Seed,
@@ -165,7 +165,8 @@ impl Node {
         Ok(node)
     }
 
-    /// Starts each recurring activity after a random part of its interval, so that nodes started together do not act together.
+    /// Starts each periodic task at a random offset within its interval, so that nodes started together do not run in
+    /// lockstep.
     fn start_ticking(&mut self) {
         let ticks = [
             (self.cx.config.probe_interval, Timer::ProbeTick),
@@ -187,40 +188,42 @@ impl Node {
         self.cx.timers.set(self.cx.now + self.cx.config.queue_check_interval, Timer::QueueTick);
     }
 
-    // ---- what the driver must do ----
+    // ---- polling ----
 
-    /// The next thing to do, or `None` when all is done for now.
+    /// Returns the driver's next task, or `None` if there is nothing to do for now.
     pub fn poll_output(&mut self) -> Option<Output> {
         let output = self.cx.outputs.pop_front();
         if output.is_none() && self.cx.outputs.capacity() > OUTPUTS_KEPT {
-            // Joining a large cluster makes an event for each member at once. That much room is not needed again.
+            // Joining a large cluster emits a burst of one event per member. That capacity will not be needed again.
             self.cx.outputs = VecDeque::new();
         }
         output
     }
 
-    /// When [`Node::handle_timeout`] must be called at the latest. A moment in the past means: now.
+    /// Returns the deadline for calling [`Node::handle_timeout`]. If it has already passed, call the method
+    /// immediately.
     pub fn poll_timeout(&self) -> Time {
         self.cx.timers.next_at()
     }
 
-    // ---- what the world did ----
+    // ---- external events ----
 
     /// Whether this node encrypts its messages.
     pub(crate) fn encrypts(&self) -> bool {
         self.cx.codec.seals()
     }
 
-    /// Adds fresh randomness of the operating system for the next input, which must follow at once. Draw it when that
-    /// input and its time are settled: then two copies of this node that got the same input do not go on in the same
-    /// way.
+    /// Supplies fresh randomness from the operating system for the next input, which must follow immediately. Read the
+    /// entropy after that input and its time are fixed, so that two clones of this node diverge even if they receive
+    /// the same input.
     ///
-    /// Once given, it must come before each input for which [`Node::wants_entropy`] is true. Debug builds check that.
+    /// Once you have supplied entropy, you must supply it before every input for which [`Node::wants_entropy`] is true.
+    /// Debug builds assert this.
     pub fn handle_entropy(&mut self, entropy: Entropy) {
         self.cx.sealing.supply(entropy);
     }
 
-    /// Time has passed. Calling too early or too often does no harm.
+    /// Fires all timers that are due. Calling it early or too often is harmless.
     pub fn handle_timeout(&mut self, now: Time) {
         self.advance(now);
         while let Some(timer) = self.cx.timers.pop_due(self.cx.now) {
@@ -229,22 +232,23 @@ impl Node {
         self.settle();
     }
 
-    /// A UDP packet arrived. `from` is its source as the operating system gives it.
+    /// Handles a UDP packet. `from` is the source address reported by the operating system.
     pub fn handle_packet(&mut self, now: Time, from: SocketAddr, packet: Bytes) {
         self.advance(now);
         self.packet_arrived(from, packet);
         self.settle();
     }
 
-    /// The operating system has reported that a packet to this address could not be delivered (for example
-    /// "unreachable").
+    /// Handles a report from the operating system that a packet to this address could not be delivered, such as
+    /// "unreachable".
     pub fn handle_send_failed(&mut self, now: Time, to: SocketAddr, error: &str) {
         self.advance(now);
         self.detector.send_failed(&mut self.cx, to, error);
         self.settle();
     }
 
-    /// A peer has opened a stream. `None`: too many are open, so close it without a reply.
+    /// Handles a stream opened by a peer. Returns `None` if too many streams are open, in which case the driver must
+    /// close it without a reply.
     pub fn handle_stream_accepted(&mut self, now: Time, from: SocketAddr) -> Option<StreamId> {
         self.advance(now);
         let stream = self.stream_accepted(from);
@@ -252,37 +256,37 @@ impl Node {
         stream
     }
 
-    /// A stream asked for by [`Output::Dial`] is open.
+    /// Reports that a stream requested by [`Output::Dial`] has connected.
     pub fn handle_stream_connected(&mut self, now: Time, stream: StreamId) {
         self.advance(now);
         self.stream_connected(stream);
         self.settle();
     }
 
-    /// Bytes arrived on a stream, in any pieces.
+    /// Handles bytes received on a stream. They may be split into chunks of any size.
     pub fn handle_stream_data(&mut self, now: Time, stream: StreamId, bytes: &[u8]) {
         self.advance(now);
         self.stream_data(stream, bytes);
         self.settle();
     }
 
-    /// The peer will send no more on this stream.
+    /// Reports that the peer has finished sending on a stream.
     pub fn handle_stream_ended(&mut self, now: Time, stream: StreamId) {
         self.advance(now);
         self.stream_ended(stream);
         self.settle();
     }
 
-    /// A stream could not be opened, or broke. It is gone; no [`Output::Close`] follows.
+    /// Reports that a stream failed to connect or broke. The core forgets the stream, so no [`Output::Close`] follows.
     pub fn handle_stream_failed(&mut self, now: Time, stream: StreamId, failure: StreamFailure) {
         self.advance(now);
         self.stream_failed(stream, failure);
         self.settle();
     }
 
-    // ---- what the application wants ----
+    // ---- commands ----
 
-    /// Exchanges state with each of these addresses, and announces this node. Ends with [`crate::Outcome::Join`]. An
+    /// Exchanges state with each address and announces this node. Completes with [`crate::Outcome::Join`]. Joining an
     /// empty list succeeds.
     ///
     /// # Errors
@@ -294,8 +298,8 @@ impl Node {
         op
     }
 
-    /// Leaves the cluster gracefully: announces it, and waits until that has spread. Ends with
-    /// [`crate::Outcome::Leave`], at once if the node has left already.
+    /// Leaves the cluster gracefully by announcing the leave and waiting for it to propagate. Completes with
+    /// [`crate::Outcome::Leave`], immediately if the node has already left.
     ///
     /// # Errors
     /// [`CommandError::LeaveInProgress`].
@@ -306,8 +310,9 @@ impl Node {
         op
     }
 
-    /// Announces that a failed member has left for good. Ends with [`crate::Outcome::ForceLeave`]. A member that is
-    /// alive refutes. An unknown name is remembered for a while, as in Serf.
+    /// Announces that a failed member has left permanently. Completes with [`crate::Outcome::ForceLeave`]. If the
+    /// member is still alive, it refutes the announcement. As in Serf, an intent for an unknown name is remembered for
+    /// a while.
     ///
     /// # Errors
     /// [`CommandError::Stopped`] after a leave.
@@ -321,8 +326,8 @@ impl Node {
     /// Sends a user event to every member, and to the local application. Returns its Lamport time.
     ///
     /// # Errors
-    /// If it is too large, or the members cannot take another one yet ([`CommandError::NotYet`]). Nothing is sent
-    /// then.
+    /// Fails without sending anything if the event is too large or the cluster cannot absorb another event yet
+    /// ([`CommandError::NotYet`]).
     pub fn user_event(
         &mut self,
         now: Time,
@@ -336,10 +341,10 @@ impl Node {
         ltime
     }
 
-    /// Replaces and announces the tags of this node. Ends with [`crate::Outcome::SetTags`].
+    /// Replaces this node's tags and announces them. Completes with [`crate::Outcome::SetTags`].
     ///
     /// # Errors
-    /// [`CommandError::TagsTooLarge`]; the old tags stay.
+    /// [`CommandError::TagsTooLarge`], in which case the tags are unchanged.
     pub fn set_tags(&mut self, now: Time, tags: Tags) -> Result<OpId, CommandError> {
         self.advance(now);
         let op = self.start_set_tags(tags);
@@ -347,11 +352,12 @@ impl Node {
         op
     }
 
-    /// Asks a question of some or all members. Its replies come as [`Output::Reply`], the last one [`crate::QueryReply::Done`].
+    /// Sends a query to some or all members. Replies arrive as [`Output::Reply`], ending with
+    /// [`crate::QueryReply::Done`].
     ///
     /// # Errors
-    /// When it is too large, too many are under way, or the members cannot take another one yet ([`CommandError::NotYet`]); nothing is
-    /// sent then.
+    /// Fails without sending anything if the query is too large, too many queries are in progress, or the cluster
+    /// cannot absorb another query yet ([`CommandError::NotYet`]).
     pub fn query(
         &mut self,
         now: Time,
@@ -365,17 +371,18 @@ impl Node {
         query
     }
 
-    /// Cancels a query of this node. No more replies follow, not even the last one.
+    /// Cancels a query that this node sent. No more replies follow, not even the final `Done`.
     pub fn cancel_query(&mut self, now: Time, query: QueryId) {
         self.advance(now);
         self.serf.queries.cancel(&mut self.cx, query);
         self.settle();
     }
 
-    /// Answers a query that was delivered with [`Event::Query`](crate::Event::Query), once.
+    /// Responds to a query that was delivered as [`Event::Query`](crate::Event::Query). Each query accepts one
+    /// response.
     ///
     /// # Errors
-    /// When it cannot be answered (any more), or not with so much.
+    /// Fails if the query is unknown, has expired or already has a response, or if the payload is too large.
     pub fn respond(&mut self, now: Time, query: QueryToken, payload: &[u8]) -> Result<(), RespondError> {
         self.advance(now);
         let result = self.serf.queries.respond(&mut self.cx, query, payload);
@@ -383,11 +390,11 @@ impl Node {
         result
     }
 
-    /// Changes the key rings of all live members, or asks for their keys. Ends with [`crate::Outcome::Keys`]. `relay_factor` as in
+    /// Changes or lists the keys of all live members. Completes with [`crate::Outcome::Keys`]. For `relay_factor`, see
     /// [`QueryParams::relay_factor`].
     ///
     /// # Errors
-    /// When too many queries are under way.
+    /// Fails if too many queries are in progress.
     pub fn keys(&mut self, now: Time, command: &KeyCommand, relay_factor: u8) -> Result<OpId, CommandError> {
         self.advance(now);
         let op = self.start_keys(command, relay_factor);
@@ -395,7 +402,7 @@ impl Node {
         op
     }
 
-    /// The key ring of [`Output::PersistKeyring`] has been written, or could not be.
+    /// Reports the result of writing the keyring for [`Output::PersistKeyring`].
     pub fn handle_keyring_persisted(&mut self, now: Time, token: u64, result: Result<(), String>) {
         self.advance(now);
         self.serf.keyring_persisted(&mut self.cx, token, result);
@@ -404,7 +411,7 @@ impl Node {
 
     // ---- getters ----
 
-    /// All known members in any status, ordered by name. This node is among them.
+    /// Returns all known members in any status, including this node, ordered by name.
     pub fn members(&self) -> impl Iterator<Item = Member> + '_ {
         let known = self.cx.table.iter().map(|(_, entry)| entry).filter(|entry| entry.status.is_some());
         let mut known: Vec<&Entry> = known.collect();
@@ -424,7 +431,7 @@ impl Node {
         entry.status.map(|_| entry.view())
     }
 
-    /// This node itself.
+    /// Returns the member that represents this node.
     pub fn local(&self) -> Member {
         self.cx.table[self.cx.own].view()
     }
@@ -434,12 +441,12 @@ impl Node {
         self.cx.now
     }
 
-    /// Where this node stands.
+    /// Returns this node's lifecycle state.
     pub fn life_state(&self) -> LifeState {
         self.cx.life
     }
 
-    /// A reading of its numbers.
+    /// Returns the node's current statistics.
     pub fn stats(&self) -> Stats {
         Stats {
             members: self.cx.table.with_status(),
@@ -461,35 +468,36 @@ impl Node {
         }
     }
 
-    /// Its counters.
+    /// Returns the node's counters.
     pub fn counters(&self) -> Counters {
         let slept = self.dissemination.gossip_rounds_slept(&self.cx);
         Counters { gossip_rounds: self.cx.counters.gossip_rounds + slept, ..self.cx.counters }
     }
 
-    /// The measurements since the last call. The first call starts them, so they cost nothing until then.
+    /// Returns the measurements made since the last call. The first call enables measuring, which costs nothing until
+    /// then.
     pub fn take_measurements(&mut self) -> Measurements {
         std::mem::take(self.cx.measurements.get_or_insert_default())
     }
 
-    /// The keys it seals and opens with at present; empty without encryption. (Those of its configuration are where it began.)
+    /// Returns the current keyring, which is empty if encryption is off. The configuration holds only the initial keys.
     pub fn keyring(&self) -> &Keyring {
         &self.cx.codec.config().keyring
     }
 
-    /// The number of packets and streams that each key has sealed since the node started, with the present key last.
-    /// At most 16 keys are remembered.
+    /// Returns the number of packets and streams encrypted with each key since the node started, with the current key
+    /// last. At most 16 keys are tracked.
     pub fn key_uses(&self) -> &[KeyUse] {
         self.cx.sealing.uses()
     }
 
-    /// The settings it runs with. Tags are the current ones.
+    /// Returns the node's settings, with its current tags.
     pub fn config(&self) -> &Config {
         &self.cx.config
     }
 
-    /// Checks the invariants of this node, for tests and simulations. (In debug builds every input does so, as long
-    /// as the cluster is small.)
+    /// Checks this node's invariants, for tests and simulations. Debug builds also check them after every input while
+    /// the cluster is small.
     ///
     /// # Panics
     /// If an invariant is violated, which is a bug in Thane.
@@ -517,7 +525,7 @@ impl Node {
 
     // ---- used by every part ----
 
-    /// Moves time on. A node that was not woken when it asked for it doubts itself before it doubts others.
+    /// Advances the clock, and treats a late wake-up as a pause of this node rather than a failure of other members.
     fn advance(&mut self, now: Time) {
         // The node was running when it handled the last input, even if timers are overdue.
         let expected = self.cx.timers.next_at().max(self.cx.now);
@@ -529,8 +537,9 @@ impl Node {
         }
     }
 
-    /// After a pause, silence proves nothing: acks and refutations may still wait in this node's own socket. So no
-    /// member is accused for that time, every suspect gets it back, and a state exchange follows at once.
+    /// Recovers from a pause. Silence during the pause proves nothing, since acks and refutations may still be waiting
+    /// in this node's socket. The node therefore accuses no member for that period, extends every suspicion by it, and
+    /// exchanges state immediately.
     fn was_paused(&mut self, late: Duration) {
         self.cx.counters.pauses += 1;
         self.cx.notice(Level::Warn, notice::Subsystem::Memberlist, "paused", None, || {
@@ -587,7 +596,8 @@ impl Node {
         }
     }
 
-    /// The end of every input: commands whose broadcasts are through go on, and in debug builds the invariants are checked.
+    /// Runs at the end of every input. Resumes commands whose broadcasts have finished and, in debug builds, checks the
+    /// invariants.
     fn settle(&mut self) {
         self.release_without_audience();
         loop {

@@ -1,21 +1,21 @@
-//! Notices for operators: every drop, refusal and change that is not an event.
+//! Notices for operators: every drop, rejection and change that is not an event.
 
 use std::fmt;
 
-/// The severity of a notice. The names are those of Serf's log.
+/// The severity of a notice. The names match Serf's log levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Level {
     /// Ordinary traffic.
     Debug,
     /// Worth an operator's attention, now or in an investigation.
     Info,
-    /// Something is not as it should be.
+    /// Something unexpected happened.
     Warn,
     /// Something failed.
     Error,
 }
 
-/// The part of the protocol that a notice comes from: the component of its log line.
+/// The part of the protocol that produced a notice, shown as the component in its log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Subsystem {
     /// Membership and failure detection.
@@ -33,18 +33,18 @@ impl fmt::Display for Subsystem {
     }
 }
 
-/// One line for the log. The core limits repetitions of one `kind`.
+/// One log line. The core rate-limits each `kind`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// Its severity.
+    /// The severity.
     pub level: Level,
-    /// Which subsystem it comes from.
+    /// The subsystem that produced the notice.
     pub layer: Subsystem,
-    /// A fixed word for this kind of notice, for filters and counters: `packet_dropped`, `probe_failed`, ...
+    /// A fixed identifier for this kind of notice, for filters and counters: `packet_dropped`, `probe_failed`, ...
     pub kind: &'static str,
-    /// The member concerned, if one is.
+    /// The member concerned, if any.
     pub member: Option<std::sync::Arc<str>>,
-    /// The sentence.
+    /// The human-readable message.
     pub text: String,
     /// The number of notices of this kind that were suppressed since the last one.
     pub suppressed: u64,

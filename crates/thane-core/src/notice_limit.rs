@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// The most notices of one kind in one [`WINDOW`].
+/// Maximum number of notices of one kind per [`WINDOW`].
 const NOTICES_MAX: u32 = 20;
-/// The time over which they are counted.
+/// The period over which notices are counted.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// One counter for each kind. Kinds are constants, so the table is small.
@@ -24,7 +24,7 @@ struct Window {
 }
 
 impl NoticeLimit {
-    /// Whether to log a notice now; if so, how many of its kind were suppressed before it.
+    /// Returns `None` to suppress a notice, or the number of notices of its kind suppressed since the last one logged.
     pub(crate) fn admit(&mut self, kind: &'static str, now: Time) -> Option<u64> {
         let window = self.kinds.entry(kind).or_insert(Window { began: now, told: 0, suppressed: 0 });
         if now.since(window.began) >= WINDOW {

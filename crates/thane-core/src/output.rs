@@ -15,175 +15,175 @@ use crate::event::Event;
 use crate::notice::Notice;
 use crate::query::{KeyReport, QueryId, QueryReply};
 
-/// A stream, inbound or outbound. Numbers are never used twice by one node.
+/// Identifies an inbound or outbound stream. A node never reuses an ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
-/// A command that takes time; its end comes as [`Output::Done`].
+/// Identifies an asynchronous command, whose completion is reported as [`Output::Done`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
-/// One task for the driver. Take them in order with [`crate::Node::poll_output`] until there is none.
+/// A task for the driver. Call [`crate::Node::poll_output`] until it returns `None`, and handle the tasks in order.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Output {
     /// Send one UDP packet.
     Send {
-        /// Where to.
+        /// The destination.
         to: SocketAddr,
         /// The whole payload.
         packet: Vec<u8>,
     },
     /// Open a TCP stream, then call [`crate::Node::handle_stream_connected`] or [`crate::Node::handle_stream_failed`].
     Dial {
-        /// The core's name for the stream.
+        /// The ID that the core assigned to the stream.
         stream: StreamId,
-        /// Where to.
+        /// The destination.
         to: SocketAddr,
-        /// Give up after this long. (The core gives up by itself too, with [`Output::Close`].)
+        /// The connection timeout. The core also enforces it, by emitting [`Output::Close`].
         timeout: Duration,
     },
-    /// Write to a stream, after whatever was written before.
+    /// Write to a stream, after any earlier writes.
     Write {
-        /// Which.
+        /// The stream to write to.
         stream: StreamId,
-        /// The record.
+        /// The record to write.
         bytes: Bytes,
     },
-    /// The core is done with the stream: write what is still to be written, then close it, and forget its number.
-    /// Nothing about it needs to be reported any more.
+    /// Flush pending writes, close the stream and forget its ID. The core needs no further reports about it.
     Close {
-        /// Which.
+        /// The stream to close.
         stream: StreamId,
     },
     /// Deliver an event to the application.
     Event(Event),
-    /// A command has ended.
+    /// A command has completed.
     Done {
-        /// Which.
+        /// The command's ID.
         op: OpId,
-        /// How.
+        /// The command's result.
         outcome: Outcome,
     },
-    /// A reply to a query of this node.
+    /// A reply to a query that this node sent.
     Reply {
-        /// Which query.
+        /// The query's ID.
         query: QueryId,
         /// The reply.
         reply: QueryReply,
     },
-    /// Write the key ring to its file, then call [`crate::Node::handle_keyring_persisted`]. Only with
-    /// [`crate::Config::persist_keyring`].
+    /// Write the keyring to its file, then call [`crate::Node::handle_keyring_persisted`]. Emitted only if
+    /// [`crate::Config::persist_keyring`] is set.
     PersistKeyring {
-        /// To be given back.
+        /// The token to pass back with the result.
         token: u64,
-        /// The keys, the primary first.
+        /// The keys, with the primary key first.
         keyring: Keyring,
     },
-    /// Look up, anew, the names that others may be found by, then call [`crate::Node::handle_seeds_looked_up`]. Only after
+    /// Resolve the seed names again, then call [`crate::Node::handle_seeds_looked_up`]. Emitted only after
     /// [`crate::Node::seeds_changed`].
     LookUpSeeds,
-    /// Write a record of a layer where it outlives this process, then call [`crate::Node::handle_kept`]. Records of one layer are in order.
+    /// Write a layer's record to durable storage, then call [`crate::Node::handle_kept`]. Each layer's records are
+    /// ordered.
     Keep {
-        /// Which layer.
+        /// The layer's number.
         layer: u8,
-        /// To be given back.
+        /// The record's number, to pass back with the result.
         record: u64,
-        /// The bytes.
+        /// The record's contents.
         bytes: Bytes,
     },
-    /// A message of a layer to the application.
+    /// A message from a layer to the application.
     Told {
-        /// Which layer.
+        /// The layer's number.
         layer: u8,
-        /// In its own form.
+        /// The message, in the layer's own encoding.
         what: Bytes,
     },
-    /// Log and count: something an operator may want to know.
+    /// Log and count something that an operator may want to know.
     Notice(Notice),
-    /// This node must stop, because it has lost the vote over its name. The driver shuts it down.
+    /// Shut the node down, because it has lost the vote on its name.
     Stop(StopReason),
 }
 
-/// Why a node must stop.
+/// The reason a node must stop.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StopReason {
-    /// The cluster has voted that this node's name belongs to another one.
+    /// The cluster voted that this node's name belongs to a different node.
     #[error("minority in name conflict resolution, quitting [{matching} / {responses}]")]
     NameConflict {
-        /// The number of members that named this node's address.
+        /// The number of members that voted for this node's address.
         matching: usize,
-        /// Members that voted.
+        /// The number of members that voted.
         responses: usize,
     },
 }
 
-/// How a command ended.
+/// The result of a completed command.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// Of [`crate::Node::join`].
+    /// The result of [`crate::Node::join`].
     Join {
-        /// The number of addresses that state was exchanged with.
+        /// The number of addresses with which state was exchanged.
         contacted: usize,
-        /// The others, each with the reason.
+        /// The addresses that failed, each with the reason.
         failed: Vec<JoinFailure>,
     },
-    /// Of [`crate::Node::leave`]. The leave is always complete. If a broadcast ran out of time, a warning names it.
+    /// The result of [`crate::Node::leave`], which always succeeds. A broadcast that timed out is logged as a warning.
     Leave,
-    /// Of [`crate::Node::force_leave`].
+    /// The result of [`crate::Node::force_leave`].
     ForceLeave(Result<(), BroadcastTimeout>),
-    /// Of [`crate::Node::set_tags`].
+    /// The result of [`crate::Node::set_tags`].
     SetTags(Result<(), BroadcastTimeout>),
-    /// Of [`crate::Node::keys`].
+    /// The result of [`crate::Node::keys`].
     Keys(KeyReport),
 }
 
-/// A message was not sent often enough within the broadcast timeout. Its effect on this node remains.
+/// A message was not transmitted enough times within the broadcast timeout. It still takes effect on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("the message was not passed on to enough members within {0:?}")]
 pub struct BroadcastTimeout(pub Duration);
 
-/// An address that [`crate::Node::join`] could not synchronise with.
+/// An address with which [`crate::Node::join`] could not exchange state.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("Failed to join {addr}: {error}")]
 pub struct JoinFailure {
-    /// The address tried.
+    /// The address that was tried.
     pub addr: SocketAddr,
-    /// Why not.
+    /// The reason for the failure.
     pub error: ExchangeError,
 }
 
-/// Why a state exchange or another stream did not succeed.
+/// The reason a state exchange or other stream failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ExchangeError {
     /// The operating system could not connect.
     #[error("dial tcp {addr}: {error}")]
     Dial {
-        /// Where to.
+        /// The destination.
         addr: SocketAddr,
-        /// The error, in the operating system's words.
+        /// The operating system's error message.
         error: String,
     },
-    /// Too long without progress.
+    /// The stream made no progress for too long.
     #[error("no answer within {0:?}")]
     TimedOut(Duration),
     /// The connection broke.
     #[error("the connection broke: {0}")]
     Broken(String),
-    /// The peer refused, in its own words.
+    /// The peer rejected the exchange with this message.
     #[error("remote error: {0}")]
     Remote(String),
     /// The peer sent something unusable.
     #[error("{0}")]
     Stream(#[from] thane_wire::stream::StreamError),
-    /// The peer answered with another message than the one that belongs here.
+    /// The peer responded with an unexpected kind of message.
     #[error("the peer answered with an unexpected message")]
     Unexpected,
-    /// A member answers at the address, but not to the expected name. No state was exchanged, since it may belong to
-    /// another cluster.
+    /// A member responds at the address, but not under the expected name. No state was exchanged, since it may belong
+    /// to a different cluster.
     #[error("whoever is there does not answer to the name {name}")]
     Stranger {
         /// The expected name.
@@ -192,11 +192,11 @@ pub enum ExchangeError {
     /// The two clusters have incompatible protocol versions.
     #[error("member {name} speaks protocol versions that do not fit the cluster")]
     Versions {
-        /// The member that does not fit.
+        /// The incompatible member.
         name: Arc<str>,
     },
-    /// This node's application does not admit the peer's members ([`crate::Delegate::admit_merge`]). If the peer's
-    /// does not admit this node's, the error is [`ExchangeError::Remote`].
+    /// This node's delegate rejected the peer's members ([`crate::Delegate::admit_merge`]). A rejection by the peer's
+    /// delegate is reported as [`ExchangeError::Remote`].
     #[error("{0}")]
     Vetoed(#[from] Veto),
     /// The node is leaving or stopping.
@@ -204,89 +204,89 @@ pub enum ExchangeError {
     Leaving,
 }
 
-/// A `main` that returns it shows its `Debug`, so that is the sentence too.
+/// Matches `Display`, because a `main` that returns this error prints it with `Debug`.
 impl fmt::Debug for CommandError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")
     }
 }
 
-/// Why a command failed. Nothing has changed, unless the error is [in doubt](ErrorKind::InDoubt).
+/// The reason a command failed. The command had no effect, unless the error is [in doubt](ErrorKind::InDoubt).
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CommandError {
-    /// Joining after a leave.
+    /// The node cannot join after a leave.
     #[error("Serf can't Join after Leave or Shutdown")]
     JoinAfterLeave,
-    /// A second leave while the first is under way.
+    /// A leave is already in progress.
     #[error("Leave already in progress")]
     LeaveInProgress,
     /// The node has stopped.
     #[error("the node has shut down")]
     Stopped,
-    /// Name and payload are over the configured limit.
+    /// The event's name and payload exceed the configured limit.
     #[error("user event exceeds configured limit of {limit} bytes before encoding")]
     UserEventTooLarge {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The encoded message is over the configured limit.
+    /// The encoded event exceeds the configured limit.
     #[error("encoded user event exceeds configured limit of {limit} bytes after encoding")]
     EncodedUserEventTooLarge {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The message would never fit a packet.
+    /// The message is too large to ever fit in a packet.
     #[error(
         "message of {size} bytes encoded never fits a packet of {room} bytes; shorten it or raise udp_buffer_size"
     )]
     NeverFits {
-        /// Encoded size in bytes.
+        /// The encoded size in bytes.
         size: usize,
-        /// Room in bytes.
+        /// The available space in bytes.
         room: usize,
     },
-    /// The configured protocol version has no queries.
+    /// The configured protocol version does not support queries.
     #[error("Feature not supported")]
     NotSupported,
-    /// The encoded query is over the configured limit.
+    /// The encoded query exceeds the configured limit.
     #[error("query exceeds limit of {limit} bytes")]
     QueryTooLarge {
         /// The limit in bytes.
         limit: usize,
     },
-    /// Too many queries of this node are running.
+    /// This node has too many queries in progress.
     #[error("{limit} queries are under way already; wait until some of them end")]
     TooManyQueries {
         /// The limit.
         limit: usize,
     },
-    /// More user events or queries than the members can take: too many of this node wait to be sent, or all members
-    /// together have sent too many within a short time. Members would forget the first ones before they have arrived
-    /// everywhere.
+    /// User events or queries are being sent faster than the cluster can absorb them: either too many are queued on
+    /// this node, or the cluster as a whole has sent too many in a short time. Members would forget the earliest
+    /// messages before they had arrived everywhere.
     #[error(
         "{what} are sent faster than the members take them in, and this one was not sent; try again, and send them more slowly"
     )]
     NotYet {
         /// `user events` or `queries`.
         what: &'static str,
-        /// When it is worth another try.
+        /// How long to wait before retrying.
         retry_after: Duration,
     },
-    /// A layer has refused the command, and gives only a message.
+    /// A layer rejected the command with an untyped error message.
     #[error("{0}")]
     Layer(String),
-    /// One of Thane's own layers has refused the command. It takes the place of [`CommandError::Layer`] on a node with
-    /// [typed errors](crate::Node::use_typed_errors).
+    /// A built-in layer rejected the command. Replaces [`CommandError::Layer`] on a node with [typed
+    /// errors](crate::Node::use_typed_errors).
     #[error(transparent)]
     Typed(thane_wire::Error),
-    /// A command is for a layer that this node does not have.
+    /// The command is for a layer that this node does not run.
     #[error("there is no layer {number} here")]
     NoLayer {
-        /// The number that was asked for.
+        /// The requested layer number.
         number: u8,
     },
-    /// Tags over 512 bytes encoded.
+    /// The encoded tags exceed 512 bytes.
     #[error("Encoded length of tags exceeds limit of 512 bytes")]
     TagsTooLarge,
 }

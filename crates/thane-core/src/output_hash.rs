@@ -1,11 +1,11 @@
-//! A running hash over outputs: two runs made the same decisions, with the same evidence, if their hashes are the same.
+//! A running hash over outputs. Equal hashes mean that two runs made the same decisions with the same evidence.
 
 use std::net::SocketAddr;
 
 use crate::event::{Cause, Change, Event, Path};
 use crate::output::Output;
 
-/// The hash so far. Its value means nothing by itself and may change between versions; it is for comparing runs.
+/// A running hash for comparing runs. The value has no meaning by itself and may change between releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutputHash(u64);
 
@@ -21,7 +21,7 @@ impl OutputHash {
         self.0
     }
 
-    /// Takes in one output with all its bytes.
+    /// Adds an output, including all of its bytes, to the hash.
     pub fn output(&mut self, output: &Output) {
         match output {
             Output::Send { to, packet } => {
@@ -54,7 +54,7 @@ impl OutputHash {
                 self.bytes(notice.text.as_bytes());
                 self.word(notice.suppressed);
             }
-            // Rare outputs: their debug text is complete.
+            // The remaining outputs are rare, and their `Debug` output is complete.
             other => {
                 self.word(7);
                 self.bytes(format!("{other:?}").as_bytes());
@@ -103,7 +103,8 @@ impl OutputHash {
             self.addr(**route);
         }
         match &change.cause {
-            // A cluster that is learnt gives one a member, in large simulations very many.
+            // Avoid formatting here: joining a cluster yields one of these per member, which adds up in large
+            // simulations.
             Cause::Announced { incarnation, via } => {
                 self.word(u64::from(*incarnation));
                 match via {
@@ -130,7 +131,7 @@ impl OutputHash {
         }
     }
 
-    /// Takes in some bytes and their length.
+    /// Adds bytes and their length to the hash.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.word(bytes.len() as u64);
         let (words, rest) = bytes.as_chunks::<8>();
@@ -142,7 +143,7 @@ impl OutputHash {
         self.word(u64::from_le_bytes(last));
     }
 
-    /// Takes in a number. Multiply and fold: each bit of it reaches each bit of the hash within two steps.
+    /// Adds a number to the hash. Multiplying and folding lets every input bit affect every hash bit within two steps.
     pub fn word(&mut self, word: u64) {
         let wide = u128::from(self.0 ^ word) * 0xa076_1d64_78bd_642f_u128;
         self.0 = ((wide >> 64) as u64) ^ (wide as u64) ^ word.rotate_left(29);

@@ -1,4 +1,4 @@
-//! Queries: questions to some or all members, and their answers.
+//! Queries: requests to some or all members, and their responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,26 +10,26 @@ use thiserror::Error;
 
 use crate::time::Time;
 
-/// A query that this node asked. Its replies come as [`crate::Output::Reply`].
+/// Identifies a query that this node sent. Its replies arrive as [`crate::Output::Reply`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u64);
 
-/// A query that was delivered to this node, to answer it with [`crate::Node::respond`].
+/// Identifies a query that this node received. Pass it to [`crate::Node::respond`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryToken(pub u64);
 
-/// The receivers of a query, and its options.
+/// A query's recipients and options.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QueryParams {
-    /// Only members with one of these names; empty for all.
+    /// Limits the query to members with these names. If empty, any name matches.
     pub filter_nodes: Vec<String>,
-    /// Only members whose tag of this key matches this expression (RE2, not anchored).
+    /// Limits the query to members whose tags match these pairs of key and expression (RE2, unanchored).
     pub filter_tags: Vec<(String, String)>,
-    /// Whether each member that is meant acknowledges the query before it answers.
+    /// Whether each recipient acknowledges the query before it responds.
     pub request_ack: bool,
-    /// The number of extra copies of each answer that relays deliver, against packet loss.
+    /// The number of extra copies of each response sent through relays, to guard against packet loss.
     pub relay_factor: u8,
-    /// How long answers are taken; `None` for the default, which grows with the cluster.
+    /// How long to accept responses, or `None` for the default, which grows with the cluster.
     pub timeout: Option<Duration>,
     /// When the query ends.
     pub end: QueryEnd,
@@ -38,65 +38,65 @@ pub struct QueryParams {
 /// When a query ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum QueryEnd {
-    /// As soon as every live member that is meant has answered (and acknowledged, if requested), and at the latest at
-    /// the deadline. Members that fail, leave or join meanwhile are not waited for. A query that means no known
-    /// member lasts until the deadline, since members that change their tags or join meanwhile may answer.
+    /// As soon as every live recipient has responded (and acknowledged, if requested), or at the deadline at the
+    /// latest. The query does not wait for members that fail, leave or join in the meantime. If it matches no known
+    /// member, it runs until the deadline, since a member that joins or changes its tags may still respond.
     #[default]
     WhenAnswered,
     /// Only at the deadline, as in Serf.
     AtDeadline,
 }
 
-/// A reply to a query. There is at most one acknowledgement and one answer from each member.
+/// A reply to a query. Each member contributes at most one ack and one response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueryReply {
     /// A member has received the query.
     Ack {
-        /// Which.
+        /// The member's name.
         from: Arc<str>,
     },
-    /// A member answered.
+    /// A member responded.
     Response {
-        /// Which.
+        /// The member's name.
         from: Arc<str>,
-        /// Its answer.
+        /// The response.
         payload: Bytes,
     },
-    /// The query is over; nothing more comes.
+    /// The query has finished. No more replies follow.
     Done,
 }
 
 /// A query for the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryEvent {
-    /// With which to answer.
+    /// The token needed to respond.
     pub token: QueryToken,
     /// Lamport time on the query clock.
     pub ltime: u64,
-    /// Name.
+    /// The query's name.
     pub name: Arc<str>,
-    /// Payload, possibly empty.
+    /// The payload, which may be empty.
     pub payload: Bytes,
-    /// The member that has sent the query.
+    /// The member that sent the query.
     pub source: Arc<str>,
-    /// Until when an answer is taken, on this node's clock.
+    /// The deadline for responding, on this node's clock.
     pub deadline: Time,
 }
 
-/// Why an answer was not sent. The texts are Serf's.
+/// The reason a response was not sent. The messages match Serf's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RespondError {
-    /// The query is unknown, or was so long ago that it is forgotten.
+    /// The query is unknown, or is so old that it has been forgotten.
     #[error("no such query is waiting for an answer")]
     Unknown,
-    /// The query was answered before.
+    /// A response was already sent.
     #[error("response already sent")]
     AlreadySent,
     /// The deadline has passed.
     #[error("response is past the deadline")]
     Late,
-    /// The encoded answer is too large. The query still waits for a shorter one.
+    /// The encoded response is too large. The caller can retry with a shorter response.
     #[error("response exceeds limit of {limit} bytes")]
     TooLarge {
         /// The limit in bytes.
@@ -104,41 +104,42 @@ pub enum RespondError {
     },
 }
 
-/// A change of all members' key rings, or a look at them.
+/// An operation on the keyrings of all members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyCommand {
     /// Adds a key, without using it.
     Install(Key),
-    /// Makes an installed key the one that seals. Refused if a live member lacks it: that member would be locked out.
+    /// Makes an installed key the primary key. Rejected if a live member does not have the key, since that member would
+    /// be locked out.
     Use(Key),
     /// Removes a key that is not in use.
     Remove(Key),
-    /// Asks which keys are installed.
+    /// Lists the installed keys.
     List,
 }
 
-/// The answers of the members to a [`KeyCommand`].
+/// The members' responses to a [`KeyCommand`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyReport {
-    /// Members that were asked: those that were live.
+    /// The number of members queried, which is the number that were live.
     pub nodes: usize,
-    /// Members that answered.
+    /// The number of members that responded.
     pub responses: usize,
-    /// Answers that were failures.
+    /// The number of responses that reported a failure.
     pub errors: usize,
-    /// Remarks and errors, by the member's name.
+    /// Messages and errors, by member name.
     pub messages: BTreeMap<String, String>,
-    /// On how many members each key is installed, by its base64 text. Only of [`KeyCommand::List`].
+    /// The number of members that have each key installed, by base64-encoded key. Set only for [`KeyCommand::List`].
     pub keys: BTreeMap<String, usize>,
-    /// On how many members each key is the primary one. Only of [`KeyCommand::List`].
+    /// The number of members that use each key as their primary key. Set only for [`KeyCommand::List`].
     pub primary_keys: BTreeMap<String, usize>,
 }
 
 impl KeyReport {
-    /// Whether all members did what was asked.
+    /// Checks that the command succeeded on every member.
     ///
     /// # Errors
-    /// The sentence that Serf's users know.
+    /// Returns the same message as Serf if a member failed or did not respond.
     pub fn result(&self) -> Result<(), String> {
         if self.errors > 0 {
             Err(format!("{}/{} nodes reported failure", self.errors, self.nodes))

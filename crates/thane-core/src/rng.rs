@@ -1,10 +1,10 @@
-//! The one source of chance, seeded by the driver.
+//! The node's only source of randomness, seeded by the driver.
 
 use rand_chacha::ChaCha12Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
-/// Where a node's randomness begins. A production driver fills it from the operating system (it also feeds the nonces of
-/// encrypted packets); a simulation makes it from a number.
+/// The seed of a node's random number generator. A production driver fills it from the operating system, since it also
+/// feeds the nonces of encrypted packets. A simulation derives it from a number.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Seed(pub [u8; 32]);
 
@@ -22,7 +22,7 @@ impl std::fmt::Debug for Seed {
     }
 }
 
-/// The generator's part of a nonce, which is none by itself: another life may draw the same.
+/// The generator's contribution to a nonce. It is not safe on its own, because another run may draw the same bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Drawn(pub(crate) [u8; 12]);
 

@@ -1,14 +1,14 @@
-//! Nonces that never repeat, and counters of how often each key was used.
+//! Nonces that never repeat, and usage counters for each key.
 //!
-//! AES-GCM is safe only as long as no two plaintexts share a nonce under one key. The node's generator alone cannot
-//! guarantee that: a virtual machine that is resumed twice from one image of its memory continues twice with the same
-//! generator. So a nonce has three parts, and one of them is enough:
+//! AES-GCM is safe only if no two plaintexts share a nonce under the same key. The node's generator cannot guarantee
+//! that on its own: a virtual machine that is resumed twice from the same memory image has the same generator state
+//! both times. A nonce therefore combines three parts, and is unique if any one of them is:
 //!
-//! * the generator's next bytes, which differ from one packet to the next;
-//! * [`Entropy`], which the driver takes from the operating system for each input, once the input is settled. Two
-//!   lives with the same entropy had the same input, and seal the same;
-//! * a keyed hash of the plaintext, for a system that does not notice that it was resumed. Its own randomness repeats
-//!   then for up to a minute. (Linux learns of it from the hypervisor, but only from version 5.18 on, and only with
+//! * The generator's next bytes, which differ from one packet to the next.
+//! * [`Entropy`], which the driver reads from the operating system for each input, after the input is fixed. Two clones
+//!   with the same entropy therefore had the same input, and encrypt the same plaintext.
+//! * A keyed hash of the plaintext, for an operating system that does not notice that it was resumed and repeats its
+//!   own random numbers for up to a minute. (The hypervisor notifies Linux only from version 5.18, and only with
 //!   `vmgenid`.)
 
 use std::fmt;
@@ -19,7 +19,7 @@ use crate::output_hash::OutputHash;
 use crate::rng::{Drawn, Seed};
 use crate::time::Time;
 
-/// Fresh chance of the operating system, for one input. See [`crate::Node::handle_entropy`].
+/// Fresh randomness from the operating system, for one input. See [`crate::Node::handle_entropy`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Entropy(pub [u8; 16]);
 
@@ -29,39 +29,40 @@ impl fmt::Debug for Entropy {
     }
 }
 
-/// The use of one key in this life of the node.
+/// Usage counters for one key since the node started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyUse {
     /// The key.
     pub key: Key,
-    /// Packets sealed with it.
+    /// The number of packets encrypted with the key.
     pub packets: u64,
-    /// Streams sealed with it.
+    /// The number of streams encrypted with the key.
     pub streams: u64,
-    /// When the first of them was sealed.
+    /// When the key was first used.
     pub since: Time,
 }
 
-/// Keys whose use is remembered; the one that was used first is forgotten for a new one.
+/// Maximum number of keys whose usage is tracked. The least recently used key is evicted first.
 const KEYS_MAX: usize = 16;
 
-/// The kind of a sealed message.
+/// The kind of message being encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sealed {
-    /// A packet with a checksum inside, or without.
+    /// A packet, with or without an inner checksum.
     Packet { checksum: bool },
-    /// The message of a stream.
+    /// A message on a stream.
     Stream,
 }
 
 #[derive(Debug)]
 pub(crate) struct Sealing {
-    /// For the hash of what is sealed.
+    /// The key for hashing plaintexts.
     secret: Seed,
-    /// The entropy of the present input.
+    /// The entropy for the current input.
     entropy: Option<Entropy>,
-    /// Whether there ever was any. Without it the node lives in a simulation, or in a recording that is older than this.
+    /// Whether the driver has ever supplied entropy. If not, the node is running in a simulation or replaying a
+    /// recording that predates entropy.
     is_supplied: bool,
     /// The key in use comes last.
     uses: Vec<KeyUse>,
@@ -77,15 +78,15 @@ impl Sealing {
         self.is_supplied = true;
     }
 
-    /// The input is over. What comes next may differ in two lives that have been the same so far.
+    /// Discards the entropy at the end of an input, since two clones that were identical so far may diverge from here.
     pub(crate) fn input_over(&mut self) {
         self.entropy = None;
     }
 
-    /// The nonce for what is about to be sealed.
+    /// Returns the nonce for a message that is about to be encrypted.
     ///
     /// # Panics
-    /// In debug builds, if the driver gives entropy and has left it out for this input.
+    /// In debug builds, if the driver normally supplies entropy but omitted it for this input.
     pub(crate) fn nonce(&self, drawn: Drawn, what: Sealed, parts: &[impl AsRef<[u8]>]) -> [u8; 12] {
         let Drawn(mut nonce) = drawn;
         let Some(Entropy(entropy)) = self.entropy else {
@@ -111,12 +112,12 @@ impl Sealing {
         nonce
     }
 
-    /// Makes a number that the generator gave differ between two lives.
+    /// Mixes entropy into a generated number, so that it differs between clones.
     pub(crate) fn freshen(&self, number: u32) -> u32 {
         number ^ self.fresh().unwrap_or_default()
     }
 
-    /// A number that differs between two lives, if there is entropy. The bytes are those that no nonce uses.
+    /// Returns a number that differs between clones, if there is entropy. It uses the bytes that nonces leave unused.
     pub(crate) fn fresh(&self) -> Option<u32> {
         self.entropy.map(|Entropy([.., a, b, c, d])| u32::from_le_bytes([a, b, c, d]))
     }
@@ -133,7 +134,7 @@ impl Sealing {
         }
     }
 
-    /// Another key is in use from now on.
+    /// Makes `key` the most recently used key.
     fn bring_last(&mut self, key: &Key, now: Time) {
         let known = self.uses.iter().position(|used| used.key == *key).map(|at| self.uses.remove(at));
         if known.is_none() && self.uses.len() == KEYS_MAX {

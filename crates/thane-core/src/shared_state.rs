@@ -1,10 +1,10 @@
-//! A cache of state exchanges for nodes of one process that have the same list of members.
+//! A cache of state exchanges for nodes in one process that have the same member list.
 //!
-//! In a cluster at rest every node sends the same list, and learns nothing from those that it receives. Among n
-//! simulated nodes that is n lists of n records in every interval, by far the most work of a simulation. So nodes
-//! with one [`crate::Interner`] keep the last few lists in it. A node whose members equal a list sends that one. A
-//! node that receives the very bytes of one of them compares the list with its own, and reads only the records that
-//! differ. Everything else is written and read in full.
+//! In a stable cluster, every node sends the same list and learns nothing from the lists it receives. With n simulated
+//! nodes, that is n lists of n records per interval, which dominates the cost of a simulation. Nodes that share a
+//! [`crate::Interner`] therefore cache the last few lists in it. A node whose members match a cached list sends that
+//! list. A node that receives a cached buffer compares the list with its own and reads only the records that differ.
+//! Everything else is encoded and decoded in full.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use thane_wire::stream::Role;
 use crate::identity::Identity;
 use crate::member::{State, Status};
 
-/// The number of lists, and of messages, that are kept.
+/// Maximum number of cached lists, and of cached messages.
 const KEPT: usize = 32;
 
-/// A node's list of all members, as state exchanges show it.
+/// A node's full member list, as it appears in state exchanges.
 #[derive(Debug)]
 pub(crate) struct Roll {
-    /// Each where its name's number in the interner puts it.
+    /// Indexed by the name's number in the interner.
     pub(crate) listed: Vec<Option<Listed>>,
     pub(crate) count: usize,
-    /// Of all that is listed. Those of other lists differ, as good as always.
+    /// A hash of the whole list. Different lists almost always have different digests.
     pub(crate) digest: u64,
 }
 
@@ -39,20 +39,20 @@ pub(crate) struct Listed {
 }
 
 impl Roll {
-    /// The listed members, ordered by the numbers of their names.
+    /// The listed members, ordered by interner number.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Listed> {
         self.listed.iter().flatten()
     }
 }
 
-/// The parameters beside the list that determine the bytes of a message.
+/// The parameters other than the list that determine a message's bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Form {
     pub(crate) role: Role,
     pub(crate) join: bool,
     pub(crate) compression: bool,
     pub(crate) label: String,
-    /// Serf's half, without the members.
+    /// Serf's part of the message, without the members.
     pub(crate) user_state: Bytes,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct SharedMessage {
 }
 
 impl SharedMessage {
-    /// Whether this piece lies in it from there on.
+    /// Returns whether `piece` points into this message's buffer at offset `at`.
     pub(crate) fn has_at(&self, at: usize, piece: &[u8]) -> bool {
         let there = self.bytes.get(at..at.saturating_add(piece.len()));
         there.is_some_and(|there| std::ptr::eq(there, piece))
@@ -80,7 +80,7 @@ pub(crate) struct SharedStates {
 }
 
 impl SharedStates {
-    /// The list of this digest that `is_same` finds equal, or else a new one.
+    /// Returns the cached list that has this digest and satisfies `is_same`, or else caches a new list.
     pub(crate) fn roll(
         &mut self,
         digest: u64,
@@ -105,14 +105,14 @@ impl SharedStates {
         keep(&mut self.messages, Arc::new(SharedMessage { form, roll, bytes }));
     }
 
-    /// The message that these bytes are the beginning of: not such as it, but itself.
+    /// Returns the message whose buffer starts with `bytes`, comparing pointers rather than contents.
     pub(crate) fn find(&self, bytes: &[u8]) -> Option<Arc<SharedMessage>> {
-        // While it is kept, nothing else can lie where it does.
+        // While a message is cached, no other allocation can have its address.
         self.messages.iter().find(|message| message.has_at(0, bytes)).cloned()
     }
 }
 
-/// Adds to what is kept; the oldest goes.
+/// Appends an item, evicting the oldest if the cache is full.
 fn keep<T>(kept: &mut VecDeque<T>, new: T) {
     if kept.len() == KEPT {
         kept.pop_front();

@@ -1,6 +1,6 @@
-//! Starting a node: its settings are checked, and Thane's own layers join those of the application.
+//! Node startup: validates the settings and adds the built-in layers to the application's layers.
 //!
-//! Nothing imports this module, so it may know every layer.
+//! Nothing imports this module, so it can depend on every layer.
 
 use crate::calls::{self, Calls};
 use crate::capabilities::Capabilities;
@@ -15,18 +15,18 @@ use crate::time::Time;
 use crate::topics::{self, Topics};
 
 impl Node {
-    /// A node that is alone in its cluster until [`Node::join`], or until another node joins it.
+    /// Creates a node. It is alone in its cluster until you call [`Node::join`] or another node joins it.
     ///
     /// # Errors
-    /// Every problem of the configuration.
+    /// Returns every problem found in the configuration.
     pub fn new(config: Config, seed: Seed, now: Time) -> Result<Self, Vec<ConfigError>> {
         Self::with_layers(config, seed, now, Vec::new())
     }
 
-    /// A node with layers, which it announces to others. See [`crate::layer`].
+    /// Creates a node with additional layers, which it announces to other members. See [`crate::layer`].
     ///
     /// # Errors
-    /// Every problem of the configuration, and layers whose numbers are reserved or used twice.
+    /// Returns every problem found in the configuration, or an error if a layer number is reserved or used twice.
     pub fn with_layers(
         mut config: Config,
         seed: Seed,
@@ -39,8 +39,7 @@ impl Node {
     }
 }
 
-/// Adds Thane's own layers, as configured, to those of the application. The node announces all of them as
-/// capabilities.
+/// Adds the configured built-in layers to the application's layers, and announces all of them as capabilities.
 fn complete(
     mut layers: Vec<Box<dyn Layer>>,
     config: &mut Config,
@@ -49,7 +48,7 @@ fn complete(
     let system_store = Capabilities::layer(kv::SYSTEM_NUMBER);
     for layer in &layers {
         let number = layer.number();
-        // A driver that reads the store or the directory of services passes them in.
+        // A driver that reads the store or the service catalog passes in its own instance.
         let is_known = APPLICATIONS.contains(&number)
             || number == kv::NUMBER && config.kv
             || number == kv::SHARED_NUMBER && config.cell.is_some()

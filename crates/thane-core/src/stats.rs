@@ -1,17 +1,17 @@
-//! Numbers about a node.
+//! Node statistics and counters.
 
-/// A reading of a node's numbers. (Serf: `serf.go`, Stats.)
+/// A node's statistics at one point in time. (Serf: `serf.go`, Stats.)
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
-    /// Members known, in any status, this node included.
+    /// Known members in any status, including this node.
     pub members: usize,
-    /// Members alive or suspect for the failure detector, this node included.
+    /// Members that the failure detector considers alive or suspect, including this node.
     pub live: usize,
-    /// Of them, those that are suspect.
+    /// Live members that are suspect.
     pub suspect: usize,
-    /// Members failed.
+    /// Members that have failed.
     pub failed: usize,
-    /// Members that left.
+    /// Members that have left.
     pub left: usize,
     /// Lifeguard's local health: 0 is healthy.
     pub health_score: u32,
@@ -21,7 +21,7 @@ pub struct Stats {
     pub event_time: u64,
     /// Next Lamport time for a query.
     pub query_time: u64,
-    /// Statements about members waiting to be gossiped.
+    /// Membership statements waiting to be gossiped.
     pub membership_queue: usize,
     /// Intents waiting to be gossiped.
     pub intent_queue: usize,
@@ -39,7 +39,7 @@ pub struct Stats {
 
 macro_rules! counters {
     ($($(#[doc = $doc:literal])+ $name:ident),* $(,)?) => {
-        /// Counts since the node started. Each only grows.
+        /// Monotonic counters, accumulated since the node started.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
         #[non_exhaustive]
         pub struct Counters {

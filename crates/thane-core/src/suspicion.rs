@@ -1,4 +1,4 @@
-//! A member under suspicion: who accuses it and how long it has.
+//! A suspected member's accusers and timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,24 +7,25 @@ use crate::formulas::{suspicion_timeout, suspicion_total};
 use crate::time::Time;
 use crate::timers::TimerKey;
 
-/// So many accusers are remembered even where no confirmation is hoped for: a verdict without waiting asks for up to three others.
+/// Number of accusers remembered even if no confirmations are expected, because an early verdict needs up to three
+/// other accusers.
 const WITNESSES_KEPT: usize = 4;
 
-/// One suspicion, from its beginning to its end. (Lifeguard, section 4; memberlist: `suspicion.go`.)
+/// An active suspicion. (Lifeguard, section 4; memberlist: `suspicion.go`.)
 #[derive(Debug)]
 pub(crate) struct Suspicion {
-    /// Identifies this suspicion among all of this node.
+    /// Distinguishes this suspicion from all others on this node.
     pub(crate) serial: u64,
-    /// The accusers, the first one first; never more than `k + 1`, or [`WITNESSES_KEPT`] if that is more.
+    /// The accusers, earliest first. Limited to `k + 1` or [`WITNESSES_KEPT`], whichever is greater.
     accusers: Vec<Arc<str>>,
-    /// Independent confirmations hoped for.
+    /// The number of independent confirmations expected.
     k: u32,
     min: Duration,
     max: Duration,
     since: Time,
     /// Time that does not count because this node itself was paused.
     excused: Duration,
-    /// The timer that ends it.
+    /// The timer that fires when the suspicion expires.
     pub(crate) timer: TimerKey,
 }
 
@@ -37,21 +38,21 @@ pub(crate) struct SuspicionTerms {
 }
 
 impl SuspicionTerms {
-    /// The terms in a cluster of `n` members. (memberlist: `state.go`, suspectNode.)
+    /// Returns the parameters for a cluster of `n` members. (memberlist: `state.go`, suspectNode.)
     pub(crate) fn new(mult: u32, max_mult: u32, interval: Duration, n: usize) -> Self {
         let k = mult.saturating_sub(2);
-        // With too few other members to confirm, do not hope.
+        // Expect no confirmations if there are too few other members to provide them.
         let k = if n.saturating_sub(2) < k as usize { 0 } else { k };
         let min = suspicion_timeout(mult, n, interval);
         Self { k, min, max: min * max_mult }
     }
 
-    /// SWIM's fixed timeout: the shortest one, however many accusers there are.
+    /// Switches to SWIM's fixed timeout, which is the minimum regardless of the number of accusers.
     pub(crate) fn fixed(self) -> Self {
         Self { k: 0, max: self.min, ..self }
     }
 
-    /// The duration without further accusers.
+    /// The timeout if no confirmations arrive.
     pub(crate) fn longest(&self) -> Duration {
         if self.k < 1 { self.min } else { self.max }
     }
@@ -69,7 +70,8 @@ impl Suspicion {
         Self { serial, accusers: vec![accuser], k, min, max, since: now, excused: Duration::ZERO, timer }
     }
 
-    /// Adds an accuser. Returns false if that changes nothing: there are enough, or this one has accused before.
+    /// Adds an accuser. Returns false if that does not shorten the timeout, because there are already enough accusers
+    /// or this one is a duplicate.
     pub(crate) fn confirm(&mut self, accuser: &Arc<str>) -> bool {
         let kept = WITNESSES_KEPT.max(self.k as usize + 1);
         if self.accusers.len() >= kept || self.accusers.contains(accuser) {
@@ -96,12 +98,12 @@ impl Suspicion {
         self.since
     }
 
-    /// How long the suspect has in total as things stand.
+    /// The total timeout, given the confirmations so far.
     pub(crate) fn total(&self) -> Duration {
         suspicion_total(self.confirmations(), self.k, self.min, self.max)
     }
 
-    /// When it ends as things stand.
+    /// The expiry time, given the confirmations so far.
     pub(crate) fn ends(&self) -> Time {
         self.since + self.total() + self.excused
     }

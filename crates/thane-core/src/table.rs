@@ -1,8 +1,8 @@
-//! The membership table: one entry a member, for the failure detector and for Serf's layer alike.
+//! The membership table: one entry per member, shared by the failure detector and Serf's layer.
 //!
-//! The two layers forget at different times: the detector after `gossip_to_the_dead_time`, Serf after a day, or at once when
-//! pruned. An entry is there as long as one of them remembers: [`State::Forgotten`] means that the detector does not, no
-//! [`Entry::status`] that Serf does not.
+//! The two forget members at different times: the detector after `gossip_to_the_dead_time`, and Serf after a day, or
+//! immediately on a prune. An entry exists as long as either remembers the member. [`State::Forgotten`] means that the
+//! detector has forgotten it, and an empty [`Entry::status`] means that Serf has.
 
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
@@ -17,20 +17,19 @@ use crate::name_index::NameIndex;
 use crate::rng::{Rng, Seed};
 use crate::time::Time;
 
-/// The number of entries in one allocation. A single allocation would be up to twice as large as needed, and would be
-/// copied on its way there.
+/// Number of entries per allocation. A single vector could be twice as large as needed, and would be copied as it grew.
 const CHUNK_ENTRIES: usize = 256;
 
-/// From how many members on a table is too large for the caches that are near.
+/// Minimum table size for prefetching. Smaller tables fit in the CPU's inner caches.
 const FETCH_MEMBERS_MIN: usize = 512;
 
-/// The membership table. This node is in it too.
+/// The membership table, which includes this node.
 #[derive(Debug)]
 pub(crate) struct Table {
     by_name: NameIndex,
-    /// Where other nodes of this process keep what members announce.
+    /// Storage for announcements, shared with other nodes in this process.
     interner: Option<Interner>,
-    /// Places by their number, in chunks of [`CHUNK_ENTRIES`]; all but the last are full.
+    /// Slots indexed by member ID, in chunks of [`CHUNK_ENTRIES`]. Every chunk except the last is full.
     chunks: Vec<Vec<Option<Entry>>>,
     free: Vec<MemberId>,
     /// Members the detector remembers, in the order in which they are probed.
@@ -41,16 +40,16 @@ pub(crate) struct Table {
     failed: Vec<MemberId>,
     /// Members with status left, in the order in which they left.
     left: Vec<MemberId>,
-    /// Members with status alive.
+    /// The number of members with status alive.
     status_alive: usize,
-    /// Members with any status.
+    /// The number of members with any status.
     with_status: usize,
-    /// A counter of changes that state exchanges show.
+    /// Counts changes that are visible in state exchanges.
     version: u64,
 }
 
 impl Table {
-    /// A table without members. `seed` keys the look-up of names.
+    /// Creates an empty table. `seed` keys the name hash.
     pub(crate) fn new(seed: Seed, interner: Option<Interner>) -> Self {
         Self {
             by_name: NameIndex::new(seed),
@@ -68,17 +67,17 @@ impl Table {
         }
     }
 
-    /// A counter of changes that state exchanges show.
+    /// Returns a counter of the changes that are visible in state exchanges.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
-    /// An entry, to change fields that state exchanges do not show.
+    /// Returns an entry without bumping the version, for changing fields that state exchanges do not carry.
     pub(crate) fn aside(&mut self, id: MemberId) -> &mut Entry {
         self.place_mut(id).as_mut().expect("invariant: a member id in use names an entry")
     }
 
-    /// Adds a member that the detector takes for dead until its announcement has been judged, as memberlist does.
+    /// Adds a member. As in memberlist, the detector considers it dead until its announcement has been accepted.
     pub(crate) fn add(&mut self, heard: &Announced<'_>, now: Time, rng: &mut Rng) -> MemberId {
         debug_assert!(self.find(heard.name).is_none(), "{} is in the table already", heard.name);
         let identity = identify(self.interner.as_ref(), None, heard);
@@ -89,7 +88,7 @@ impl Table {
         id
     }
 
-    /// Makes room for a number of members in all, which are about to be added.
+    /// Reserves capacity for `members` in total.
     pub(crate) fn expect(&mut self, members: usize) {
         if let [only] = &mut self.chunks[..] {
             only.reserve_exact(members.min(CHUNK_ENTRIES).saturating_sub(only.len()));
@@ -98,7 +97,7 @@ impl Table {
         self.by_name.expect(members.min(MEMBERS_MAX), |id| name_in(chunks, id));
     }
 
-    /// Takes over what a member announces now.
+    /// Updates a member's identity from an announcement.
     pub(crate) fn identify(&mut self, id: MemberId, heard: &Announced<'_>) {
         let known = self[id].identity();
         if !known.is(heard) {
@@ -107,7 +106,7 @@ impl Table {
         }
     }
 
-    /// Puts an entry where one has been removed, or at the end.
+    /// Stores an entry in a free slot, or appends it.
     fn place(&mut self, entry: Entry) -> MemberId {
         if let Some(id) = self.free.pop() {
             *self.slot_mut(id) = Some(entry);
@@ -120,7 +119,7 @@ impl Table {
         let chunk = &mut self.chunks[last];
         self.version += 1;
         if chunk.len() == chunk.capacity() {
-            // Doubling would go beyond a chunk, if `expect` has left an odd size.
+            // If `expect` left an odd capacity, doubling it could exceed the chunk size.
             chunk.reserve_exact(chunk.len().max(4).min(CHUNK_ENTRIES - chunk.len()));
         }
         chunk.push(Some(entry));
@@ -136,7 +135,7 @@ impl Table {
         &mut self.chunks[id.0 as usize / CHUNK_ENTRIES][id.0 as usize % CHUNK_ENTRIES]
     }
 
-    /// The detector remembers this member from now on, as dead; it takes a random place in the ring.
+    /// Adds a member to the detector, as dead, at a random position in the ring.
     pub(crate) fn enter_ring(&mut self, id: MemberId, rng: &mut Rng) {
         assert_eq!(self[id].state, State::Forgotten, "only a forgotten member enters the ring");
         let last = self.ring.len();
@@ -155,12 +154,12 @@ impl Table {
         self.by_name.hash(name.as_bytes())
     }
 
-    /// Prefetches the entries of these names into the processor's caches, before they are read one after the other.
-    /// In a large table hardly any entry is cached, and waiting for each in turn takes longer than all the rest.
+    /// Prefetches the entries for these names into the CPU caches before they are read sequentially. In a large table
+    /// almost every entry is a cache miss, and waiting for each in turn would dominate the cost.
     pub(crate) fn fetch<'a>(&self, names: impl Iterator<Item = &'a str>) {
         if self.len() >= FETCH_MEMBERS_MIN {
             let entries = self.by_name.likely(names).into_iter().filter_map(|id| self.get(id));
-            // The name as well: it is compared, and lies elsewhere.
+            // Touch the name too: lookups compare it, and it is a separate allocation.
             let touch = |entry: &Entry| entry.incarnation ^ entry.name.bytes().next().map_or(0, u32::from);
             std::hint::black_box(entries.fold(0, |sum, entry| sum ^ touch(entry)));
         }
@@ -170,18 +169,18 @@ impl Table {
         self.by_name.len()
     }
 
-    /// The entry behind an id that may be out of use by now.
+    /// Returns the entry for an ID that may no longer be in use.
     pub(crate) fn get(&self, id: MemberId) -> Option<&Entry> {
         let at = id.0 as usize;
         self.chunks.get(at / CHUNK_ENTRIES)?.get(at % CHUNK_ENTRIES)?.as_ref()
     }
 
-    /// The table's own name of a member, shared, or a new one.
+    /// Returns the table's shared copy of a name, or allocates one for an unknown name.
     pub(crate) fn intern(&self, name: &str) -> Arc<str> {
         self.find(name).map_or_else(|| Arc::from(name), |id| self[id].name.clone())
     }
 
-    /// All members, ordered by their numbers.
+    /// All members, ordered by ID.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (MemberId, &Entry)> {
         let places = self.chunks.iter().flatten().enumerate();
         places.filter_map(|(at, place)| Some((MemberId(at as u32), place.as_ref()?)))
@@ -228,7 +227,7 @@ impl Table {
         &self.left
     }
 
-    /// Changes the detector's state of a member it remembers. [`State::Forgotten`] is [`Table::forget`]'s.
+    /// Changes the detector's state for a member that it remembers. Only [`Table::forget`] sets [`State::Forgotten`].
     pub(crate) fn set_state(&mut self, id: MemberId, state: State, now: Time) {
         assert_ne!(state, State::Forgotten);
         let entry = &mut self[id];
@@ -304,9 +303,9 @@ impl Table {
         self.free.push(id);
     }
 
-    /// Up to `k` distinct members of the ring that satisfy `wanted`, uniformly at random. A few draws suffice while
-    /// most members satisfy it. Otherwise the whole ring is searched, so that no member is missed in small or broken
-    /// clusters.
+    /// Chooses up to `k` distinct members of the ring that satisfy `wanted`, uniformly at random. A few draws are
+    /// enough if most members qualify. Otherwise the whole ring is scanned, so that no member is missed in a small or
+    /// degraded cluster.
     pub(crate) fn choose(
         &self,
         rng: &mut Rng,
@@ -353,14 +352,14 @@ impl Table {
     }
 }
 
-/// The name of a member that is there.
+/// Returns the name of a member, which must exist.
 fn name_in(chunks: &[Vec<Option<Entry>>], id: MemberId) -> &str {
     let at = id.0 as usize;
     let entry = chunks[at / CHUNK_ENTRIES][at % CHUNK_ENTRIES].as_ref();
     &entry.expect("invariant: the index leads to members that are there").name
 }
 
-/// Removes one element, the last one moving into its place, as Serf's lists do.
+/// Removes an element by moving the last element into its place, as Serf does.
 fn remove_swap(list: &mut Vec<MemberId>, id: MemberId) {
     if let Some(at) = list.iter().position(|other| *other == id) {
         list.swap_remove(at);

@@ -1,23 +1,23 @@
-//! Time as an input: nanoseconds since a start that the driver picks.
+//! Time as an input: nanoseconds since an epoch chosen by the driver.
 
 use std::fmt;
 use std::ops::{Add, AddAssign};
 use std::time::Duration;
 
-/// A moment on the driver's monotonic clock, in nanoseconds since a start that the driver picks.
+/// An instant on the driver's monotonic clock, in nanoseconds since an epoch chosen by the driver.
 ///
-/// The core never reads a clock; every input carries one of these. Tests begin at [`Time::ZERO`], so that their traces
-/// are the same on every run.
+/// The core never reads a clock; every input carries the current time. Tests start at [`Time::ZERO`], so that their
+/// traces are the same on every run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(u64);
 
 impl Time {
-    /// The driver's start.
+    /// The driver's epoch.
     pub const ZERO: Self = Self(0);
-    /// Later than every moment that is ever reached (584 years).
+    /// A time that is never reached (584 years).
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// A moment this long after [`Time::ZERO`].
+    /// Returns the instant `elapsed` after [`Time::ZERO`].
     pub fn from_start(elapsed: Duration) -> Self {
         Self(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX))
     }
@@ -27,7 +27,7 @@ impl Time {
         Duration::from_nanos(self.0)
     }
 
-    /// Time that has passed since `earlier`, zero if `earlier` is in fact later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

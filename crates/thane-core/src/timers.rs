@@ -1,4 +1,4 @@
-//! Everything that will happen later, as one ordered table with one earliest moment.
+//! All pending timers in one ordered table, which yields a single deadline.
 
 use std::collections::BTreeMap;
 
@@ -13,31 +13,31 @@ pub(crate) enum Timer {
     ProbeTick,
     /// The direct ping of probe `seq` is later than usual: check whether the port is open.
     ProbeLook { seq: u32 },
-    /// The direct ping of probe `seq` is late: ask others.
+    /// The direct ping of probe `seq` has timed out: try relays.
     ProbeTimeout { seq: u32 },
-    /// Probe `seq` is over.
+    /// Probe `seq` has reached its deadline.
     ProbeDeadline { seq: u32 },
-    /// A stage of look `seq` is over.
+    /// The current stage of check `seq` has ended.
     LookStep { seq: u32 },
-    /// The next ping of a trial, or its end.
+    /// Send the next ping of a trial, or finish the trial.
     TrialStep { number: u32 },
     /// Update the state of unsteady members.
     SteadyTick,
-    /// A relayed ping got no answer.
+    /// A relayed ping got no ack.
     RelayExpired { seq: u32 },
     /// Gossip to some members.
     GossipTick,
-    /// News could not go out at once because others just had.
+    /// Send urgent updates that were deferred because an extra round had just gone out.
     SpreadNow,
-    /// Send user events and queries of which too many wait.
+    /// Send user events and queries that have backed up in their queues.
     Rush,
     /// Look for user events that did not arrive.
     MissingEvents,
     /// Exchange full state with one member.
     PushPullTick,
-    /// Exchange full state out of turn, because many are new to each other.
+    /// Run an unscheduled state exchange, because many members are new to each other.
     ExtraPushPull,
-    /// A member's suspicion ends. `serial` distinguishes it from a later one of the same member.
+    /// A suspicion expires. `serial` distinguishes it from later suspicions of the same member.
     SuspicionEnd { member: MemberId, serial: u64 },
     /// A stream has made no progress for too long.
     StreamDeadline { stream: StreamId },
@@ -45,27 +45,27 @@ pub(crate) enum Timer {
     ReapTick,
     /// Try to reach a failed member.
     ReconnectTick,
-    /// Look at the queues' depth.
+    /// Check the queue depths.
     QueueTick,
-    /// A stage of a command has taken too long, or its waiting is over.
+    /// A stage of a command has timed out or finished waiting.
     OpStage { op: OpId },
-    /// A query of this node ends.
+    /// A query sent by this node reaches its deadline.
     QueryEnd { ltime: u64, id: u32 },
-    /// Try the members of an earlier life anew.
+    /// Retry the members known from a previous run.
     RejoinTick,
     /// Check for other members, or try the seeds again.
     SeedsTick,
-    /// Ask a member that was forgotten as failed whether it is there.
+    /// Check whether a failed member that was reaped has come back.
     LostTick,
-    /// A timer of a layer.
+    /// A timer set by a layer.
     Layer { number: u8, timer: u64 },
     /// The next step in finding the holder of this node's name.
     ClaimStep,
-    /// A leaving member that is to be erased has had time to finish.
+    /// A leaving member that is being pruned has had time to finish.
     PruneWait { name: std::sync::Arc<str> },
 }
 
-/// Names one entry, to cancel it.
+/// A handle for canceling a timer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TimerKey(Time, u64);
 
@@ -88,7 +88,7 @@ impl Timers {
         self.entries.remove(&key);
     }
 
-    /// The earliest moment, or [`Time::NEVER`].
+    /// The earliest deadline, or [`Time::NEVER`].
     pub(crate) fn next_at(&self) -> Time {
         self.entries.first_key_value().map_or(Time::NEVER, |(key, _)| key.0)
     }

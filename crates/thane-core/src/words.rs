@@ -1,4 +1,4 @@
-//! Causes as sentences that a tired person understands.
+//! Plain-language descriptions of causes, for operators.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use crate::event::{Cause, Path, ProbeFailure, Relay, TcpProbe};
 use crate::member::State;
 use crate::time::Time;
 
-/// The context of a [`Cause`] for [`Cause::sentence`]. The default is that of its `Display`.
+/// The context in which [`Cause::sentence`] describes a [`Cause`]. `Display` uses the default context.
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub struct Telling<'a> {
@@ -18,11 +18,11 @@ pub struct Telling<'a> {
     pub kind: &'a str,
     /// The member's state before the change; `None` if it was unknown.
     pub before: Option<State>,
-    /// When it was.
+    /// When the change happened.
     pub at: Option<Time>,
-    /// The member's incarnation afterwards.
+    /// The member's incarnation after the change.
     pub incarnation: Option<u32>,
-    /// The name of the member at an address.
+    /// Returns the name of the member at an address.
     pub who: &'a dyn Fn(SocketAddr) -> String,
 }
 
@@ -56,7 +56,8 @@ impl fmt::Display for Cause {
 }
 
 impl Cause {
-    /// The cause in words, without a full stop. "It" is the member. `Display` does the same without the context.
+    /// Describes the cause in a sentence without a final period, referring to the member as "it". `Display` does the
+    /// same without context.
     pub fn sentence(&self, told: &Telling<'_>) -> String {
         let Telling { own, kind, .. } = told;
         match self {
@@ -146,7 +147,7 @@ impl Telling<'_> {
 
     fn leave_intent(&self, ltime: u64, via: Path) -> String {
         let heard = self.heard(via);
-        // A failed member can hardly have announced that itself.
+        // A failed member is unlikely to have sent the intent itself.
         if matches!(self.before, Some(State::Dead | State::Forgotten)) {
             format!(
                 "somebody force-left it (Lamport time {ltime}; the message does not say who), heard {heard}"
@@ -200,7 +201,7 @@ fn names(relays: &[&Relay]) -> String {
     }
 }
 
-/// A span for people: `0.4ms`, `850ms`, `4.2s`, `12s`, `3m`, `5h`, `2d`.
+/// Formats a duration for people: `0.4ms`, `850ms`, `4.2s`, `12s`, `3m`, `5h`, `2d`.
 pub fn span(span: Duration) -> String {
     let (millis, secs) = (span.as_secs_f64() * 1e3, span.as_secs());
     match secs {

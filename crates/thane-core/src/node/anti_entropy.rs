@@ -1,11 +1,11 @@
-//! Anti-entropy: two members exchange what they know.
+//! Anti-entropy: state exchanges between two members.
 //!
-//! | part | what |
+//! | Part | Purpose |
 //! | --- | --- |
-//! | `push_pull` | full state: writing it and merging it |
+//! | `push_pull` | encoding and merging full state |
 //! | `digests` | exchanges that begin with a digest |
-//! | `newcomers` | exchanges out of turn, while many are new to each other |
-//! | `own_roll` | full state that nodes of one process write and read once for all |
+//! | `newcomers` | unscheduled exchanges while many members are joining |
+//! | `own_roll` | full state that is encoded and decoded once for all nodes in a process |
 
 pub(in crate::node) mod digests;
 mod newcomers;
@@ -17,11 +17,11 @@ use self::own_roll::OwnRoll;
 pub(in crate::node) use self::push_pull::encode_record;
 use crate::event::Comparison;
 
-/// The state of anti-entropy. Merging a peer's state concerns all parts, so the node does that itself.
+/// Anti-entropy state. Merging a peer's state touches every part, so it is implemented on the node itself.
 #[derive(Debug, Default)]
 pub(in crate::node) struct AntiEntropy {
     newcomers: Newcomers,
-    /// Size of our state as it was last sent.
+    /// The size of the local state when it was last sent.
     pub(in crate::node) local_state_bytes: usize,
     own_roll: OwnRoll,
     pub(in crate::node) last_comparison: Option<Comparison>,

@@ -1,11 +1,11 @@
 //! Keeps cells apart. None of this runs on a member without a cell.
 //!
 //! * An announcement with the tag of another cell is never admitted.
-//! * A join begins with a *survey*: a state exchange that reveals the peer's list, and teaches the peer nothing.
-//!   Serf merges whatever it is sent, so it would be too late to refuse its reply.
-//! * A list with a live member of another cell is refused as a whole, since its members without a tag belong
-//!   there too. If it has this member, it is of a former cell, which is sent a goodbye.
-//! * After a start, gossip from unknown addresses is in quarantine.
+//! * A join begins with a *survey*: a state exchange that fetches the peer's list without revealing anything to the
+//!   peer. Serf merges whatever it receives, so rejecting its reply to a normal exchange would be too late.
+//! * A list with a live member of another cell is rejected as a whole, since its untagged members belong to that cell
+//!   too. If the list includes this member, it comes from a former cell, which is sent a leave message.
+//! * After startup, gossip from unknown addresses is quarantined.
 
 use std::net::SocketAddr;
 
@@ -28,23 +28,24 @@ use crate::member::{State, Status};
 use crate::notice::{Level, Subsystem};
 use crate::output::{OpId, StreamId};
 
-/// Members on the list of a peer without a cell that are surveyed in turn.
+/// Maximum number of members to survey from the list of a peer that has no cell.
 const REFERRALS_MAX: usize = 8;
 
 impl Node {
-    /// Whether a seed or a join has led to another cell of this node's fleet. The node then finds its own cell by itself.
+    /// Returns whether a seed or a join led to another cell in this node's fleet. If so, the node locates its own cell
+    /// automatically.
     pub fn has_met_other_cell(&self) -> bool {
         self.cx.fleet.has_met_other_cell
     }
 
-    /// Whether this node has found or founded its cell, and has copied the directory of cells if there is one.
+    /// Returns whether this node has found or created its cell, and has copied the cell directory if there is one.
     pub fn is_placed(&self) -> bool {
         self.cx.fleet.is_placed
     }
 
     // ---- lists ----
 
-    /// The live members on a peer's list, without this one.
+    /// The live members on a peer's list, excluding this node.
     fn others_in<'a>(&self, remote: &'a PushPull) -> impl Iterator<Item = Candidate<'a>> {
         self.listed_in(remote)
             .filter(|it| matches!(it.state, State::Alive | State::Suspect) && !self.is_us(it))
@@ -58,7 +59,7 @@ impl Node {
         member.name == self.cx.config.name && member.addr == self.cx.own_addr()
     }
 
-    /// The objection to a list that has a live member of another cell.
+    /// Returns a veto if the list contains a live member of another cell.
     pub(super) fn objection_to(&self, remote: &PushPull) -> Option<Veto> {
         let own = self.cx.config.cell.as_ref()?;
         let (name, theirs) = self.others_in(remote).find_map(|it| Some((it.name, own.other_in(it.meta)?)))?;
@@ -66,8 +67,8 @@ impl Node {
         Some(Veto::new(format!("{name} is in {theirs} and {own_name} is in {ours}; cells never merge")))
     }
 
-    /// Whether a list may be merged. A routine exchange within the cell may, without its members of other cells:
-    /// Serf's members list whoever has joined them.
+    /// Checks whether a list may be merged. A routine exchange within the cell is merged without the members of other
+    /// cells, because Serf members list any node that has joined them.
     pub(super) fn guard_cell(&mut self, remote: &PushPull, join: bool) -> Result<(), Veto> {
         let Some(veto) = self.objection_to(remote) else { return Ok(()) };
         let is_shared = |it: Candidate<'_>| {
@@ -82,7 +83,7 @@ impl Node {
         Err(veto)
     }
 
-    /// Answers a survey, or a list of another cell. False: it is an ordinary exchange.
+    /// Responds to a survey or to a list from another cell. Returns false for an ordinary exchange.
     pub(super) fn answer_for_cell(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) -> bool {
         if self.cx.config.cell.is_none() {
             return false;
@@ -95,7 +96,7 @@ impl Node {
             match self.listed_in(remote).find(|it| self.is_us(it)) {
                 _ if remote.header.join => stream::encode_error(veto.reason(), &mut reply),
                 Some(former) => reply = self.own_record(former.incarnation, State::Left),
-                // An error would be one in the peer's log.
+                // An error reply would show up in the peer's log.
                 None => PushPull::encode(false, 0, &[], &[], &mut reply),
             }
             self.cx.notice(Level::Warn, Subsystem::Memberlist, "other_cell", None, || {
@@ -109,7 +110,7 @@ impl Node {
         true
     }
 
-    /// A state exchange with nothing but this member.
+    /// Encodes a state exchange that contains only this member.
     fn own_record(&self, incarnation: u32, state: State) -> Vec<u8> {
         let (mut record, mut message) = (Vec::new(), Vec::new());
         encode_record(self.cx.table[self.cx.own].identity(), incarnation, state, &mut record);
@@ -149,7 +150,7 @@ impl Node {
         Err(veto)
     }
 
-    /// A contact that the layer joins must still have its cell. It may have left for a cluster without cells.
+    /// Checks that a contact joined by the cells layer still has a cell. It may have moved to a cluster without cells.
     pub(super) fn check_contact(&self, remote: &PushPull, op: Option<OpId>) -> Result<(), Veto> {
         let is_contact = op.is_some() && op == self.cx.fleet.joining;
         if is_contact && self.others_in(remote).any(|it| CellId::announced(it.meta).is_none()) {
@@ -167,13 +168,13 @@ impl Node {
 
     // ---- announcements ----
 
-    /// Refuses the announcement of a member of another cell. False: it is none.
+    /// Rejects an announcement from a member of another cell. Returns whether it was rejected.
     pub(super) fn refuses_for_cell(&mut self, alive: &Alive<'_>, via: Path) -> bool {
         let Some(own) = &self.cx.config.cell else { return false };
         let Some(theirs) = own.other_in(alive.meta.unwrap_or_default()) else { return false };
         let Some(member) = Candidate::announced(alive, self.cx.config.bind_port) else { return false };
         if self.is_us(&member) {
-            // An echo of an earlier life, which is refuted as usual.
+            // An echo from a previous run, which is refuted as usual.
             return false;
         }
         if !self.moved_away(&member, via) {
@@ -185,7 +186,7 @@ impl Node {
         true
     }
 
-    /// Marks a member as left that has moved to another cell without a leave. False: it is none of ours.
+    /// Marks a member as left if it has moved to another cell without leaving. Returns false if it is not in this cell.
     fn moved_away(&mut self, member: &Candidate<'_>, via: Path) -> bool {
         let Some(id) = self.cx.table.find(member.name).filter(|id| *id != self.cx.own) else { return false };
         let entry = &self.cx.table[id];
@@ -211,7 +212,7 @@ impl Node {
 
     // ---- packets ----
 
-    /// Whether a packet falls under the quarantine. A stranger that probes this member is shown its cell.
+    /// Returns whether a packet is quarantined. An unknown peer that probes this member is sent the member's cell tag.
     pub(super) fn is_quarantined(
         &mut self,
         from: SocketAddr,
@@ -249,7 +250,7 @@ impl Node {
         true
     }
 
-    // ---- for the layer ----
+    // ---- requests from the cells layer ----
 
     pub(super) fn run_errands(&mut self) {
         for errand in std::mem::take(&mut self.cx.fleet.errands) {

@@ -1,15 +1,15 @@
-//! Who is there: SWIM's failure detector, with Lifeguard's and Thane's additions.
+//! SWIM's failure detector, with Lifeguard's and Thane's additions.
 //!
-//! | part | what |
+//! | Part | Purpose |
 //! | --- | --- |
 //! | `membership` | alive, suspect, dead, refutation: the detector's state machine |
-//! | `probe` | who is probed when, and what follows |
-//! | `pings` | answering pings, and relaying those of others |
-//! | `look` | looking for oneself at whoever is accused or refuses connections |
-//! | `steady` | members that answer only now and then |
+//! | `probe` | scheduling probes and acting on their results |
+//! | `pings` | acknowledging pings, and relaying them for other members |
+//! | `look` | direct checks of members that are accused or refuse connections |
+//! | `steady` | members that respond only intermittently |
 //! | `claims` | names that move to another address |
-//! | `coordinates` | where members lie in the network, as acks tell it |
-//! | `ways` | at which of its addresses a member is reached |
+//! | `coordinates` | network coordinates carried in acks |
+//! | `ways` | choosing which of a member's addresses to use |
 
 pub(in crate::node) mod claims;
 pub(in crate::node) mod coordinates;
@@ -36,11 +36,11 @@ use crate::member::State;
 use crate::member_id::MemberId;
 use crate::time::Time;
 
-/// How long a cluster may go on gossiping to the former owner of an address: until it is declared dead, and for a while
-/// to the dead.
+/// How long a cluster may keep gossiping to the previous owner of an address: until the owner is declared dead, plus
+/// the time for which dead members still receive gossip.
 const FORMER_OWNER: Duration = Duration::from_secs(60);
 
-/// The failure detector's own state. What it shares with the other parts is in the [`Context`](super::context::Context).
+/// The failure detector's private state. Shared state is in the [`Context`](super::context::Context).
 #[derive(Debug, Default)]
 pub(in crate::node) struct FailureDetector {
     prober: Prober,
@@ -50,21 +50,20 @@ pub(in crate::node) struct FailureDetector {
     claims: Claims,
     relayed_pings: BTreeMap<u32, RelayedPing>,
     next_suspicion: u64,
-    /// When a member was last pinged out of turn.
+    /// When the last unscheduled ping was sent.
     last_glance: Option<Time>,
-    /// The last time at which a member was told that it is suspected or dead here (see `membership`): once an
-    /// interval.
+    /// When each member was last notified that this node considers it suspect or dead (see `membership`). Limits these
+    /// reminders to one per interval.
     reminded: BTreeMap<MemberId, Time>,
-    /// The last incarnation that this node has announced. It never falls.
+    /// The last incarnation that this node announced. It never decreases.
     pub(in crate::node) own_incarnation: u32,
     /// The encoded tags of this node.
     pub(in crate::node) own_meta: Bytes,
-    /// When a member that is unknown here last pinged another name at this address.
+    /// When an unknown member last pinged this address under a different name.
     pub(in crate::node) taken_for_another: Option<Time>,
-    /// Whether this node has said goodbye. From then on it refutes nothing.
+    /// Whether this node has sent its leave message, after which it refutes nothing.
     pub(in crate::node) said_goodbye: bool,
-    /// Whether the state that is being merged is the first that this node receives, and news to no other (see
-    /// `push_pull`).
+    /// Whether the state being merged is this node's first and is already known to all other members (see `push_pull`).
     pub(in crate::node) catching_up: bool,
 }
 
@@ -73,21 +72,21 @@ impl FailureDetector {
         Self { own_meta, ..Self::default() }
     }
 
-    /// The sizes of tables that others can fill: pings relayed, looks, members watched, trials, members asked at another address, members
-    /// whose address is doubted, members reminded.
+    /// Returns the sizes of the tables that peers can fill: relayed pings, checks, watched members, trials, pings to
+    /// alternate addresses, members with an unreliable address, and reminded members.
     pub(in crate::node) fn held(&self) -> [usize; 7] {
         let ((watched, trials), (elsewhere, doubted)) = (self.steadiness.held(), self.ways.held());
         let (relayed, looks, reminded) = (self.relayed_pings.len(), self.looks.len(), self.reminded.len());
         [relayed, looks, watched, trials, elsewhere, doubted, reminded]
     }
 
-    /// Whether this address passed to this node a short time ago, so that members of another cluster may still gossip
-    /// to its former owner.
+    /// Returns whether this node took over its address so recently that members of another cluster may still gossip to
+    /// the previous owner.
     pub(in crate::node) fn is_taken_for_another(&self, now: Time) -> bool {
         self.taken_for_another.is_some_and(|last| now.since(last) < FORMER_OWNER)
     }
 
-    /// Checks what the detector believes of itself and of this member.
+    /// Checks that the detector's state is consistent, and that it matches this node's entry.
     pub(in crate::node) fn check_invariants(&self, own: &Entry) {
         assert_eq!(own.state == State::Left, self.said_goodbye, "left exactly after the goodbye");
         assert_eq!(own.incarnation, self.own_incarnation, "the table holds the last incarnation issued");

@@ -1,10 +1,10 @@
-//! Dissemination: how news reach all members by gossip.
+//! Dissemination: spreading updates to all members by gossip.
 //!
-//! | part | what |
+//! | Part | Purpose |
 //! | --- | --- |
-//! | `gossip` | rounds, piggyback, what goes into a packet |
-//! | `waves` | news that are passed on when they are heard |
-//! | `rush` | user events and queries, when many are sent at once |
+//! | `gossip` | gossip rounds, piggybacking and filling packets |
+//! | `waves` | urgent updates that are forwarded as soon as they arrive |
+//! | `rush` | bursts of user events and queries |
 
 mod gossip;
 mod rush;
@@ -13,7 +13,7 @@ mod waves;
 use self::gossip::GossipClock;
 use self::rush::Rush;
 
-/// When gossip is due. What it sends is in the queues of the [`Context`](crate::context::Context) and of the layers.
+/// Gossip scheduling. The messages themselves are queued in the [`Context`](crate::context::Context) and in the layers.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Dissemination {
     pub(in crate::node) clock: GossipClock,

@@ -1,12 +1,12 @@
 //! State exchanges that begin with a digest, between members that both support them.
 //!
-//! Two members mostly have the same state, and then a digest of sixty bytes is all that they send. Otherwise each
-//! sends only the records that the other lacks or has in another version. The result is that of a full exchange,
-//! since merging a known record changes nothing. Only an accusation counts even if it is known, so suspects are
-//! always sent.
+//! Two members usually have the same state, in which case they send only a sixty-byte digest. Otherwise each side sends
+//! only the records that the other is missing or has in a different version. The result is the same as for a full
+//! exchange, because merging a known record changes nothing. The exception is an accusation, which counts even if it is
+//! already known, so suspects are always sent.
 //!
-//! The messages are in [`thane_wire::exchange`]. A node that needs everything (for a delegate, or a join under way)
-//! requests a full exchange, as with Serf's members.
+//! The messages are defined in [`thane_wire::exchange`]. A node that needs every record (for a delegate, or for a join
+//! in progress) requests a full exchange, as it would with a Serf member.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -43,15 +43,16 @@ pub(in crate::node) enum Move {
 }
 
 impl Move {
-    /// An empty state. An error would be one in the peer's log.
+    /// Replies with an empty state, because an error reply would show up in the peer's log.
     fn nothing() -> Self {
         Self::Last(Body::State(PushPull::new(false, 0, Bytes::new(), Bytes::new())))
     }
 }
 
 impl Node {
-    /// Whether an exchange may begin with a digest. A delegate has to see all members, a command may need to know
-    /// which members were met, and a leave has rules of its own.
+    /// Returns whether an exchange may begin with a digest. A full exchange is needed for a delegate, which must see
+    /// all members; for a command, which may need to know which members were found; and for a leave, which has special
+    /// rules.
     pub(in crate::node) fn may_compare(&self) -> bool {
         self.cx.config.abilities.has(Capabilities::DIGESTS)
             && self.cx.config.delegate.is_none()
@@ -64,8 +65,8 @@ impl Node {
         Body::Ask(self.digest(events))
     }
 
-    /// A digest of this node's whole state, with the user events of these Lamport times as far as they are
-    /// remembered.
+    /// Returns a digest of this node's whole state, including the remembered user events in the given range of Lamport
+    /// times.
     fn digest(&self, events: Range<u64>) -> Digest {
         let first: u64 = self.serf.user_events.buffer().first_remembered(self.serf.user_events.time());
         let event_times: Range<u64> = events.start.max(first)..events.end;
@@ -78,7 +79,7 @@ impl Node {
         }
     }
 
-    /// A hash of everything that others are sent about a member. Suspects have a different one at each node.
+    /// Hashes everything that an exchange carries about a member. A suspect's hash differs on every node.
     fn digest_of(&self, entry: &Entry) -> u64 {
         let status = entry.status.map_or(7, |status| status as u64);
         let states = u64::from(entry.incarnation) << 8 | (entry.state as u64) << 4 | status;
@@ -96,7 +97,7 @@ impl Node {
         MemberDigest { name: short_name(&entry.name), state: (state ^ state >> 32) as u32 }
     }
 
-    /// The next turn in an exchange that a peer has begun.
+    /// Handles the next turn of an exchange that a peer started.
     pub(in crate::node) fn answer_turn(
         &mut self,
         peer: SocketAddr,
@@ -114,10 +115,10 @@ impl Node {
                 Ok(Move::Say(Body::List { digest: ours, members }))
             }
             Body::Differ { state, .. } if self.is_meant_for_another(peer, &state) => Ok(Move::nothing()),
-            // A part of a list does not show whether the peer is of another cell.
+            // A partial list does not show whether the peer belongs to another cell.
             Body::Differ { state, .. } if self.objection_to(&state).is_some() => Ok(Move::Last(Body::Whole)),
             Body::Differ { state, wanted, events } => {
-                // The answer comes first: it shows our table as it was before the merge, as memberlist does.
+                // Build the reply first, so that it shows the table as it was before the merge, as in memberlist.
                 let wanted: BTreeSet<u32> = wanted.into_iter().collect();
                 let members: Vec<MemberId> = self
                     .cx
@@ -137,7 +138,7 @@ impl Node {
         }
     }
 
-    /// Ends an exchange that a peer has begun with the former owner of this node's address. It may be of another
+    /// Ends an exchange that was meant for the previous owner of this node's address. The peer may be in another
     /// cluster.
     pub(in crate::node) fn answer_for_another(&mut self, peer: SocketAddr) -> Move {
         self.cx.drop_message(Subsystem::Memberlist, "state_for_another", || {
@@ -148,7 +149,7 @@ impl Node {
         Move::nothing()
     }
 
-    /// The next step in an exchange that this node has begun.
+    /// Handles the next turn of an exchange that this node started.
     pub(in crate::node) fn go_on_comparing(
         &mut self,
         peer: SocketAddr,
@@ -205,7 +206,7 @@ impl Node {
         self.merge(peer, &PushPull::new(false, 0, Bytes::new(), user_state.into()), None)
     }
 
-    /// The state of these members, and the user events of these Lamport times.
+    /// Encodes the state of the given members and the user events in the given range of Lamport times.
     fn part_of_state(&self, members: &[MemberId], events: &Range<u64>) -> PushPull {
         let entries = || members.iter().map(|id| &self.cx.table[*id]);
         let mut records = Vec::new();
@@ -234,7 +235,7 @@ impl Node {
     }
 }
 
-/// Whether both digests are of the same user events.
+/// Returns whether both digests cover the same user events.
 fn same_events(ours: &Digest, theirs: &Digest) -> bool {
     ours.event_times == theirs.event_times && ours.events == theirs.events
 }

@@ -1,17 +1,17 @@
 //! Extra state exchanges while many members join.
 //!
-//! When many members start at once, gossip does not announce everybody to everybody. A new member knows few others to
-//! send to, derives the number of transmissions from how few they are, and reaches many that know already. Among a
-//! thousand that start together, one in a hundred misses a member, and would wait for an ordinary state exchange,
-//! whose interval grows with the cluster: three minutes. (Serf's members gossip everything that their first exchange
-//! brings. Rapid's authors saw a thousand of them complete after 45 s.)
+//! When many members start together, gossip does not deliver every announcement to every member. A new member knows
+//! only a few peers, derives a low transmit limit from that, and often reaches members that already have the update. Of
+//! a thousand members that start together, about one in a hundred misses a member. It would have to wait for a
+//! scheduled state exchange, whose interval at that size is three minutes. (Serf members gossip everything they learn
+//! in their first exchange. Rapid's authors measured 45 s for a thousand of them to converge.)
 //!
-//! So a node that has reason to expect more news exchanges state soon. An exchange that brought new members is a
-//! reason, and so is gossip about a crowd. An exchange that brings none ends it.
+//! A node therefore exchanges state early when it expects more updates, either because an exchange brought new members
+//! or because gossip announced a crowd of them. It stops after an exchange that brings no new members.
 //!
-//! Members that support digests (see `digests`) are preferred. That costs little, so it is done sooner, in small
-//! clusters too, and also by a node that has just joined. With other members, the very first exchange is no reason:
-//! it brings the cluster as it is, and a single new member costs the others no more than before.
+//! Peers that support digests (see `digests`) are preferred. Those exchanges are cheap, so they happen sooner, in small
+//! clusters too, and right after a join. With other peers, a node's first exchange does not trigger another: it already
+//! brings the current cluster, and a single new member should put no extra load on the others.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,31 +22,29 @@ use crate::member_id::MemberId;
 use crate::node::Node;
 use crate::timers::Timer;
 
-/// Up to so many members ordinary exchanges of everything are frequent enough.
+/// Maximum cluster size at which scheduled full exchanges are frequent enough.
 const SMALL: usize = 16;
-/// Members that gossip has announced since the last exchange are a crowd if they are one in this many of all members.
+/// The members announced by gossip since the last exchange count as a crowd once they make up one in this many members.
 const CROWD_SHARE: usize = 16;
-/// Most exchanges out of turn for each ordinary one.
+/// Maximum number of extra exchanges per scheduled exchange.
 const EXTRA_MAX: u32 = 8;
-/// The interval between extra exchanges is between one and two of these parts of the ordinary interval: a second on a
-/// LAN.
+/// Divisor of the regular interval, giving one second on a LAN. Extra exchanges are one to two times that far apart.
 const PART: u32 = 30;
-/// The least time between extra exchanges for each member, since an exchange lists all of them: 200 KB a second at
-/// the most.
+/// Minimum time between extra exchanges, per member. An exchange lists every member, so this caps traffic at 200 KB/s.
 const EACH: Duration = Duration::from_micros(500);
-/// So many times sooner digests are compared.
+/// The factor by which the wait is shortened for exchanges that begin with a digest.
 const QUICK: u32 = 10;
 
 /// Members that have joined since the last state exchange.
 #[derive(Debug)]
 pub(in crate::node) struct Newcomers {
-    /// Announced by gossip.
+    /// The number announced by gossip.
     heard: usize,
-    /// Brought by the exchange that is being merged.
+    /// The number learned from the exchange that is being merged.
     brought: usize,
-    /// Whether an exchange out of turn is due.
+    /// Whether an extra exchange is scheduled.
     due: bool,
-    /// The number of extra exchanges that are allowed until the next ordinary one.
+    /// The number of extra exchanges still allowed before the next scheduled exchange.
     left: u32,
     /// The target of the last extra exchange that began with a digest.
     asked: Option<SocketAddr>,
@@ -59,7 +57,7 @@ impl Default for Newcomers {
 }
 
 impl Node {
-    /// A member has come that the detector did not know.
+    /// Records a member that the detector did not know before.
     pub(in crate::node) fn newcomer(&mut self, in_exchange: bool) {
         if self.detector.catching_up {
             return;
@@ -74,7 +72,7 @@ impl Node {
         }
     }
 
-    /// A peer's state was merged. The members that gossip had announced are known to that peer too, or will be.
+    /// Runs after merging a peer's state. The peer already knows the members that gossip announced, or soon will.
     pub(in crate::node) fn newcomers_merged(&mut self, was_catching_up: bool) {
         self.anti_entropy.newcomers.heard = 0;
         let has_brought = std::mem::take(&mut self.anti_entropy.newcomers.brought) > 0;
@@ -108,7 +106,7 @@ impl Node {
         self.anti_entropy.newcomers.left -= 1;
         let members = u32::try_from(self.cx.table.known()).unwrap_or(u32::MAX);
         let apart = (interval / PART).max(EACH * members) / quick;
-        // Not all at the same moment.
+        // Add jitter, so that nodes do not all exchange at the same moment.
         let wait = apart.mul_f64(1.0 + self.cx.rng.unit());
         self.cx.timers.set(self.cx.now + wait, Timer::ExtraPushPull);
     }
@@ -128,15 +126,15 @@ impl Node {
         }
     }
 
-    /// An exchange has failed. If it was an extra one, another member is asked: a new member does not know yet which
-    /// members are dead, and needs the state of layers, such as the definitions of topics.
+    /// Retries a failed extra exchange with a different member. A new member does not yet know which members are dead,
+    /// and it needs the state of the layers, such as topic definitions.
     pub(in crate::node) fn ask_another(&mut self, silent: SocketAddr) {
         if self.anti_entropy.newcomers.asked.take_if(|asked| *asked == silent).is_some() {
             self.exchange_soon();
         }
     }
 
-    /// An ordinary exchange is due.
+    /// Resets the budget of extra exchanges when a scheduled exchange is due.
     pub(in crate::node) fn allow_extra_push_pulls(&mut self) {
         self.anti_entropy.newcomers.left = EXTRA_MAX;
     }

@@ -7,7 +7,7 @@ use crate::member::State;
 use crate::shared_state::{Listed, Roll, SharedMessage, SharedStates};
 use crate::table::Table;
 
-/// From how many members on lists are shared.
+/// Minimum number of members for a list to be shared.
 pub(crate) const SHARED_MEMBERS_MIN: usize = 64;
 impl Listed {
     fn of(entry: &Entry) -> Self {
@@ -29,7 +29,7 @@ impl Listed {
     }
 }
 
-/// A number that most likely differs for tables that differ in more than what members announce.
+/// A hash that almost certainly differs between tables, unless they differ only in what members announce.
 fn digest_of(table: &Table) -> u64 {
     let of_entry = |entry: &Entry| {
         let number = u64::from(entry.number().unwrap_or(u32::MAX));
@@ -42,7 +42,7 @@ fn digest_of(table: &Table) -> u64 {
 }
 
 impl Roll {
-    /// The list of a table's members; `None` if one of them has no number in the interner.
+    /// Builds the member list of a table. Returns `None` if a member has no number in the interner.
     fn of(table: &Table, digest: u64) -> Option<Self> {
         let mut listed = Vec::with_capacity(table.len());
         for (_, entry) in table.iter() {
@@ -68,7 +68,8 @@ impl Roll {
                 .all(|(_, entry)| self.listed_of(entry).is_some_and(|(_, listed)| listed.is(entry)))
     }
 
-    /// The listed members that differ in the table, and all suspects: even a known accusation counts.
+    /// Returns the listed members that differ from the table, plus all suspects, because even a known accusation
+    /// counts.
     fn unlike(&self, table: &Table) -> Vec<&Listed> {
         let mut alike = vec![0_u64; self.listed.len().div_ceil(64)];
         for (_, entry) in table.iter() {
@@ -85,10 +86,10 @@ impl Roll {
     }
 }
 
-/// Which list a node's own is.
+/// A reference to the shared list that matches this node's table.
 #[derive(Debug, Default)]
 pub(crate) struct OwnRoll {
-    /// Weak, because it is large and every node of a cluster in motion has another.
+    /// Weak, because the list is large and every node has a different list while the cluster is changing.
     roll: std::sync::Weak<Roll>,
     /// The version of the table that the list was made from.
     version: Option<u64>,
@@ -106,7 +107,7 @@ impl OwnRoll {
         Some(roll)
     }
 
-    /// The members of a message that differ in this table.
+    /// Returns the members in a message that differ from this table.
     pub(crate) fn news_in<'a>(&self, table: &Table, message: &'a SharedMessage) -> Vec<&'a Listed> {
         let is_own = self.version == Some(table.version())
             && self.roll.strong_count() > 0

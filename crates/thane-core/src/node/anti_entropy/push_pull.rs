@@ -31,7 +31,7 @@ use crate::shared_state::{Form, Listed, SharedMessage};
 use crate::timers::Timer;
 
 impl Node {
-    /// Exchanges state with one random live member, rarer in large clusters.
+    /// Exchanges state with a random live member. The interval grows with the cluster.
     pub(in crate::node) fn push_pull_tick(&mut self) {
         let scale = push_pull_scale(self.cx.table.known());
         self.cx.timers.set(self.cx.now + self.cx.config.push_pull_interval * scale, Timer::PushPullTick);
@@ -55,9 +55,9 @@ impl Node {
         self.cx.dial(to, purpose, self.cx.config.tcp_timeout);
     }
 
-    // ---- writing ----
+    // ---- encoding ----
 
-    /// A push/pull message with the whole state, sealed for the stream.
+    /// Returns a push/pull message with the full state, framed for the stream and encrypted if required.
     pub(in crate::node) fn sealed_state(&mut self, role: Role, join: bool, drawn: Drawn) -> Bytes {
         if let Some(bytes) = self.shared_state(role, join) {
             return bytes;
@@ -71,7 +71,7 @@ impl Node {
         self.cx.codec.seal_stream(role, &message, nonce).into()
     }
 
-    /// The same for a node that shares with others of its process what it knows.
+    /// Returns the same message from the cache shared by the nodes in this process, if the cache applies.
     fn shared_state(&mut self, role: Role, join: bool) -> Option<Bytes> {
         let interner = self.cx.config.interner.clone()?;
         let config = self.cx.codec.config();
@@ -100,7 +100,7 @@ impl Node {
         Some(bytes)
     }
 
-    /// The shared state exchange that begins with these very bytes, if this node can read it.
+    /// Returns the shared state exchange whose buffer `bytes` points to, if this node can read it.
     pub(in crate::node) fn shared_message(&self, role: Role, bytes: &[u8]) -> Option<Arc<SharedMessage>> {
         let message = self.cx.config.interner.as_ref()?.states(|states| states.find(bytes))?;
         let (form, config) = (&message.form, self.cx.codec.config());
@@ -111,10 +111,10 @@ impl Node {
         is_readable.then_some(message)
     }
 
-    /// A shared state exchange, reduced to the members whose records differ from this node's. The result of merging
-    /// is the same, since an announcement, a death or a status time that is known changes nothing.
+    /// Reduces a shared state exchange to the records that differ from this node's. Merging them has the same result,
+    /// since a known announcement, death or status time changes nothing.
     pub(in crate::node) fn news_of(&self, message: &SharedMessage) -> Option<PushPull> {
-        // A delegate wants to see everybody, a command may want to know who was met, and who leaves has rules of his own.
+        // A delegate must see all members, a command may need to know which were found, and a leave has special rules.
         let plain = self.cx.config.delegate.is_none()
             && self.ops.is_empty()
             && self.cx.life == LifeState::Alive
@@ -123,12 +123,12 @@ impl Node {
             return None;
         }
         let news = self.anti_entropy.own_roll.news_in(&self.cx.table, message);
-        // The guard of a cell judges a list as a whole.
+        // The cell guard needs the complete list.
         let cell = self.cx.config.cell.as_ref();
         if cell.is_some_and(|own| news.iter().any(|listed| own.other_in(&listed.identity.meta).is_some())) {
             return None;
         }
-        // An exchange is refused only if no record fits. A part of it cannot show that.
+        // An exchange is rejected only if no record is compatible, which a partial list cannot show.
         let fits = |listed: &&Listed| {
             listed.state != State::Alive || self.cx.versions_fit(&listed.identity.versions)
         };
@@ -137,7 +137,7 @@ impl Node {
         news.iter().all(fits).then(|| exchange_of(form.join, &news, of_serf))
     }
 
-    /// A push/pull message with these members, and in Serf's half those with their status times.
+    /// Encodes a push/pull message with these members, and with their status times in Serf's part.
     fn encode_state<'a>(
         &self,
         join: bool,
@@ -155,8 +155,8 @@ impl Node {
         message
     }
 
-    /// Serf's half: the clocks, who has which status time, who has left, and recent user events.
-    /// Differs from Serf: it sends a slot for each of its 512 Lamport times, empty or not.
+    /// Encodes Serf's part: the clocks, status times, departed members and recent user events. Differs from Serf: it
+    /// sends a slot for each of its 512 Lamport times, even if the slot is empty.
     fn encode_user_state(&self, status_ltimes: Vec<(&str, u64)>, with_left: bool) -> Vec<u8> {
         let left = if with_left { self.cx.table.left() } else { &[] };
         let left = left.iter().map(|id| &*self.cx.table[*id].name).collect();
@@ -179,10 +179,10 @@ impl Node {
 
     // ---- merging ----
 
-    /// Takes over what a peer knows; `part_of` is the command whose exchange it is.
+    /// Merges a peer's state. `part_of` is the command that started the exchange, if any.
     ///
-    /// Differs from Serf, which judges an exchange as a whole: a member whose versions do not fit is left out, and the exchange fails only if
-    /// nothing of it fits.
+    /// Differs from Serf, which accepts or rejects an exchange as a whole: here, a member with incompatible versions is
+    /// skipped, and the exchange fails only if no member is compatible.
     pub(in crate::node) fn merge(
         &mut self,
         peer: SocketAddr,
@@ -191,7 +191,7 @@ impl Node {
     ) -> Result<(), ExchangeError> {
         let via = Path::PushPull(peer);
         let own_name = self.cx.own_name();
-        // Asked before the members are merged: afterwards everybody is known.
+        // Check this before merging, since afterward every member is known.
         let is_history = self.declines_history_of(remote, part_of);
         self.detector.catching_up = self.is_news_to_us_alone();
         if self.detector.catching_up {
@@ -229,18 +229,18 @@ impl Node {
         if !remote.user_state.is_empty() {
             self.merge_user_state(peer, remote, is_history);
         }
-        // An address of another member may have become this node's own. Then the exchange was with this node itself,
+        // This node may have taken over another member's address. In that case it has just exchanged state with itself,
         // and no other member knows it yet.
         self.cx.has_cluster |= has_others || fitting == 0;
         Ok(())
     }
 
-    /// Whether a peer's state is news to this node alone: it knows no other member, has sent its state to no other,
-    /// and is about to send it to none. Then everybody who could learn something from it is in the peer's cluster,
-    /// where each member announces itself.
+    /// Returns whether a peer's state is new only to this node, which holds if the node knows no other member and has
+    /// not sent, and is not about to send, its state to any other peer. Every member that could learn from the state is
+    /// then already in the peer's cluster, where each member announces itself.
     ///
-    /// Differs from Serf: there a member that joins a cluster of n members gossips all n of them again, to members
-    /// that know them.
+    /// Differs from Serf: there, a member that joins a cluster of n members gossips all n again, to members that
+    /// already know them.
     fn is_news_to_us_alone(&self) -> bool {
         let exchanging = |stream: &Stream| !matches!(stream.purpose(), Purpose::Ping { .. });
         !self.cx.has_cluster && self.cx.table.len() == 1 && !self.cx.streams.values().any(exchanging)
@@ -260,8 +260,9 @@ impl Node {
         verdict
     }
 
-    /// Whether a member of another cluster means the former owner of this node's address: it lists another name
-    /// there, and neither the peer nor any member on its list is known here. A join always means this node.
+    /// Returns whether the exchange comes from another cluster and is meant for the previous owner of this node's
+    /// address: the peer lists a different name at this address, and neither the peer nor any member it lists is known
+    /// here. A join is always meant for this node.
     pub(in crate::node) fn is_meant_for_another(&mut self, peer: SocketAddr, remote: &PushPull) -> bool {
         let own = &self.cx.table[self.cx.own];
         let mut forerunner = None;
@@ -294,8 +295,8 @@ impl Node {
         record.versions.len() < 6 || self.cx.versions_fit(record.versions)
     }
 
-    /// Applies a peer's record of a member as if it were a gossip message. A member that is dead there is only
-    /// suspected here, so that it can refute.
+    /// Applies a peer's record of a member as if it were a gossip message. A member that the peer considers dead only
+    /// becomes suspect here, so that it can refute.
     fn merge_record(&mut self, record: &NodeState<'_>, own_name: &Arc<str>, via: Path) {
         let (incarnation, node) = (record.incarnation, record.name);
         match record.state {
@@ -369,8 +370,8 @@ impl Node {
         self.caught_up();
     }
 
-    /// Advances the Lamport clocks past the peer's. Returns false if one of them is absurdly far ahead. Then the rest
-    /// of the peer's state is ignored.
+    /// Advances the Lamport clocks past the peer's. Returns false if one of them is implausibly far ahead, in which
+    /// case the rest of the peer's state is ignored.
     fn witness_peers_clocks(&mut self, state: &PushPullState<'_>) -> bool {
         let clocks = [
             (&mut self.serf.clock, state.ltime),
@@ -409,7 +410,7 @@ impl Node {
             if **name == *own_name {
                 self.serf.peer_holds_of_us(&mut self.cx, *ltime);
             } else {
-                // Nothing learned in an exchange is gossiped on.
+                // Intents learned in an exchange are not gossiped further.
                 self.serf.join_intent(&mut self.cx, *ltime, name, via);
             }
         }
@@ -445,7 +446,7 @@ pub(in crate::node) fn encode_record(identity: &Identity, incarnation: u32, stat
     }
 }
 
-/// A state exchange of these members only. `of_serf` is Serf's half without any.
+/// Builds a state exchange with only these members. `of_serf` is Serf's part, without any members.
 fn exchange_of<'a>(join: bool, members: &[&'a Listed], mut of_serf: PushPullState<'a>) -> PushPull {
     let (mut records, mut left) = (Vec::new(), Vec::new());
     for held in members {

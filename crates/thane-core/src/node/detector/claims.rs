@@ -1,13 +1,13 @@
-//! Names that move: others know this node's name at another address, where it may no longer be in use.
+//! Reclaiming this node's name when other members know it at a different address that may no longer be in use.
 //!
-//! A container that is recreated, or a machine with a new lease, returns with its name at another address. The other
-//! members still have the old one, and take the newcomer for a second machine of that name. So the newcomer pings the
-//! old address by name, over UDP, over TCP and through relays. If a member answers there, two machines share a name,
-//! and a vote decides (see `conflict`). If none does, the newcomer says goodbye for its earlier life, and announces
-//! itself in the same packet. A goodbye frees a name everywhere, for Serf's members too.
+//! A re-created container, or a machine with a new DHCP lease, comes back with the same name at a new address. The
+//! other members still have the old address, and treat the newcomer as a second machine with that name. The newcomer
+//! therefore pings the old address by name, over UDP, over TCP and through relays. If a member responds, two machines
+//! share the name and a vote decides (see `conflict`). Otherwise, the newcomer sends a leave message for its previous
+//! run and announces itself in the same packet. A leave message frees the name everywhere, including on Serf members.
 //!
-//! Differs from Serf: there the newcomer loses the vote against a machine that is gone, or is ignored until that one
-//! is forgotten.
+//! Differs from Serf: there, the newcomer loses the vote to a machine that no longer exists, or is ignored until that
+//! machine is forgotten.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -31,27 +31,27 @@ use crate::output::StreamId;
 use crate::time::Time;
 use crate::timers::{Timer, TimerKey};
 
-/// The shortest silence after which the old address counts as unused, if its machine does not refuse connections
-/// either.
+/// Minimum silence before the old address is considered unused, unless its host refuses connections.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
-/// The number of members that are told directly that the name has moved. The others hear it by gossip.
+/// Maximum number of members notified directly that the name has moved. The rest learn of it by gossip.
 const TOLD_MAX: usize = 16;
-/// How often a name is taken from one and the same address without a vote.
+/// Maximum number of times a name is taken from the same address without a vote.
 const TIMES_MAX: u32 = 2;
-/// Shortest time between two announcements for members that missed the first.
+/// Minimum time between repeated announcements for members that missed the first.
 const REPEAT_MIN: Duration = Duration::from_secs(1);
 
-/// Names that move to another address.
+/// The state of names that are moving to a different address.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Claims {
     inquiry: Option<Inquiry>,
     taken: Option<Taken>,
     farewell: Option<Farewell>,
-    /// This node has not announced itself yet, because the first member that it met knew another holder of its name.
+    /// Whether this node is holding back its announcement, because the first member it met knew another holder of its
+    /// name.
     is_unannounced: bool,
-    /// The cluster votes over our name.
+    /// Whether the cluster is voting on this node's name.
     is_voting: bool,
-    /// Another node that claims this node's name, with its incarnation. A vote is to begin.
+    /// The address and incarnation of another node that claims this node's name. Set when a vote needs to start.
     rival: Option<(SocketAddr, u32)>,
 }
 
@@ -69,7 +69,7 @@ impl Holder {
     }
 }
 
-/// Does it still live there?
+/// A check of whether the holder is still running at its address.
 #[derive(Debug)]
 struct Inquiry {
     holder: Holder,
@@ -78,9 +78,9 @@ struct Inquiry {
     timer: TimerKey,
     stream: StreamId,
     others_asked: bool,
-    /// The machine refuses connections, so the process is gone.
+    /// Whether the host refused a connection, which means that the process is gone.
     is_gone: bool,
-    /// The holder is this node itself, under an earlier address.
+    /// Whether the holder is this node itself, at an earlier address.
     is_ourselves: bool,
 }
 
@@ -88,13 +88,13 @@ struct Inquiry {
 #[derive(Debug)]
 struct Taken {
     from: Holder,
-    /// The last time at which all members were told.
+    /// When the move was last announced to the cluster.
     told: Time,
-    /// How often.
+    /// The number of times the name was taken from this address.
     times: u32,
 }
 
-/// A goodbye of this very input. With an announcement in the same input it passes the name on.
+/// A leave message received in the current input. An announcement in the same input takes over the name.
 #[derive(Debug, Clone, Copy)]
 struct Farewell {
     member: MemberId,
@@ -105,7 +105,8 @@ struct Farewell {
 impl FailureDetector {
     // ---- our name ----
 
-    /// Other members know this node's name at another address. Returns whether that address is being checked.
+    /// Handles a report that this node's name is held at a different address. Returns whether that address is being
+    /// checked.
     pub(in crate::node) fn name_is_held(&mut self, cx: &mut Context, holder: Holder) -> bool {
         if !cx.config.name_conflict_resolution || self.said_goodbye {
             return false;
@@ -120,8 +121,8 @@ impl FailureDetector {
             return true;
         }
         match &self.claims.taken {
-            // The holder has spoken since, or there is later news of it. If it is alive, and only this node cannot
-            // reach it, the name must not move back and forth.
+            // The holder has a newer incarnation, so it may be alive and merely unreachable from here. The name must
+            // not move back and forth in that case.
             Some(taken) if taken.from.addr == holder.addr && holder.incarnation > taken.from.incarnation => {
                 if taken.times < TIMES_MAX {
                     self.inquire(cx, holder);
@@ -139,12 +140,12 @@ impl FailureDetector {
         true
     }
 
-    /// Whether news about this node's name means its former holder, since this node has not announced itself yet.
+    /// Returns whether this node has yet to announce itself, so that updates about its name refer to the former holder.
     pub(in crate::node) fn is_unannounced(&self) -> bool {
         self.claims.is_unannounced
     }
 
-    /// This node has won the vote over its name.
+    /// Sends the deferred announcement after this node has won the vote on its name.
     pub(in crate::node) fn announce_late(&mut self, cx: &mut Context) {
         if std::mem::take(&mut self.claims.is_unannounced) {
             self.announce_ourselves(cx, Cause::Started, None);
@@ -163,12 +164,12 @@ impl FailureDetector {
         self.claims.rival.take()
     }
 
-    /// Whether it is open who bears our name.
+    /// Returns whether ownership of this node's name is still undecided.
     pub(in crate::node) fn name_is_disputed(&self) -> bool {
         self.claims.inquiry.is_some() || self.claims.is_voting
     }
 
-    /// The record of this node's name at another address in a peer's list, if there is one.
+    /// Returns the holder if a peer's record lists this node's name at a different address.
     pub(in crate::node) fn holder_in(cx: &Context, record: &NodeState<'_>) -> Option<Holder> {
         let ip = ip_from_bytes(record.addr)?.to_canonical();
         let addr = SocketAddr::new(ip, cx.port_of(record.port));
@@ -209,7 +210,7 @@ impl FailureDetector {
         cx.send(to, Checksum::Omit, &[ping]);
     }
 
-    /// Indirect pings: other members may reach the holder.
+    /// Sends indirect pings, in case other members can reach the holder.
     fn ask_others_for_holder(&mut self, cx: &mut Context) {
         let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else { return };
         let (addr, seq, own) = (holder.addr, *seq, cx.own);
@@ -237,7 +238,7 @@ impl FailureDetector {
         }
     }
 
-    /// The next step of an inquiry, or of telling others what came of it.
+    /// Advances an inquiry, or announces its result.
     pub(in crate::node) fn claim_step(&mut self, cx: &mut Context) {
         let timeout = cx.config.probe_timeout;
         let Some(inquiry) = &mut self.claims.inquiry else {
@@ -272,14 +273,15 @@ impl FailureDetector {
         Some(inquiry)
     }
 
-    /// After a pause of this node, silence proves nothing, so the inquiry starts again.
+    /// Restarts the inquiry after this node was paused, since silence during a pause proves nothing.
     pub(in crate::node) fn repeat_inquiry(&mut self, cx: &mut Context) {
         if let Some(inquiry) = self.end_inquiry(cx) {
             self.inquire(cx, inquiry.holder);
         }
     }
 
-    /// A namesake answers at the other address. Returns whether the ack belongs to an inquiry.
+    /// Handles an ack from a node with the same name at the other address. Returns whether the ack belongs to an
+    /// inquiry.
     pub(in crate::node) fn holder_answered(&mut self, cx: &mut Context, seq: u32) -> bool {
         if self.claims.inquiry.as_ref().is_none_or(|inquiry| inquiry.seq != seq) {
             return false;
@@ -294,7 +296,7 @@ impl FailureDetector {
         true
     }
 
-    /// The machine refuses connections. Relays may still contradict, but only for a short time.
+    /// Handles a connection refused by the holder's host. Relays get a short time to contradict it.
     pub(in crate::node) fn holder_refused(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some(inquiry) = self.claims.inquiry.as_mut().filter(|inquiry| inquiry.seq == seq) else {
             return false;
@@ -307,7 +309,7 @@ impl FailureDetector {
         true
     }
 
-    /// Whether a ping is that of our own inquiry.
+    /// Returns whether a ping belongs to this node's own inquiry.
     pub(in crate::node) fn is_own_inquiry(&mut self, cx: &mut Context, ping: &Ping<'_>) -> bool {
         let own = &cx.table[cx.own];
         let (ip, port) = (ip_from_bytes(ping.source_addr), ping.source_port);
@@ -320,17 +322,17 @@ impl FailureDetector {
         is_own
     }
 
-    // ---- passing it on ----
+    // ---- taking over the name ----
 
-    /// The holder does not answer, so this node takes the name over. Some members are told directly, in one exchange
-    /// each, and gossip tells the rest.
+    /// Takes over the name from an unresponsive holder. A few members are notified directly, with one exchange each,
+    /// and the rest by gossip.
     fn take_name(&mut self, cx: &mut Context, mut holder: Holder) {
         let (name, from, to) = (cx.own_name(), holder.addr, cx.table[cx.own].addr());
         cx.counters.names_taken_over += 1;
         cx.notice(Level::Info, Subsystem::Serf, "name_moved", Some(name.clone()), || {
             format!("no {name} answers at {from} any more; it is at {to} from now on")
         });
-        // The goodbye needs one incarnation (see `name_passed_on`), and this node's announcement the next one.
+        // The leave message needs one incarnation (see `name_passed_on`), and this node's announcement needs the next.
         holder.incarnation = holder.incarnation.saturating_add(1);
         self.own_incarnation = self.own_incarnation.max(holder.incarnation).saturating_add(1);
         cx.table[cx.own].incarnation = self.own_incarnation;
@@ -357,8 +359,8 @@ impl FailureDetector {
         cx.spread_at_once();
     }
 
-    /// A list of members that moves this node's name, whatever state the receiver has. It is alive at the old address
-    /// (a dead member cannot say goodbye), it says goodbye, it is alive at the new address.
+    /// Encodes a list that moves this node's name regardless of the receiver's state. It has three records: alive at
+    /// the old address (a dead member cannot leave), left, and alive at the new address.
     pub(in crate::node) fn name_passed_on(&self, cx: &Context) -> Vec<u8> {
         let own = &cx.table[cx.own];
         let versions = &own.identity().version_bytes();
@@ -391,10 +393,10 @@ impl FailureDetector {
         })
     }
 
-    // ---- others' names ----
+    // ---- other members' names ----
 
-    /// The number of records at the beginning of a list that only Serf's members need. A list that passes a name on
-    /// begins with the old address, and this node must not take the member for being back there.
+    /// Returns the number of leading records that only Serf members need. A list that moves a name starts with the old
+    /// address, and this node must not conclude that the member has moved back there.
     pub(in crate::node) fn needless_records(cx: &Context, remote: &PushPull) -> usize {
         if remote.header.nodes != 3 {
             return 0;
@@ -411,22 +413,22 @@ impl FailureDetector {
         let known = cx.table.find(last.name).map(|id| cx.table[id].addr());
         let ip = ip_from_bytes(last.addr).map(|ip| ip.to_canonical());
         let is_told = known.is_some_and(|at| Some(at.ip()) == ip && at.port() == cx.port_of(last.port));
-        // A receiver that already knows the new address would take the goodbye for one from there.
+        // A receiver that already knows the new address would apply the leave message to that address.
         if is_told { 2 } else { 1 }
     }
 
-    /// A member says goodbye, in whatever state it is here.
+    /// Records a member's leave message, whatever its state on this node.
     pub(in crate::node) fn heard_farewell(&mut self, cx: &mut Context, member: MemberId, incarnation: u32) {
         self.claims.farewell = Some(Farewell { member, incarnation, input: cx.inputs });
     }
 
-    /// The incarnation of the goodbye that this input has brought of a member.
+    /// Returns the incarnation of the member's leave message, if one arrived in the current input.
     pub(in crate::node) fn farewell_of(&self, cx: &Context, id: MemberId) -> Option<u32> {
         let farewell = self.claims.farewell.filter(|it| it.member == id && it.input == cx.inputs);
         farewell.map(|farewell| farewell.incarnation)
     }
 
-    /// The announcement that waits to be gossiped goes with the goodbye that frees its name.
+    /// Attaches the leave message that frees a name to the queued announcement for that name.
     pub(in crate::node) fn escort_with_farewell(cx: &mut Context, id: MemberId, incarnation: u32) {
         let name = cx.table[id].name.clone();
         let mut message = Vec::new();

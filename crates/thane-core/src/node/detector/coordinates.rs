@@ -1,5 +1,5 @@
-//! Network coordinates on the wire: this node's coordinate is in its acks, and a peer's in the ack to a direct probe.
-//! Source: Serf `ping_delegate.go`.
+//! Network coordinates on the wire. This node sends its coordinate in acks, and learns a peer's coordinate from the ack
+//! to a direct probe. Source: Serf `ping_delegate.go`.
 
 use std::net::SocketAddr;
 
@@ -14,15 +14,15 @@ use crate::node::detector::FailureDetector;
 use crate::notice::Subsystem;
 
 impl Node {
-    /// Where this node lies in the network's space. `None` when coordinates are turned off.
+    /// Returns this node's network coordinate, or `None` if coordinates are disabled.
     pub fn coordinate(&self) -> Option<Coordinate> {
         self.cx.vivaldi.as_ref().map(|vivaldi| vivaldi.coordinate().clone())
     }
 
-    /// The coordinate in a member's last ack, or this node's own. `None` for a member that is unknown or was not
-    /// measured, and for all if coordinates are off.
+    /// Returns the coordinate from a member's last ack, or this node's own coordinate. Returns `None` if the member is
+    /// unknown or has not been measured, or if coordinates are disabled.
     ///
-    /// Two coordinates estimate the round trip between two members: [`crate::vivaldi::distance`].
+    /// Use [`crate::vivaldi::distance`] to estimate the round-trip time between two coordinates.
     pub fn cached_coordinate(&self, name: &str) -> Option<Coordinate> {
         let id = self.cx.table.find(name)?;
         if id == self.cx.own {

@@ -1,15 +1,16 @@
 //! Direct checks of members that are accused, or that have refused a connection.
 //!
-//! When a process dies and its machine lives, its port is closed, and the next connection is refused. That is
-//! evidence, unlike silence: a process that is stopped, starved or swapped out still has a kernel that accepts
-//! connections. So a refusal is followed up at once, and a member that receives an accusation checks the accused
-//! itself, instead of waiting for its turn in the probe ring.
+//! When a process dies but its host stays up, its port closes and the next connection is refused. Unlike silence, that
+//! is real evidence: the kernel still accepts connections for a process that is stopped, starved or swapped out. A
+//! refusal is therefore followed up immediately, and a member that receives an accusation checks the accused itself
+//! instead of waiting for its turn in the probe ring.
 //!
-//! A check is a ping over UDP and one over TCP at the same time. Any sign of life ends it. The ping carries the
-//! accusation, so that the accused can refute within one round trip. If the connection is refused, relays are asked
-//! too, and after a short time for their answers the refusal counts. The first one that counts makes an accusation,
-//! which is sent to several members directly, so that they check too. The second one, a quarter of a probe interval
-//! later, makes a verdict if enough others accuse the member. `docs/concepts/failure-detection.md` explains why that is safe.
+//! A check, called a *look* in the code, pings the member over UDP and TCP concurrently. Any sign of life ends it. The
+//! ping carries the accusation, so that the accused can refute within one round trip. If the connection is refused,
+//! relays are tried too, and the refusal counts unless one of them gets an ack shortly afterward. The first refusal
+//! that counts triggers an accusation, which is sent directly to several members so that they check too. The second,
+//! about a quarter of a probe interval later, fails the member if enough others accuse it.
+//! `docs/concepts/failure-detection.md` explains why this is safe.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,29 +33,29 @@ use crate::output::StreamId;
 use crate::time::Time;
 use crate::timers::{Timer, TimerKey};
 
-/// Most members that are looked at at one time.
+/// Maximum number of concurrent checks.
 pub(in crate::node) const LOOKS_MAX: usize = 32;
-/// The most connections of checks at one time. An open one outlives its check, like any stream, so that a member that
-/// was paused can still answer. More than this can only come from a member that accuses others over and over.
+/// Maximum number of concurrent connections for checks. An open connection outlives its check, like any stream, so that
+/// a paused member can still respond. Only a member that accuses others repeatedly can cause more than this.
 pub(in crate::node) const LOOK_STREAMS_MAX: usize = 4 * LOOKS_MAX;
-/// How often one look tries, at most.
+/// Maximum number of attempts per check.
 const TRIES_MAX: u32 = 6;
-/// Time from a refusal to the next try, as a part of the probe interval: a process that is restarted within it is never declared failed.
+/// Delay between a refusal and the next attempt, as a fraction of the probe interval. A process that restarts within
+/// this time is never declared failed.
 const SPACING: f64 = 0.275;
-/// The number of members that are told of an accusation directly.
+/// Number of members that are sent an accusation directly.
 const WITNESSES: usize = 6;
-/// The number of other members that must get no answer either.
+/// Number of other members that must also get no response.
 const SILENT_WITNESSES: usize = 3;
-/// Shortest time between two pings out of turn, as a part of the probe interval.
+/// Minimum time between unscheduled pings, as a fraction of the probe interval.
 const GLANCE_GAP: f64 = 0.5;
-/// If an accusation is still open after this many probe intervals, a member that has received it checks the accused
-/// itself, where silence counts.
+/// With `silent_witnesses`, the number of probe intervals after which a member checks the accused itself if the
+/// accusation is still open.
 const LATE_LOOK: u32 = 3;
-/// The expected number of members in the whole cluster that check a member after they heard of its accusation by
-/// gossip.
+/// Expected number of members across the cluster that check a member after learning of its accusation by gossip.
 const HEARSAY_LOOKERS: f64 = 3.0;
 
-/// The looks under way, by their sequence numbers.
+/// The checks in progress, by sequence number.
 pub(in crate::node) type Looks = BTreeMap<u32, Look>;
 
 /// A check of one member, from the first attempt to the last.
@@ -63,34 +64,34 @@ pub(in crate::node) struct Look {
     target: Arc<str>,
     addr: SocketAddr,
     begun: Time,
-    /// When the last ping left.
+    /// When the last ping was sent.
     asked: Time,
     stage: Stage,
-    /// Ends the stage.
+    /// The timer that ends the current stage.
     timer: TimerKey,
     tries: u32,
-    /// Refusals that no answer has contradicted.
+    /// The number of refusals that no ack has contradicted.
     refusals: u32,
-    /// When the first of them was.
+    /// When the first refusal occurred.
     refused_since: Time,
     /// The number of pings that were sent under this sequence number.
     pings: u32,
     relays: Vec<Relay>,
-    /// The connection of its last try, which may be over. None if too many were open then.
+    /// The connection of the latest attempt, which may have closed. `None` if too many connections were open.
     stream: Option<StreamId>,
-    /// Nothing answered: it is not tried again.
+    /// Whether the member was completely silent, in which case it is not retried.
     silent: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// A ping is under way; only if it stays unanswered, the rest follows.
+    /// A single ping is in flight. The full check follows only if it gets no ack.
     Glancing,
-    /// Until the next try.
+    /// Waiting for the next attempt.
     Waiting,
-    /// A ping and a connection are under way.
+    /// A ping and a connection attempt are in flight.
     Asking,
-    /// The connection was refused; an answer by packet, direct or through others, may still come.
+    /// The connection was refused, but a direct or relayed ack may still arrive.
     Refused,
 }
 
@@ -101,7 +102,7 @@ impl Look {
 }
 
 impl FailureDetector {
-    /// How long an answer of this member is awaited before its absence is worth a look: a few of its usual round trips.
+    /// Returns how long to wait for this member's ack before starting a check: a few of its usual round trips.
     pub(in crate::node) fn look_after(cx: &Context, id: MemberId) -> Duration {
         let longest = cx.config.probe_timeout;
         match cx.table[id].answered().and_then(Answered::usual_rtt) {
@@ -115,11 +116,11 @@ impl FailureDetector {
         cx.config.tcp_pings && cx.table[id].protocol_max() >= TCP_PING_PROTOCOL_MIN
     }
 
-    // ---- why a look begins ----
+    // ---- starting a check ----
 
-    /// Decides whether to check a member that another one accuses. Members that received the accusation from the
-    /// accuser do. Of the many that receive it later only a few do, so that a large cluster does not turn to one
-    /// member at the same time.
+    /// Decides whether to check a member that a peer has accused. Members that received the accusation directly from
+    /// the accuser always check. Only a few of those that receive it later do, so that a large cluster does not
+    /// overwhelm one member.
     pub(in crate::node) fn consider_looking(
         &mut self,
         cx: &mut Context,
@@ -137,7 +138,7 @@ impl FailureDetector {
         };
         let others = cx.table.live().saturating_sub(2).max(1);
         if first_hand || cx.rng.unit() < HEARSAY_LOOKERS / others as f64 {
-            // Not all in the same instant.
+            // Add jitter, so that members do not all check at the same instant.
             let delay = (cx.config.probe_timeout / 20).mul_f64(cx.rng.unit());
             self.begin_look(cx, id, Stage::Waiting, delay);
         } else if cx.config.detector.silent_witnesses
@@ -148,8 +149,8 @@ impl FailureDetector {
         }
     }
 
-    /// Another node claims this member's name: check whether the member still answers. In a large cluster, only a few
-    /// nodes do.
+    /// Checks whether a member still responds after another node has claimed its name. In a large cluster, only a few
+    /// nodes check.
     pub(in crate::node) fn look_at_holder(&mut self, cx: &mut Context, id: MemberId) {
         let others = cx.table.live().saturating_sub(2).max(1);
         if cx.config.detector.look_for_yourself && cx.rng.unit() < HEARSAY_LOOKERS / others as f64 {
@@ -157,19 +158,19 @@ impl FailureDetector {
         }
     }
 
-    /// Whether there is a look at this member, begun or not.
+    /// Returns whether a check of this member is scheduled or in progress.
     fn is_to_be_looked_at(&self, cx: &Context, id: MemberId) -> bool {
         let name = &cx.table[id].name;
         self.looks.values().any(|look| look.target == *name)
     }
 
-    /// Whether this is the address of the member of this name.
+    /// Returns whether `from` is the address of the named member.
     fn speaks_from(cx: &Context, name: &str, from: SocketAddr) -> bool {
         cx.table.find(name).is_some_and(|id| cx.table[id].reached_at() == from)
     }
 
-    /// A member accuses one that is known to be dead here: it has missed the death, which is gossiped only so many
-    /// times.
+    /// Sends a death notice to a peer that accuses a member already known to be dead. The peer missed the original
+    /// notice, which is gossiped only a limited number of times.
     pub(in crate::node) fn tell_of_death(cx: &mut Context, id: MemberId, accuser: &str, via: Path) {
         let Path::Packet(from) = via else { return };
         if cx.config.detector.look_for_yourself && Self::speaks_from(cx, accuser, from) {
@@ -182,7 +183,7 @@ impl FailureDetector {
         }
     }
 
-    /// A probe's connection was refused while its ping is unanswered.
+    /// Starts a check because a probe's connection was refused while its ping was outstanding.
     pub(in crate::node) fn probe_was_refused(&mut self, cx: &mut Context, id: MemberId) {
         if cx.config.detector.refusals
             && let Some(seq) = self.begin_look(cx, id, Stage::Refused, Self::look_after(cx, id))
@@ -191,7 +192,7 @@ impl FailureDetector {
         }
     }
 
-    /// Machines often fail together. So after an accusation, one other member is pinged at once, if silence counts.
+    /// With `silent_witnesses`, pings one other member right after an accusation, because machines often fail together.
     pub(in crate::node) fn glance_around(&mut self, cx: &mut Context) {
         let next =
             self.last_glance.map_or(cx.now, |last| last + cx.config.probe_interval.mul_f64(GLANCE_GAP));
@@ -220,7 +221,7 @@ impl FailureDetector {
         if !fits || cx.held.is_some() {
             return None;
         }
-        // A check that has not begun gives way, since it may be scheduled for much later.
+        // Replace a check that has not started, since it may be scheduled for much later.
         let begun = |look: &Look| look.tries > 0 || look.stage != Stage::Waiting;
         if let Some((seq, look)) = self.looks.iter().find(|(_, look)| look.target == target) {
             if begun(look) {
@@ -234,7 +235,7 @@ impl FailureDetector {
             cx.counters.looks_over_limit += 1;
             return None;
         }
-        // A check that waits may be cancelled before it begins.
+        // A waiting check may be canceled before it starts.
         cx.counters.looks += u64::from(stage != Stage::Waiting);
         let seq = cx.next_seq();
         let timer = cx.timers.set(cx.now + lasts, Timer::LookStep { seq });
@@ -257,9 +258,9 @@ impl FailureDetector {
         Some(seq)
     }
 
-    // ---- how it goes on ----
+    // ---- running a check ----
 
-    /// A stage of a look is over.
+    /// Advances a check at the end of a stage.
     pub(in crate::node) fn look_step(&mut self, cx: &mut Context, seq: u32) {
         let Some(look) = self.looks.get(&seq) else { return };
         let Some(id) = cx.table.find(&look.target).filter(|id| cx.table[*id].is_live()) else {
@@ -269,7 +270,7 @@ impl FailureDetector {
         match look.stage {
             Stage::Glancing => self.look_once(cx, seq, id),
             Stage::Waiting if look.tries < TRIES_MAX => self.look_once(cx, seq, id),
-            // Without an attempt over TCP, there is no silence over TCP.
+            // Silence only counts if TCP was actually tried.
             Stage::Asking
                 if cx.config.detector.silent_witnesses
                     && look.stream.is_some()
@@ -277,7 +278,7 @@ impl FailureDetector {
             {
                 self.silence_counts(cx, seq, id);
             }
-            // Neither a word nor a refusal: that is for the probes and the suspicion to judge.
+            // There was neither an ack nor a refusal, so leave the decision to probes and the suspicion timeout.
             Stage::Waiting | Stage::Asking => {
                 self.end_look(cx, seq);
             }
@@ -308,7 +309,7 @@ impl FailureDetector {
             let (incarnation, from) = (entry.incarnation, &suspicion.accusers()[0]);
             let mut accusation = Vec::new();
             Suspect { incarnation, node: &target, from }.encode(&mut accusation);
-            // The accusation comes first: then the answer to the ping can carry the refutation.
+            // Put the accusation first, so that the ack to the ping can carry the refutation.
             cx.send(addr, checksum, &[accusation.into(), ping]);
         } else {
             cx.send(addr, checksum, &[ping]);
@@ -328,7 +329,8 @@ impl FailureDetector {
         }
     }
 
-    /// The connection was refused. Its machine answers, so that packets have had their chance as well; yet they get a little more time.
+    /// Handles a refused connection. The host is responding, so an ack has had time to arrive too, but it gets a short
+    /// grace period anyway.
     pub(in crate::node) fn look_refused(&mut self, cx: &mut Context, seq: u32) {
         let Some(look) = self.looks.get(&seq).filter(|look| look.stage == Stage::Asking) else { return };
         if !cx.config.detector.refusals {
@@ -340,7 +342,7 @@ impl FailureDetector {
         self.ask_relays(cx, seq, id);
     }
 
-    /// Indirect pings: other members may reach the target.
+    /// Sends indirect pings, in case other members can reach the target.
     fn ask_relays(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
         let own = cx.own;
         let relays = cx.table.choose(&mut cx.rng, cx.config.indirect_checks, |other, entry| {
@@ -348,8 +350,8 @@ impl FailureDetector {
         });
         let mut named = Vec::with_capacity(relays.len());
         for relay in &relays {
-            // Where silence counts, relays are also asked for nacks: they confirm that this node is reachable, and
-            // that the target is silent.
+            // With `silent_witnesses`, also request nacks. They confirm that this node is reachable and that the target
+            // is silent.
             let nack = cx.config.detector.silent_witnesses && Self::sends_nacks(cx, *relay);
             let message = Self::encode_indirect_ping(cx, seq, id, nack);
             let (to, checksum) = (cx.table[*relay].reached_at(), cx.checksum_for(*relay));
@@ -361,7 +363,7 @@ impl FailureDetector {
         }
     }
 
-    /// The refusal stands: no member has contradicted it.
+    /// Counts a refusal that no member has contradicted.
     fn refusal_counts(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
         self.enter(cx, seq, Stage::Waiting, cx.config.probe_interval.mul_f64(SPACING));
         let Some(look) = self.looks.get_mut(&seq) else { return };
@@ -373,13 +375,13 @@ impl FailureDetector {
         self.judge(cx, id);
     }
 
-    /// Whether this node can trust its own observation: its health is good, or a relay has just answered that the
-    /// target is silent for it too. Many relays that are silent themselves are evidence against this node.
+    /// Returns whether this node can trust its own observation: it is healthy, or a relay has just reported that it
+    /// cannot reach the target either. If many relays are silent too, the problem is more likely local.
     fn hears_well(cx: &Context, relays: &[Relay]) -> bool {
         cx.awareness.score() == 0 || relays.iter().any(|relay| relay.nacked)
     }
 
-    /// A relay of a check gets no answer either.
+    /// Records that one of a check's relays got no ack either.
     pub(in crate::node) fn look_nacked(&mut self, cx: &mut Context, from: SocketAddr, seq: u32) {
         if let Some(look) = self.looks.get_mut(&seq) {
             let from_there = |relay: &&mut Relay| {
@@ -391,7 +393,7 @@ impl FailureDetector {
         }
     }
 
-    /// Nothing has answered, and this node has no reason to doubt itself.
+    /// Counts the target's silence, when nothing has responded and this node can trust its own observation.
     fn silence_counts(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
         self.enter(cx, seq, Stage::Waiting, cx.config.probe_interval);
         let Some(look) = self.looks.get_mut(&seq) else { return };
@@ -402,8 +404,8 @@ impl FailureDetector {
         self.judge(cx, id);
     }
 
-    /// A relay that sends neither ack nor nack, while another one does, may have failed too. If all are silent, the
-    /// fault is rather here. Relays that cannot send nacks are always silent.
+    /// Checks relays that sent neither an ack nor a nack while another relay did, since they may have failed too. If
+    /// all relays are silent, the fault is more likely local. Relays that cannot send nacks are always silent.
     fn look_at_silent_relays(&mut self, cx: &mut Context, relays: &[Relay]) {
         if !relays.iter().any(|relay| relay.nacked) {
             return;
@@ -415,8 +417,8 @@ impl FailureDetector {
         }
     }
 
-    /// A probe of this node has failed. If silence counts, the probe counts as a check, and the members that shall
-    /// check too are told directly.
+    /// With `silent_witnesses`, counts a failed probe as a check and directly notifies the members that should check
+    /// too.
     pub(in crate::node) fn probe_was_silent(
         &mut self,
         cx: &mut Context,
@@ -472,7 +474,7 @@ impl FailureDetector {
         let own = cx.own;
         let Some(suspicion) = cx.table[id].suspicion() else { return };
         if cx.config.detector.silent_witnesses && suspicion.accusers().len() > SILENT_WITNESSES {
-            // Enough members check already.
+            // Enough members are already checking.
             return;
         }
         let alive = |it: &MemberId| *it != own && *it != id && cx.table[*it].state == State::Alive;
@@ -492,30 +494,30 @@ impl FailureDetector {
         }
     }
 
-    // ---- how it ends ----
+    // ---- finishing a check ----
 
-    /// Handles an ack to a check, over UDP or TCP. Returns whether it was one.
+    /// Handles an ack over UDP or TCP. Returns whether it belongs to a check.
     pub(in crate::node) fn look_answered(&mut self, cx: &mut Context, seq: u32, way: AnswerWay) -> bool {
         let Some(look) = self.end_look(cx, seq) else { return false };
         cx.counters.looks_answered += 1;
-        // Once relays were asked, an ack does not show whether it came directly, nor which of two pings it answers.
+        // After relays or a second ping, an ack does not show whether it came directly or which ping it belongs to.
         let is_direct = look.pings == 1 && look.relays.is_empty();
         let way = if way == AnswerWay::Direct && !is_direct { AnswerWay::Relayed } else { way };
         cx.note_answer(&look.target, look.asked, way);
         true
     }
 
-    /// The member is gone, or has spoken: there is nothing to look for.
+    /// Ends any check of a member that is gone or has shown a sign of life.
     pub(in crate::node) fn look_over(&mut self, cx: &mut Context, name: &str) {
         self.end_looks(cx, |look| *look.target == *name);
     }
 
-    /// A packet from this address proves that its member is alive.
+    /// Ends any check of the member at this address, since a packet from it proves that it is alive.
     pub(in crate::node) fn heard_from(&mut self, cx: &mut Context, from: SocketAddr) {
         self.end_looks(cx, |look| look.addr == from);
     }
 
-    /// Observations from before a pause of this node prove nothing after it.
+    /// Ends all checks, since observations from before a pause prove nothing after it.
     pub(in crate::node) fn abandon_looks(&mut self, cx: &mut Context) {
         self.end_looks(cx, |_look| true);
     }
@@ -530,7 +532,7 @@ impl FailureDetector {
         }
     }
 
-    /// A connection that is not open yet is given up with the look.
+    /// Ends a check, and abandons its connection if that is not yet established.
     fn end_look(&mut self, cx: &mut Context, seq: u32) -> Option<Look> {
         let look = self.looks.remove(&seq)?;
         cx.timers.cancel(look.timer);
@@ -540,7 +542,7 @@ impl FailureDetector {
         Some(look)
     }
 
-    /// Declares a member failed that has refused enough connections, given the number of other accusers.
+    /// Declares a member failed if it has refused enough connections, given the number of other accusers.
     pub(in crate::node) fn judge(&mut self, cx: &mut Context, id: MemberId) {
         let entry = &cx.table[id];
         let (name, incarnation) = (entry.name.clone(), entry.incarnation);
@@ -567,7 +569,8 @@ impl FailureDetector {
         self.dead(cx, &Dead { incarnation, node: &name, from: &own }, cause, Path::Local);
     }
 
-    /// Declares a silent member failed when three others accuse it too, or all that could.
+    /// Declares a silent member failed once three other members accuse it, or all possible witnesses if there are
+    /// fewer.
     fn judge_silent(&mut self, cx: &mut Context, id: MemberId, others: usize) {
         let possible = Self::able_witnesses(cx, id, SILENT_WITNESSES);
         let Some(suspicion) = cx.table[id].suspicion() else { return };
@@ -591,8 +594,8 @@ impl FailureDetector {
         cx.table.ring().iter().filter(able).take(most).count()
     }
 
-    /// The number of refused connections that it takes: more of them if fewer members could contradict, and three if
-    /// none could.
+    /// Returns the number of refused connections needed for a verdict. Fewer accusers mean more refusals, and three are
+    /// needed if there are no possible witnesses.
     fn refusals_needed(cx: &Context, id: MemberId, others: usize) -> u32 {
         let possible = Self::able_witnesses(cx, id, 2);
         let needed = match others {
@@ -605,7 +608,7 @@ impl FailureDetector {
         if cx.awareness.score() > 0 { needed + 2 } else { needed }
     }
 
-    /// Many at the same time: that is rather a network that refuses than so many processes that died.
+    /// Returns whether so many members refuse connections that a network problem is more likely than dead processes.
     fn too_many_refuse(&self, cx: &Context) -> bool {
         let refusing = self.looks.values().filter(|look| look.refusals > 0).count();
         refusing > (cx.table.known() / 3).clamp(2, LOOKS_MAX / 2)

@@ -1,7 +1,7 @@
 //! The state machine of SWIM: alive, suspect and dead members, and refutations.
 //!
-//! Source: memberlist `state.go` (aliveNode, suspectNode, deadNode, refute). The order of the guards is the protocol.
-//! Tests compare it with recorded transitions.
+//! Source: memberlist `state.go` (aliveNode, suspectNode, deadNode, refute). The order of the guards is part of the
+//! protocol, and tests compare it with recorded transitions.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -27,18 +27,19 @@ use crate::output::OpId;
 use crate::suspicion::{Suspicion, SuspicionTerms};
 use crate::timers::Timer;
 
-/// The number of members that can be told of an accusation in one probe interval (see `remind`).
+/// Maximum number of members notified of an accusation per probe interval (see `remind`).
 pub(in crate::node) const REMINDED_MAX: usize = 1024;
 
-/// After which part of the time for which the dead are remembered their names are free. The news of a death does not reach all at once.
+/// Fraction of a dead member's retention time after which its name is free. It is less than 1 because members learn of
+/// a death at different times.
 const NEARLY_FORGOTTEN: f64 = 0.9;
 
 /// The result of handling an announcement.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::node) struct Announcement {
-    /// The member was unknown until now.
+    /// Whether the member was completely unknown.
     pub(in crate::node) is_first: bool,
-    /// The detector did not know it, or had forgotten it.
+    /// Whether the detector did not know the member or had forgotten it.
     pub(in crate::node) is_new: bool,
 }
 
@@ -73,8 +74,8 @@ impl FailureDetector {
             self.conflict(cx, id, ip, alive);
             return announcement;
         }
-        // Differs from Serf: there an older announcement from another address brings back a member that left, and one that the
-        // detector has forgotten comes back by any hearsay, as a ghost.
+        // Differs from Serf: there, an older announcement from a different address revives a member that left, and any
+        // stale gossip revives a member that the detector has forgotten.
         if alive.incarnation <= cx.table[id].incarnation {
             Self::learn_abilities(cx, id, alive);
             self.remind(cx, id, ip, alive.port);
@@ -89,8 +90,8 @@ impl FailureDetector {
         announcement
     }
 
-    /// Learns a member's capabilities from an announcement that is otherwise known: Serf's members do not pass them
-    /// on.
+    /// Learns a member's capabilities from an otherwise known announcement, because Serf members do not always forward
+    /// them.
     fn learn_abilities(cx: &mut Context, id: MemberId, alive: &Alive<'_>) {
         let (entry, abilities) = (&cx.table[id], Capabilities::announced(alive.versions));
         if alive.incarnation != entry.incarnation || abilities == Capabilities::NONE {
@@ -104,13 +105,13 @@ impl FailureDetector {
         }
     }
 
-    /// Guards that do not depend on what is known: a usable address, a name, versions that fit. Gives the address.
+    /// Checks that an announcement has a name, a usable address and compatible versions. Returns the address.
     fn admissible(&mut self, cx: &mut Context, alive: &Alive<'_>, known: Option<MemberId>) -> Option<IpAddr> {
         if self.said_goodbye && known == Some(cx.own) {
             return None;
         }
         let ip = ip_from_bytes(alive.addr);
-        // Differs from Serf: stricter about addresses, names, versions and the incarnation of those that are not known yet.
+        // Differs from Serf: stricter about addresses, names, versions and the incarnation of unknown members.
         let refusal = if alive.node.is_empty() {
             "it has no name"
         } else if ip.is_none() {
@@ -118,7 +119,7 @@ impl FailureDetector {
         } else if known.is_none() && alive.incarnation == 0 {
             "incarnation 0 announces nothing"
         } else if matches!(alive.versions.len(), 1..6) {
-            // Passed on, they would be more than some members can read.
+            // Some members could not parse the announcement if it were forwarded.
             "its protocol versions are incomplete"
         } else if alive.versions.len() >= 6 && !cx.versions_fit(alive.versions)
             || alive.versions.is_empty() && Self::needs_versions(cx, known)
@@ -144,14 +145,13 @@ impl FailureDetector {
         });
     }
 
-    /// Whether an announcement must name its versions: those of a member that is known stand in for them, but a delegate judges what
-    /// is announced.
+    /// Returns whether an announcement must include versions. A known member's stored versions can be used instead,
+    /// unless there is a delegate, which judges the announcement itself.
     fn needs_versions(cx: &Context, known: Option<MemberId>) -> bool {
         known.is_none() || cx.config.delegate.is_some() && known != Some(cx.own)
     }
 
-    /// Asks the application about a member. (memberlist: `NotifyAlive`.) Differs from Serf: not about this node
-    /// itself.
+    /// Lets the delegate veto a member. (memberlist: `NotifyAlive`.) Differs from Serf: this node itself is exempt.
     fn vetoed(cx: &Context, alive: &Alive<'_>, known: Option<MemberId>) -> Option<Veto> {
         let delegate = cx.config.delegate.as_ref().filter(|_| known != Some(cx.own))?;
         let candidate = Candidate::announced(alive, cx.config.bind_port)?;
@@ -169,8 +169,8 @@ impl FailureDetector {
         let entry = &cx.table[id];
         let dead_for = cx.now.since(entry.state_since());
         let reclaim = cx.config.dead_node_reclaim_time;
-        // Other members may have forgotten the dead one already, and would not tell the newcomer that this node still
-        // has it.
+        // Other members may already have forgotten the dead member, so the newcomer would not learn that this node
+        // still has it.
         let is_free = !reclaim.is_zero() && dead_for > reclaim
             || dead_for > cx.config.gossip_to_the_dead_time.mul_f64(NEARLY_FORGOTTEN)
             || self.farewell_of(cx, id).is_some();
@@ -186,8 +186,8 @@ impl FailureDetector {
         let before = cx.table[id].state;
         let farewell = self.farewell_of(cx, id).filter(|_| Self::has_moved(cx, id, ip, alive.port));
         let entry = &cx.table[id];
-        // Differs from Serf: there only new metadata is an update, so that its application goes on with the old versions until the
-        // tags change.
+        // Differs from Serf: there, only new metadata counts as an update, so the application keeps seeing the old
+        // versions until the tags change.
         let updated =
             entry.meta != meta || alive.versions.len() >= 6 && entry.versions != alive.versions[..6];
         let versions = alive.versions.first_chunk().copied().unwrap_or(entry.versions);
@@ -249,7 +249,7 @@ impl FailureDetector {
         }
     }
 
-    /// Queues what is now known of a live member. Address, metadata and version bytes go on exactly as they came.
+    /// Queues a live member's announcement. The address, metadata and version bytes are forwarded exactly as received.
     pub(in crate::node) fn broadcast_alive(
         cx: &mut Context,
         id: MemberId,
@@ -265,7 +265,8 @@ impl FailureDetector {
         cx.queue_statement(message, None, op);
     }
 
-    /// An announcement of this node's own name: by a namesake, an echo of its own, or a forgery.
+    /// Handles an announcement of this node's name: a node with the same name, an echo of its own announcement, or a
+    /// forgery.
     fn alive_about_ourselves(&mut self, cx: &mut Context, alive: &Alive<'_>, ip: IpAddr, via: Path) {
         if Self::has_moved(cx, cx.own, ip, alive.port) {
             self.conflict(cx, cx.own, ip, alive);
@@ -287,7 +288,7 @@ impl FailureDetector {
         self.refute(cx, alive.incarnation, "an announcement that we did not make", None, via);
     }
 
-    /// A name that is in use is claimed from another address. (memberlist: `NotifyConflict`.)
+    /// Handles a claim to a name that is in use at a different address. (memberlist: `NotifyConflict`.)
     fn conflict(&mut self, cx: &mut Context, id: MemberId, ip: IpAddr, alive: &Alive<'_>) {
         cx.counters.name_conflicts += 1;
         let theirs = SocketAddr::new(ip.to_canonical(), cx.port_of(alive.port));
@@ -309,10 +310,10 @@ impl FailureDetector {
         }
     }
 
-    /// Answers a stale announcement of a member that is suspect, dead or left here. It is either an echo of an
-    /// earlier life, or the member has restarted and does not know. It is told directly, at the address that it
-    /// announces, so that it can refute. Otherwise a restarted member would stay failed here until the next state
-    /// exchange with it.
+    /// Responds to a stale announcement from a member that this node considers suspect, dead or left. Either it is an
+    /// echo from a previous run, or the member has restarted and is unaware of its state. The member is notified
+    /// directly at its announced address, so that it can refute. Otherwise a restarted member would stay failed here
+    /// until the next state exchange with it.
     fn remind(&mut self, cx: &mut Context, id: MemberId, ip: IpAddr, port: u16) {
         let state = cx.table[id].state;
         if state == State::Alive {
@@ -325,8 +326,8 @@ impl FailureDetector {
         let entry = &cx.table[id];
         let to = if announced == entry.addr() { entry.reached_at() } else { announced };
         if entry.state == State::Forgotten && entry.status == Some(Status::Failed) {
-            // State exchanges no longer list the member, and it may not be reachable from here. If it is alive,
-            // others pass this on.
+            // State exchanges no longer list the member, and it may be unreachable from here. If it is alive, other
+            // members forward the accusation to it.
             let (name, from) = (entry.name.clone(), cx.own_name());
             Self::gossip_suspect(
                 cx,
@@ -337,7 +338,7 @@ impl FailureDetector {
         Self::say_what_is_held(cx, id, to);
     }
 
-    /// Tells a member that it is suspect, dead or left here.
+    /// Notifies a member that this node considers it suspect, dead or left.
     pub(in crate::node) fn say_what_is_held(cx: &mut Context, id: MemberId, to: SocketAddr) {
         let (entry, from) = (&cx.table[id], &cx.table[cx.own].name);
         let (incarnation, node) = (entry.incarnation, &*entry.name);
@@ -351,7 +352,7 @@ impl FailureDetector {
         cx.send(to, checksum, &[message]);
     }
 
-    /// Whether something may be done for a member that others can bring about at will: once an interval, for so many members.
+    /// Rate-limits work that peers can trigger at will: once per member per interval, for a bounded number of members.
     fn may_remind(&mut self, cx: &mut Context, id: MemberId) -> bool {
         let now = cx.now;
         let interval = cx.config.probe_interval.max(Duration::from_secs(1));
@@ -365,7 +366,7 @@ impl FailureDetector {
 
     // ---- suspect ----
 
-    /// Handles an accusation. `cause`: a failed probe of this node, or the message of another one.
+    /// Handles an accusation. `cause` is either a failed local probe or another member's message.
     pub(in crate::node) fn suspect(
         &mut self,
         cx: &mut Context,
@@ -374,7 +375,7 @@ impl FailureDetector {
         via: Path,
     ) {
         if suspect.incarnation == 0 {
-            // No member has it: at most a complaint, which does not count in a list.
+            // No member has incarnation 0. This is at most a complaint, and complaints in a list do not count.
             return;
         }
         let Some(id) = cx.table.find(suspect.node) else { return };
@@ -410,8 +411,8 @@ impl FailureDetector {
         Self::gossip_suspect(cx, id, suspect);
         cx.table[id].incarnation = suspect.incarnation;
         cx.table.set_state(id, State::Suspect, cx.now);
-        // A node that does not probe still receives accusations. Differs from Serf: there such a suspicion ends at
-        // once.
+        // A node that does not probe still receives accusations. Differs from Serf: there, such a suspicion expires
+        // immediately.
         let interval = if cx.config.probe_interval.is_zero() {
             Duration::from_secs(1)
         } else {
@@ -436,7 +437,7 @@ impl FailureDetector {
         self.glance_around(cx);
     }
 
-    /// Another accuser of a member that is suspect already: if it is news, it shortens the wait and goes on to others.
+    /// Handles a further accusation of a suspect. A new accuser shortens the timeout and is gossiped.
     fn confirm(&mut self, cx: &mut Context, id: MemberId, suspect: &Suspect<'_>, cause: &Cause) {
         let accuser = cx.table.intern(suspect.from);
         let Some(suspicion) = cx.table[id].suspicion_mut() else { return };
@@ -470,13 +471,14 @@ impl FailureDetector {
 
     /// A suspect did not refute in time. (memberlist: `state.go`, the timer of suspectNode.)
     pub(in crate::node) fn suspicion_ended(&mut self, cx: &mut Context, id: MemberId, serial: u64) {
-        // The entry may be gone or another one by now; only the suspicion that set the timer may end by it.
+        // The entry may have been removed or reused since. The timer must only end the suspicion that set it.
         let Some(suspicion) = cx.table.get(id).and_then(|entry| entry.suspicion()) else { return };
-        // While packets cannot leave it does not end; when they can, it is given the lost time, and its timer anew.
+        // A suspicion cannot expire while packets cannot be sent. When sending resumes, it is extended by the lost time
+        // and its timer is reset.
         if suspicion.serial != serial || cx.verdict_must_wait() {
             return;
         }
-        // This node may wake long after the end of the suspicion, so the last chance begins now.
+        // This node may wake long after the suspicion expired, so measure the grace period from now.
         let late = cx.now.since(suspicion.ends());
         if self.accusers_are_unsteady(cx, id) {
             Self::excuse_suspect(cx, id, late + Self::last_chance(cx));
@@ -526,7 +528,7 @@ impl FailureDetector {
 
     // ---- dead ----
 
-    /// Handles a death notice, or a goodbye, in which the member names itself as the accuser.
+    /// Handles a death notice or a leave message. In a leave message, the member names itself as the accuser.
     pub(in crate::node) fn dead(&mut self, cx: &mut Context, dead: &Dead<'_>, cause: Cause, via: Path) {
         let Some(id) = cx.table.find(dead.node) else { return };
         let entry = &cx.table[id];
@@ -571,11 +573,11 @@ impl FailureDetector {
         self.bury(cx, cx.own, &dead, Cause::SaidGoodbye { via: Path::Local });
     }
 
-    /// Queues a goodbye or a death notice. If the member has a leave intent, that goes along, so that each receiver
-    /// knows in time that the member meant to go.
+    /// Queues a leave message or a death notice. If the member has a leave intent, the intent is sent with it, so that
+    /// each receiver knows in time that the departure was intentional.
     ///
-    /// Differs from Serf: it gossips the two separately. In a small cluster the intent may have run out before it has
-    /// reached everybody, and a member that receives only the goodbye reports a failure.
+    /// Differs from Serf: it gossips the two separately. In a small cluster, the intent may reach its transmit limit
+    /// before every member has it, and a member that receives only the leave message reports a failure.
     fn gossip_dead(cx: &mut Context, id: MemberId, dead: &Dead<'_>, op: Option<OpId>) {
         let mut message = Vec::new();
         dead.encode(&mut message);
@@ -595,9 +597,9 @@ impl FailureDetector {
         self.probe_is_settled(cx, dead.node);
     }
 
-    // ---- ourselves ----
+    // ---- this node ----
 
-    /// Announces this node under the next incarnation: at the start, and when its tags change.
+    /// Announces this node with the next incarnation, at startup and whenever its tags change.
     pub(in crate::node) fn announce_ourselves(&mut self, cx: &mut Context, cause: Cause, op: Option<OpId>) {
         self.own_incarnation = self.own_incarnation.saturating_add(1);
         let own = cx.own;
@@ -621,13 +623,13 @@ impl FailureDetector {
         }
     }
 
-    /// Answers a statement about ourselves that is not true, under an incarnation above it.
+    /// Refutes a false claim about this node by announcing a higher incarnation.
     fn refute(&mut self, cx: &mut Context, accused: u32, what: &str, by: Option<&str>, via: Path) {
         cx.counters.refutations += 1;
         let before = self.own_incarnation;
         self.own_incarnation = before.max(accused).saturating_add(1);
         if self.own_incarnation == before || accused == u32::MAX {
-            // Incarnations are exhausted: this node can no longer refute, and says so in the log.
+            // Incarnations are exhausted, so this node can no longer refute.
             cx.notice(Level::Error, Subsystem::Memberlist, "incarnation_exhausted", None, || {
                 format!("cannot answer {what}: incarnation {accused} is the last there is; restart under another name")
             });
@@ -650,7 +652,7 @@ impl FailureDetector {
         if let Path::Packet(from) = via
             && by.is_some_and(|by| Self::is_dead_to_us(cx, &by))
         {
-            // The member does not receive this node's gossip.
+            // The accuser is considered dead here, so it does not receive this node's gossip.
             let message = encode_alive(&cx.table[cx.own], &versions);
             cx.send(from, Checksum::Omit, &[message]);
         }
@@ -661,7 +663,7 @@ impl FailureDetector {
     }
 }
 
-/// The announcement of a live member, as it is known.
+/// Encodes a live member's announcement from its entry.
 fn encode_alive(entry: &Entry, versions: &[u8]) -> Vec<u8> {
     let (addr, addr_len) = ip_bytes(entry.ip);
     let alive = Alive {

@@ -1,4 +1,4 @@
-//! Answering pings, and relaying them for members that get no answer.
+//! Acknowledging pings, and relaying them for members that get no ack.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -11,12 +11,14 @@ use crate::node::detector::FailureDetector;
 use crate::notice::Subsystem;
 use crate::timers::Timer;
 
-/// Most pings that are relayed for others at one time.
+/// Maximum number of pings relayed concurrently for other members.
 pub(in crate::node) const RELAYED_PINGS_MAX: usize = 4096;
 
-/// The part of the probe timeout after which a relay sends a nack (Lifeguard, section 4.1: 80 %). Differs from Serf:
-/// it waits for the whole timeout. With the usual settings half of the requester's time has passed when it asks. So a
-/// nack after the other half always comes too late, and every failed probe counts against the requester's own health.
+/// Fraction of the probe timeout after which a relay sends a nack (Lifeguard, section 4.1: 80%).
+///
+/// Differs from Serf: it waits for the full timeout. With typical settings, the requester has used half of its time
+/// before it contacts a relay. A nack sent after the other half is always too late, so every failed probe counts
+/// against the requester's own health.
 const NACK_AFTER: f64 = 0.8;
 
 /// A ping that is relayed for another member.
@@ -26,7 +28,7 @@ pub(crate) struct RelayedPing {
     /// The requester's sequence number.
     seq: u32,
     wants_nack: bool,
-    /// The nack is due or sent; the answer may still come.
+    /// Whether the nack is due or has been sent. The ack may still arrive.
     overdue: bool,
 }
 
@@ -95,7 +97,7 @@ impl FailureDetector {
         }
     }
 
-    /// First the nack, while it can still arrive in time; the answer itself is awaited until the whole probe timeout is over.
+    /// Sends the nack while it can still arrive in time, then keeps waiting for the ack until the full probe timeout.
     pub(in crate::node) fn relay_expired(&mut self, cx: &mut Context, seq: u32) {
         let Some(relayed) = self.relayed_pings.get_mut(&seq) else { return };
         if std::mem::replace(&mut relayed.overdue, true) {
@@ -112,8 +114,8 @@ impl FailureDetector {
         }
     }
 
-    /// Where an answer goes: to the member and address named in the request if there is one, else back to where the packet came
-    /// from, which is known to work.
+    /// Returns the reply address: the member and address named in the request if present, otherwise the packet's
+    /// source, which is known to work.
     pub(in crate::node) fn way_back(
         cx: &Context,
         name: &str,
@@ -127,7 +129,7 @@ impl FailureDetector {
         }
     }
 
-    /// Handles the ack to a relayed ping: the requester gets it. Returns whether it was one.
+    /// Forwards an ack to the requester. Returns whether the ack belongs to a relayed ping.
     pub(in crate::node) fn relay_answered(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some(relayed) = self.relayed_pings.remove(&seq) else { return false };
         let mut message = Vec::new();

@@ -1,9 +1,9 @@
-//! The probes of SWIM.
+//! SWIM's probes.
 //!
-//! One member is probed in each interval, in a ring that is shuffled after each round (SWIM, section 4.3). A probe is
-//! a ping. If there is no ack in time, relays are asked for indirect pings, and another ping goes over TCP. Silence
-//! until the deadline makes the member suspect. Lifeguard extends the deadline if this node's own health is poor, and
-//! has relays send nacks. Source: memberlist `state.go`, probeNode.
+//! Each interval probes one member from a ring that is shuffled after every round (SWIM, section 4.3). A probe starts
+//! with a ping. If no ack arrives in time, the node sends indirect pings through relays and another ping over TCP. A
+//! member that stays silent until the deadline becomes suspect. Lifeguard extends the deadline if this node's own
+//! health is poor, and has relays send nacks. Source: memberlist `state.go`, probeNode.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,16 +22,16 @@ use crate::notice::{Level, Subsystem};
 use crate::time::Time;
 use crate::timers::{Timer, TimerKey};
 
-/// The memberlist protocol version from which a peer answers pings over TCP.
+/// Minimum memberlist protocol version that supports TCP pings.
 pub(in crate::node) const TCP_PING_PROTOCOL_MIN: u8 = 3;
-/// The memberlist protocol version from which a peer can send nacks.
+/// Minimum memberlist protocol version that supports nacks.
 const NACK_PROTOCOL_MIN: u8 = 4;
 
-/// The one probe that may be under way, and where the ring stands.
+/// The current probe, if any, and the position in the ring.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Prober {
     ring_at: usize,
-    /// A tick fell due while a probe was under way; at most one is remembered.
+    /// Whether a tick came due during the current probe. At most one tick is remembered.
     tick_pending: bool,
     current: Option<Probe>,
 }
@@ -42,7 +42,7 @@ impl Prober {
     }
 }
 
-/// A probe under way.
+/// A probe in progress.
 #[derive(Debug)]
 pub(in crate::node) struct Probe {
     seq: u32,
@@ -51,11 +51,11 @@ pub(in crate::node) struct Probe {
     /// The target's incarnation at the start of the probe. A failed probe accuses that one.
     incarnation: u32,
     sent: Time,
-    /// When it ends if everybody is waited for.
+    /// The deadline if the probe waits for every relay.
     due: Time,
-    /// When it ends.
+    /// The actual deadline.
     deadline: Time,
-    /// Whether others have been asked.
+    /// Whether indirect pings have been sent.
     indirect: bool,
     /// The ping itself could not be sent, so success proves nothing about this node's own health.
     unsendable: bool,
@@ -63,7 +63,7 @@ pub(in crate::node) struct Probe {
     nacks_expected: u32,
     tcp: TcpProbe,
     tcp_answered: bool,
-    /// For its two stages: a probe that is answered needs no waking.
+    /// The timers for both stages, kept so that an ack can cancel them and avoid a wake-up.
     timers: [TimerKey; 2],
 }
 
@@ -73,7 +73,7 @@ impl Probe {
         self.relays.iter().filter(|(_, relay)| relay.nacked).count() as u32
     }
 
-    /// Whether the probe ends early, since no further answer can change the result.
+    /// Returns whether the probe ends early because no further response can change the result.
     fn is_cut_short(&self) -> bool {
         self.deadline < self.due
     }
@@ -95,7 +95,7 @@ impl FailureDetector {
         }
     }
 
-    /// Probes the next member of the ring that is neither ourselves nor gone.
+    /// Probes the next live member in the ring, skipping this node.
     fn probe_next(&mut self, cx: &mut Context) {
         for _ in 0..=cx.table.ring().len() {
             if self.prober.ring_at >= cx.table.ring().len() {
@@ -120,7 +120,7 @@ impl FailureDetector {
         let (name, addr, incarnation, state) =
             (entry.name.clone(), entry.reached_at(), entry.incarnation, entry.state);
         let deadline = cx.now + span;
-        // The look's timer sets the next one.
+        // If a check comes first, its timer sets the probe timeout when it fires.
         let look_after = Self::look_after(cx, id);
         let looks = cx.config.detector.refusals
             && Self::answers_over_tcp(cx, id)
@@ -152,7 +152,7 @@ impl FailureDetector {
         let ping = if is_short { cx.encode_short_ping(seq, id) } else { cx.encode_ping(seq, &name) };
         let checksum = cx.checksum_for(id);
         if state == State::Suspect && cx.config.detector.buddy {
-            // Lifeguard's buddy system: the accusation goes with the ping, so that a suspect can refute at once.
+            // Lifeguard's Buddy System: send the accusation with the ping, so that the suspect can refute immediately.
             let own = cx.own_name();
             let mut accusation = Vec::new();
             Suspect { incarnation, node: &name, from: &own }.encode(&mut accusation);
@@ -162,7 +162,8 @@ impl FailureDetector {
         }
     }
 
-    /// The ack takes longer than a few round trips. If the process is gone, a connection shows that at once.
+    /// Tries TCP once the ack has taken more than a few round trips. A connection shows immediately if the process is
+    /// gone.
     pub(in crate::node) fn probe_look(&mut self, cx: &mut Context, seq: u32) {
         let Some(probe) = self.prober.current.as_mut().filter(|probe| probe.seq == seq) else { return };
         let timeout = probe.sent + cx.config.probe_timeout;
@@ -174,8 +175,8 @@ impl FailureDetector {
         }
     }
 
-    /// The direct ping has timed out. While packets cannot be sent, no relay can be asked. A ping that was sent late
-    /// gets its full time.
+    /// Handles the timeout of the direct ping. Relays cannot be contacted while packets cannot be sent, and a ping that
+    /// was sent late gets its full timeout.
     pub(in crate::node) fn probe_timeout(&mut self, cx: &mut Context, seq: u32) {
         if let Some(probe) = &self.prober.current
             && probe.seq == seq
@@ -195,14 +196,14 @@ impl FailureDetector {
         self.prober.current.as_ref().is_some_and(|probe| probe.deadline <= cx.now)
     }
 
-    /// Packets can be sent again, for the first time since `held`. The present probe continues where it stood. Its
-    /// deadline was not moved by the wait.
+    /// Resumes the current probe once packets can be sent again, for the first time since `held`. The wait does not
+    /// extend its deadline.
     pub(in crate::node) fn resume_probe(&mut self, cx: &mut Context, held: Time) {
         let now = cx.now;
         let Some(probe) = &mut self.prober.current else { return };
         let (seq, deadline) = (probe.seq, probe.deadline);
         if now < deadline && probe.sent >= held {
-            // The ping itself leaves only now.
+            // The ping itself is only being sent now.
             probe.sent = now;
             probe.timers[0] = cx.timers.set(now + cx.config.probe_timeout, Timer::ProbeTimeout { seq });
             return;
@@ -217,7 +218,7 @@ impl FailureDetector {
         }
     }
 
-    /// Sends the ping over TCP as well, once a probe, if there is time for it.
+    /// Sends the ping over TCP as well, once per probe, if there is time left.
     fn probe_over_tcp(&mut self, cx: &mut Context, id: MemberId) {
         let answers = Self::answers_over_tcp(cx, id);
         let Some(probe) = &mut self.prober.current else { return };
@@ -287,17 +288,17 @@ impl FailureDetector {
         message
     }
 
-    /// The target of the present probe.
+    /// The target of the current probe.
     pub(in crate::node) fn probed(&self, cx: &Context) -> Option<MemberId> {
         cx.table.find(&self.prober.current.as_ref()?.target)
     }
 
-    /// The number of the present probe.
+    /// The sequence number of the current probe.
     pub(in crate::node) fn probe_seq(&self) -> Option<u32> {
         self.prober.current.as_ref().map(|probe| probe.seq)
     }
 
-    /// Handles an ack, direct or relayed: the two cannot be told apart.
+    /// Handles an ack. Direct and relayed acks are indistinguishable.
     pub(in crate::node) fn probe_acked(&mut self, cx: &mut Context, ack: &Ack<'_>) {
         let Some(probe) = self.prober.current.take_if(|probe| probe.seq == ack.seq) else { return };
         cx.counters.probes_answered += 1;
@@ -319,7 +320,7 @@ impl FailureDetector {
         self.probe_over(cx, &probe);
     }
 
-    /// A relay gets no answer either, so this node's own network works. Only the relays of the probe count, each
+    /// Handles a nack, which shows that this node's own network works. Only the probe's relays count, and each only
     /// once.
     pub(in crate::node) fn nack_arrived(&mut self, cx: &mut Context, from: SocketAddr, seq: u32) {
         if let Some(probe) = &mut self.prober.current
@@ -328,8 +329,8 @@ impl FailureDetector {
             let asked = |(at, relay): &&mut (SocketAddr, Relay)| *at == from && relay.asked_to_nack;
             let Some((_, relay)) = probe.relays.iter_mut().find(asked) else { return };
             let news = !std::mem::replace(&mut relay.nacked, true);
-            // Two relays reach this node and not the target. Where silence counts, waiting longer would show no more,
-            // even if this node was in poor health.
+            // Two relays can reach this node but not the target. With `silent_witnesses`, waiting longer would reveal
+            // nothing more, even if this node is in poor health.
             let soon = cx.now + cx.config.probe_timeout / 20;
             if news && probe.nacks() == 2 && cx.config.detector.silent_witnesses && soon < probe.deadline {
                 probe.deadline = soon;
@@ -363,7 +364,7 @@ impl FailureDetector {
         }
     }
 
-    /// The operating system could not deliver to this address.
+    /// Handles a report that the operating system could not deliver a packet to this address.
     pub(in crate::node) fn send_failed(&mut self, cx: &mut Context, to: SocketAddr, error: &str) {
         cx.notice(Level::Debug, Subsystem::Memberlist, "send_failed", None, || {
             format!("a packet to {to} could not be sent: {error}")
@@ -379,8 +380,8 @@ impl FailureDetector {
 
     pub(in crate::node) fn probe_deadline(&mut self, cx: &mut Context, seq: u32) {
         if cx.held.is_some() {
-            // The probe is judged when packets can be sent again: its ping may not have left, and no relay could be
-            // asked.
+            // Defer the verdict until packets can be sent again: the ping may not have left, and no relay could be
+            // contacted.
             return;
         }
         let Some(probe) = self.prober.current.take_if(|probe| probe.seq == seq) else { return };
@@ -409,8 +410,8 @@ impl FailureDetector {
         let nacks = probe.nacks();
         let refused = probe.tcp == TcpProbe::Refused && cx.config.detector.refusals;
         let missing = if refused || probe.is_cut_short() {
-            // The target's machine has answered, or two relays have and the third had no time to. So this node's own
-            // network works.
+            // Either the target's host responded, or two relays did and the third had no time to. Both show that this
+            // node's own network works.
             0
         } else if probe.nacks_expected > 0 {
             (probe.nacks_expected - nacks) as i32
@@ -436,7 +437,7 @@ impl FailureDetector {
         }
     }
 
-    /// Drops the probe under way without a verdict.
+    /// Drops the current probe without a verdict.
     pub(in crate::node) fn abandon_probe(&mut self, cx: &mut Context) {
         if let Some(probe) = self.prober.current.take() {
             for timer in probe.timers {
@@ -446,7 +447,7 @@ impl FailureDetector {
         }
     }
 
-    /// The member was declared failed meanwhile: there is nothing left to find out.
+    /// Ends the probe of a member that has been declared failed in the meantime.
     pub(in crate::node) fn probe_is_settled(&mut self, cx: &mut Context, name: &str) {
         if cx.config.detector.refusals
             && let Some(probe) = self.prober.current.take_if(|probe| *probe.target == *name)

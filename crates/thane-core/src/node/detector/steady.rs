@@ -1,24 +1,32 @@
-//! Members that answer only now and then: those that lose most of their packets, or hear nothing for half of the time.
+//! Detection of members that respond only intermittently, because they lose most of their packets or receive nothing
+//! half of the time.
 //!
-//! They are never failed by suspicion alone, because every accusation reaches them in the end, and a refutation clears it. So what counts
-//! here is not an accusation but a share of pings that were lost. (Rapid's edge detector is the model: Suresh et al., ATC 2018, section 6.)
+//! Suspicion alone never fails such a member, because every accusation eventually reaches it and is refuted. This
+//! module therefore counts the share of lost pings instead of accusations. (The model is Rapid's edge detector: Suresh
+//! et al., ATC 2018, section 6.)
 //!
-//! A **trial** is five pings in a quick row, without relays or TCP. A node tries whom its probe did not reach directly, and a few nodes of the cluster
-//! try a member that is accused or complained of. If four pings are lost while the member is known to live (it answered one, or others, or it has just
-//! refuted or accused somebody), the node **complains**. Silence without a sign of life is no complaint: that is for the suspicion to
-//! judge, as ever, so that a member that is paused is treated no worse. When five others complain of a member within 30 probe
-//! intervals, and a trial of our own has lost three pings of five (two, if eight complain), it is **unsteady**: the application is told that it failed. For the detector it stays
-//! alive, is probed, and can be complained of further; when for 60 intervals not two have complained, it is back: a fault that comes and goes
-//! every 20 s does not bring it back each time. A member that is dead is not judged; when it comes back and five complain of it by then, it stays failed.
-//! (Its intent to join does not help it: some that were never away send one.)
+//! A **trial** is five pings in quick succession, without relays or TCP. A node runs a trial on any member that its
+//! probe did not reach directly, and a few nodes in the cluster run one on a member that is accused or complained
+//! about. If four pings are lost while the member is known to be alive (it acknowledged a ping, responded to other
+//! members, or has just sent a refutation or an accusation), the node **complains**. Silence without any sign of life
+//! is left to the normal suspicion mechanism, so that a paused member is treated no worse than usual.
 //!
-//! Nobody takes complaints on faith: from the second on, each node tries the member for itself. Those who hear badly complain of everybody, and several of
-//! them may agree on one member by chance; whoever hears well finds that member answering.
+//! A member is **unsteady** once five other members have complained about it within 30 probe intervals and a local
+//! trial has lost three of five pings (or two, if eight members complain). The application is notified that the member
+//! failed, but the detector keeps it alive, so it is still probed and can draw more complaints. The member recovers
+//! after 60 intervals with fewer than two complainers, so a fault that comes and goes every 20 s does not make it flap.
+//! A dead member is not judged, but if five members are complaining about it when it comes back, it stays failed. (A
+//! join intent does not help it, because members that were never away also send them.)
 //!
-//! A complaint travels as an accusation of incarnation 0, which every other implementation takes for out of date and drops.
+//! No node takes complaints on faith: after the second complaint, each node runs its own trial. Nodes with poor
+//! reception complain about every member, and several of them may coincidentally pick the same target. A node with good
+//! reception finds that the target responds.
 //!
-//! Who is itself unsteady complains of all others, so nobody complains who has lost three of its own last ten pings, and the complaints of those who are
-//! complained of count for nothing. Nor does anybody believe the death notices of an unsteady member, who may not have heard the answer of the one that it accused.
+//! A complaint is sent as an accusation with incarnation 0, which every other implementation drops as outdated.
+//!
+//! An unsteady member would complain about all the others. A node therefore stops complaining once it has lost more
+//! than three of its own last ten pings, and complaints from members that are themselves complained about are ignored.
+//! Death notices from an unsteady member are ignored too, since it may have missed the refutation.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -36,75 +44,77 @@ use crate::notice::{Level, Subsystem};
 use crate::time::Time;
 use crate::timers::Timer;
 
-/// Pings in a trial.
+/// Number of pings in a trial.
 const PINGS: usize = 5;
-/// After the last of them, so many probe intervals are left for late answers: who is merely slow loses nothing.
+/// Number of probe intervals to wait for late acks after the last ping, so that a slow member is not penalized.
 const PATIENCE: u32 = 2;
-/// So many of them lost make a complaint.
+/// Number of lost pings that triggers a complaint.
 const LOST: usize = 4;
-/// So many different members must complain.
+/// Number of distinct members that must complain.
 const COMPLAINTS: usize = 5;
-/// With this many complaints in a third of their lifetime, further ones bring nothing new: members neither try the
-/// target nor pass complaints on.
+/// Number of complaints, within a third of their lifetime, beyond which more add no information. Members then stop
+/// running trials on the target and stop forwarding complaints.
 const ENOUGH: usize = 8;
 /// With fewer complaints than this an unsteady member is steady again.
 const QUIET: usize = 2;
-/// How long a complaint counts, in probe intervals.
+/// How long a complaint stays valid, in probe intervals.
 const WINDOW: u32 = 30;
-/// An unsteady member is back after so many windows without complaints.
+/// Number of windows without complaints after which an unsteady member recovers.
 const BACK_AFTER: u32 = 2;
-/// How long a sign of life counts, in probe intervals: it must be about as old as the trial.
+/// How long a sign of life stays valid, in probe intervals. It must be about as recent as the trial.
 const LIFE: u32 = 3;
-/// With this many lost pings in a trial of its own, a node believes the complaints of others. A complaint needs one
-/// more. A member that answers one ping in five answers three of five in one trial of seventeen, and is then tried
-/// again.
+/// Number of pings that a local trial must lose for this node to believe other members' complaints. Complaining takes
+/// one more. A member that acknowledges one ping in five passes one trial in seventeen, and is then tried again.
 const BELIEVED: usize = 3;
-/// The same if there are [`ENOUGH`] complaints. That many members are hardly wrong at once about one that answers
-/// well. Among a thousand nodes some would need five trials to lose three pings, which is half a minute.
+/// The same threshold when there are [`ENOUGH`] complaints. That many members are unlikely to all be wrong about a
+/// healthy member. Among a thousand nodes, some would otherwise need five trials, or half a minute, to lose three
+/// pings.
 const BELIEVED_OF_MANY: usize = 2;
-/// From so many complaints on each node tries the member for itself.
+/// Number of complaints at which each node runs its own trial.
 const DOUBTED: usize = 2;
-/// A member that passed a trial is not tried again for the same complaints for this many probe intervals.
+/// Number of probe intervals before a member that passed a trial is tried again for the same complaints.
 const REST: u32 = 4;
-/// If all accusers of a suspect are subject to complaints themselves, it has this many more probe intervals, in which
-/// this node tries it.
+/// Number of extra probe intervals that a suspect gets if all of its accusers are themselves complained about. This
+/// node runs a trial on the suspect during that time.
 const LAST_CHANCE: u32 = 4;
-/// So many nodes at most, of the whole cluster, begin to try a member for themselves in one probe interval.
+/// Maximum number of nodes across the cluster that start their own trial of a member in one probe interval.
 const CHECKS: f64 = 1000.0;
-/// The expected number of nodes in the whole cluster that try a member after an accusation or a complaint.
+/// Expected number of nodes across the cluster that run a trial after an accusation or a complaint.
 const HEARSAY_TRIALS: f64 = 6.0;
-/// Of a node's last ten pings so many must have been answered for it to complain of others.
+/// Minimum number of a node's last ten pings that must have been acknowledged for it to complain.
 const OWN_ANSWERS: u32 = 7;
-/// Clusters with fewer members have too few who could complain.
+/// Minimum cluster size. Smaller clusters have too few members that could complain.
 const MEMBERS_MIN: usize = 2 * COMPLAINTS + 2;
-/// Most trials at one time.
+/// Maximum number of concurrent trials.
 pub(in crate::node) const TRIALS_MAX: usize = 16;
-/// Most members that are watched.
+/// Maximum number of watched members.
 pub(in crate::node) const WATCHED_MAX: usize = 256;
-/// Complaints kept of one member.
+/// Maximum number of complaints kept per member.
 const KEPT_MAX: usize = 32;
-/// Complaints passed on in one probe interval, at most.
+/// Maximum number of complaints forwarded per probe interval.
 const PASSED_ON_MAX: u32 = 64;
-/// Complaints that wait to be gossiped beside one statement about each member, at most: while packets cannot leave, more would only pile up.
+/// Maximum number of complaints queued for gossip, in addition to one statement per member. More would only pile up
+/// while packets cannot be sent.
 const WAITING_MAX: usize = 64;
 
-/// Complaints that are known at a glance: a power of two.
+/// Size of the cache of counted complaints. Must be a power of two.
 const AT_A_GLANCE: usize = 256;
 
 /// Members under observation, running trials, and the packet loss of this node itself.
 #[derive(Debug)]
 pub(in crate::node) struct Steadiness {
-    /// By the keyed hash of the name. They are looked up for every packet and for most messages.
+    /// Indexed by the keyed hash of the name, since they are looked up for every packet and most messages.
     watched: BTreeMap<u64, Watched>,
-    /// The member at an address, as the hash of its name. The key is made by [`place`].
+    /// Maps an address, encoded by [`place`], to the hash of the member's name.
     speakers: BTreeMap<u128, u64>,
-    /// Complaints that were counted, by their keyed hash, until they count no more. Gossip brings each a dozen times.
+    /// The keyed hash and expiry time of complaints already counted. Gossip delivers each complaint about a dozen
+    /// times.
     counted: Vec<(u64, Time)>,
     trials: BTreeMap<u32, Trial>,
-    /// The last ten direct pings of this node: a bit is set if the ping was answered.
+    /// One bit for each of this node's last ten direct pings, set if the ping was acknowledged.
     own: u16,
     ticking: bool,
-    /// Complaints passed on since the last tick.
+    /// The number of complaints forwarded since the last tick.
     passed_on: u32,
 }
 
@@ -122,10 +132,10 @@ impl Default for Steadiness {
     }
 }
 
-/// Ten bits.
+/// A mask for the last ten pings.
 const OWN_PINGS: u16 = (1 << 10) - 1;
 
-/// An address as a number, ports included.
+/// Encodes an address, including its port, as a number.
 fn place(addr: SocketAddr) -> u128 {
     let ip = match addr.ip() {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
@@ -134,11 +144,11 @@ fn place(addr: SocketAddr) -> u128 {
     ip.to_bits().rotate_left(16) ^ u128::from(addr.port())
 }
 
-/// A complaint of another member.
+/// A complaint made by a member.
 #[derive(Debug)]
 struct Complaint {
     by: Arc<str>,
-    /// The hash of that name.
+    /// The hash of the complainer's name.
     hash: u64,
     at: Time,
 }
@@ -148,21 +158,21 @@ struct Complaint {
 struct Watched {
     name: Arc<str>,
     addr: SocketAddr,
-    /// The complainers with the time of their complaint, the oldest first. Each is listed once.
+    /// The latest complaint from each complainer, oldest first.
     complaints: Vec<Complaint>,
     /// The member's last sign of life.
     lived: Option<Time>,
-    /// The time of the last news about it.
+    /// When this node last received an update about the member.
     heard_of: Time,
-    /// The time since when it is marked as unsteady.
+    /// When the member was marked as unsteady.
     unsteady: Option<Time>,
-    /// When it last came back from being dead.
+    /// When the member last came back from being dead.
     returned: Option<Time>,
-    /// The time of this node's last trial of it.
+    /// When this node last started a trial of the member.
     tried: Option<Time>,
-    /// Before this there is no need to see for ourselves again.
+    /// The earliest time at which this node needs to verify complaints again.
     checked: Option<Time>,
-    /// When our last trial of it was over, and how many pings it had lost.
+    /// When this node's last trial of the member ended, and how many pings it lost.
     found: Option<(Time, usize)>,
 }
 
@@ -191,13 +201,13 @@ impl Watched {
     }
 }
 
-/// A row of pings.
+/// A series of pings to one member.
 #[derive(Debug)]
 struct Trial {
     target: Arc<str>,
     addr: SocketAddr,
     begun: Time,
-    /// The numbers of the pings.
+    /// The pings' sequence numbers.
     pings: Vec<u32>,
     answered: usize,
 }
@@ -211,7 +221,7 @@ impl Steadiness {
         self.own = (self.own << 1 | u16::from(answered)) & OWN_PINGS;
     }
 
-    /// Whether a complaint counts already.
+    /// Returns whether a complaint has already been counted.
     fn is_counted(&self, complaint: u64, now: Time) -> bool {
         let at = self.counted.get(complaint as usize & (AT_A_GLANCE - 1));
         at.is_some_and(|(known, until)| *known == complaint && now < *until)
@@ -228,7 +238,7 @@ impl Steadiness {
         let forgotten = self.watched.remove(&hash)?;
         self.speakers.retain(|_, watched| *watched != hash);
         if !forgotten.complaints.is_empty() {
-            // After a reset, the same observations would count again.
+            // The same complaints must be able to count again once the member is forgotten.
             self.counted.clear();
         }
         Some(forgotten)
@@ -236,7 +246,7 @@ impl Steadiness {
 }
 
 impl FailureDetector {
-    /// Whether the rule is on, and there are enough who could complain.
+    /// Returns whether the rule is enabled and there are enough members to complain.
     fn judges_steadiness(cx: &Context) -> bool {
         cx.config.detector.unsteady && !cx.config.probe_interval.is_zero() && cx.table.live() >= MEMBERS_MIN
     }
@@ -259,7 +269,7 @@ impl FailureDetector {
 
     // ---- our own pings ----
 
-    /// The ping of a probe was answered in time, directly or through a relay.
+    /// Records that a probe was acknowledged in time, directly or through a relay.
     pub(in crate::node) fn ping_had_answer(&mut self, cx: &mut Context, directly: bool, name: &Arc<str>) {
         if !cx.config.detector.unsteady {
             return;
@@ -271,10 +281,10 @@ impl FailureDetector {
         }
     }
 
-    /// The direct ping of a probe was not answered in time.
+    /// Records that a probe's direct ping timed out.
     pub(in crate::node) fn ping_was_lost(&mut self, cx: &mut Context, id: MemberId) {
         if Self::judges_steadiness(cx) {
-            // Packets lost by a member that others complain of say nothing about this node.
+            // Packets lost by a member that others complain about say nothing about this node.
             if self.complaints_that_count(cx, &cx.table[id].name) < QUIET {
                 self.steadiness.own_ping(false);
             }
@@ -282,9 +292,9 @@ impl FailureDetector {
         }
     }
 
-    // ---- news about a member ----
+    // ---- updates about a member ----
 
-    /// A member has shown that it lives, by a word of its own.
+    /// Records a sign of life that originated from the member itself.
     pub(in crate::node) fn lives(&mut self, cx: &mut Context, name: &str) {
         let now = cx.now;
         if !self.steadiness.watched.is_empty()
@@ -294,8 +304,8 @@ impl FailureDetector {
         }
     }
 
-    /// A packet came from this address. A member that sends while it is suspect has not received the accusation, so
-    /// it is tried.
+    /// Records a packet from this address. A member that sends while it is suspect has not received the accusation, so
+    /// it gets a trial.
     pub(in crate::node) fn speaks(&mut self, cx: &mut Context, from: SocketAddr) {
         if self.steadiness.speakers.is_empty() {
             return;
@@ -314,15 +324,15 @@ impl FailureDetector {
         }
     }
 
-    /// A member is accused, by this node or another one.
+    /// Starts watching a member that was accused by this node or a peer.
     pub(in crate::node) fn watch_accused(&mut self, cx: &mut Context, id: MemberId) {
         if Self::judges_steadiness(cx) && self.watch(cx, id).is_some() {
             self.try_by_chance(cx, id);
         }
     }
 
-    /// Handles a complaint: an accusation that other implementations ignore. Returns whether it was one. Those in a
-    /// peer's list name no accuser, so they do not count.
+    /// Handles an accusation if it is a complaint, which other implementations ignore. Returns whether it was.
+    /// Complaints in a peer's list name no accuser, so they do not count.
     pub(in crate::node) fn is_complaint(
         &mut self,
         cx: &mut Context,
@@ -387,7 +397,7 @@ impl FailureDetector {
         }
     }
 
-    /// The record of a member, a new one if there is room.
+    /// Returns the member's record, creating it if there is capacity.
     fn watch(&mut self, cx: &mut Context, id: MemberId) -> Option<&mut Watched> {
         let (now, name, addr) = (cx.now, &cx.table[id].name, cx.table[id].reached_at());
         let hash = cx.table.hash_of(name);
@@ -417,7 +427,7 @@ impl FailureDetector {
         }
     }
 
-    /// A trial for the sake of all: it may end with a complaint.
+    /// Starts a trial on behalf of the cluster, which may result in a complaint.
     fn try_member(&mut self, cx: &mut Context, id: MemberId) {
         let (name, rest) = (&cx.table[id].name, Self::window(cx) / 10);
         let tried = self.watched(cx, name).and_then(|watched| watched.tried);
@@ -427,8 +437,7 @@ impl FailureDetector {
         }
     }
 
-    /// Starts a trial because others complain of the member, and this node has not observed it yet. In a large
-    /// cluster the nodes do not begin at the same time.
+    /// Starts a trial to verify other members' complaints. In a large cluster, the nodes stagger their trials.
     fn check_member(&mut self, cx: &mut Context, id: MemberId) {
         let others = cx.table.live().saturating_sub(2).max(1);
         let checked = self.watched(cx, &cx.table[id].name).and_then(|watched| watched.checked);
@@ -440,7 +449,8 @@ impl FailureDetector {
         }
     }
 
-    /// Whether a complaint of this node would be news: its last one has expired, and there are not enough others.
+    /// Returns whether a complaint from this node would add information: its last complaint has expired, and there are
+    /// not yet enough from other members.
     fn has_news(&self, cx: &Context, name: &str) -> bool {
         let Some(watched) = self.watched(cx, name) else { return true };
         let (now, window, own) = (cx.now, Self::window(cx), &cx.table[cx.own].name);
@@ -468,7 +478,7 @@ impl FailureDetector {
         self.trial_step(cx, number);
     }
 
-    /// The next ping of a trial, or its end.
+    /// Sends the next ping of a trial, or finishes the trial.
     pub(in crate::node) fn trial_step(&mut self, cx: &mut Context, number: u32) {
         let Some(trial) = self.steadiness.trials.get(&number) else { return };
         let (target, addr, sent) = (trial.target.clone(), trial.addr, trial.pings.len());
@@ -492,7 +502,7 @@ impl FailureDetector {
         cx.timers.set(cx.now + wait, Timer::TrialStep { number });
     }
 
-    /// Handles an ack to a trial's ping. Returns whether it was one.
+    /// Handles an ack. Returns whether it belongs to a trial.
     pub(in crate::node) fn trial_answered(&mut self, cx: &mut Context, seq: u32) -> bool {
         let mut trials = self.steadiness.trials.iter_mut();
         let Some((number, trial)) = trials.find(|(_, trial)| trial.pings.contains(&seq)) else {
@@ -500,7 +510,7 @@ impl FailureDetector {
         };
         trial.answered += 1;
         let (number, name) = (*number, trial.target.clone());
-        // An answer may come more often than it was asked for.
+        // Acks can be duplicated.
         let settled = PINGS.saturating_sub(trial.answered) < BELIEVED_OF_MANY;
         self.lives(cx, &name);
         if settled && let Some(id) = cx.table.find(&name) {
@@ -513,7 +523,7 @@ impl FailureDetector {
         let Some(trial) = self.steadiness.trials.remove(&number) else { return };
         let lost = PINGS.saturating_sub(trial.answered);
         let (now, early) = (cx.now, cx.config.probe_interval * LIFE);
-        // A member that answered every ping can rest. For one that did not, another trial may be conclusive.
+        // Wait longer if every ping was acknowledged. Otherwise, another trial may be conclusive.
         let rest = if trial.pings.len() == trial.answered { REST } else { 1 };
         let rest = cx.config.probe_interval * rest;
         let Some(watched) = self.watched_mut(cx, &trial.target) else { return };
@@ -529,7 +539,7 @@ impl FailureDetector {
         }
     }
 
-    /// Packets lost while this node was paused, or could not send, prove nothing.
+    /// Abandons all trials, since packets lost while this node was paused or unable to send prove nothing.
     pub(in crate::node) fn abandon_trials(&mut self) {
         self.steadiness.trials.clear();
     }
@@ -541,7 +551,8 @@ impl FailureDetector {
         dead.node != dead.from && !self.is_trusted(cx, dead.from)
     }
 
-    /// Whether a member is neither unsteady nor complained of by others, who would be as likely to complain of it by mistake as it of them.
+    /// Returns whether a member is neither unsteady nor complained about. Otherwise, its complaints about other members
+    /// are as likely to be wrong as theirs about it.
     fn is_trusted(&self, cx: &Context, name: &str) -> bool {
         self.steadiness.watched.is_empty() || self.is_trusted_hash(cx, cx.table.hash_of(name))
     }
@@ -552,8 +563,8 @@ impl FailureDetector {
         watched.is_none_or(|it| it.unsteady.is_none() && it.complaints_within(now, window) < QUIET)
     }
 
-    /// A suspicion has ended. Returns whether it is extended, since all accusers are subject to complaints
-    /// themselves, and this node has not found the suspect silent.
+    /// Returns whether to extend an expired suspicion, because all accusers are themselves complained about and this
+    /// node has not found the suspect silent.
     pub(in crate::node) fn accusers_are_unsteady(&mut self, cx: &mut Context, id: MemberId) -> bool {
         let Some(suspicion) = cx.table[id].suspicion() else { return false };
         if !Self::judges_steadiness(cx) || suspicion.accusers().iter().any(|by| self.is_trusted(cx, by)) {
@@ -573,12 +584,12 @@ impl FailureDetector {
         }
     }
 
-    /// The time that the member still has to answer.
+    /// The extra time that the suspect has to respond.
     pub(in crate::node) fn last_chance(cx: &Context) -> Duration {
         cx.config.probe_interval * LAST_CHANCE
     }
 
-    /// The members that complain of this one, and whose word counts.
+    /// The trusted members that are complaining about this member.
     fn trusted_complainers(&self, cx: &Context, name: &str) -> impl Iterator<Item = &Arc<str>> {
         let (now, window) = (cx.now, Self::window(cx));
         let complaints = self.watched(cx, name).map(|watched| watched.complaints.as_slice());
@@ -598,7 +609,7 @@ impl FailureDetector {
         lost >= needed && cx.now.since(at) < Self::window(cx)
     }
 
-    /// Whether so many are unsteady that it is rather the network.
+    /// Returns whether so many members are unsteady that the network is the more likely cause.
     fn too_many_are_unsteady(&self, cx: &Context) -> bool {
         let unsteady = self.steadiness.watched.values().filter(|it| it.unsteady.is_some()).count();
         unsteady >= cx.table.known() / 4
@@ -606,7 +617,7 @@ impl FailureDetector {
 
     fn judge_steadiness(&mut self, cx: &mut Context, id: MemberId) {
         let name = cx.table[id].name.clone();
-        // A dead member is judged already. If it comes back, it is judged then.
+        // A dead member has already failed. It is judged again if it comes back.
         if cx.table[id].status != Some(Status::Alive)
             || self.is_unsteady(cx, &name)
             || self.complaints_that_count(cx, &name) < COMPLAINTS
@@ -632,8 +643,8 @@ impl FailureDetector {
         cx.emit(id, Event::Failed, cause);
     }
 
-    /// A member that was dead is alive again. Returns true if it stays unsteady: it was so before it died, or five
-    /// members complain of it.
+    /// Handles the return of a dead member. Returns true if it stays failed, because it was unsteady before it died or
+    /// five members are complaining about it.
     pub(in crate::node) fn unsteady_returns(&mut self, cx: &mut Context, id: MemberId) -> bool {
         let (now, name) = (cx.now, cx.table[id].name.clone());
         if self.steadiness.watched.is_empty() || self.watched(cx, &name).is_none() {
@@ -653,12 +664,12 @@ impl FailureDetector {
         is_failed && (was_unsteady || judged)
     }
 
-    /// Once an interval while members are watched: ends the state of those that are steady again, and forgets those
+    /// Runs once per interval while members are watched. Restores members that are steady again, and forgets members
     /// without complaints.
     pub(in crate::node) fn steady_tick(&mut self, cx: &mut Context) {
         (self.steadiness.ticking, self.steadiness.passed_on) = (false, 0);
         let (now, window) = (cx.now, Self::window(cx));
-        // The key of a hash decides about nothing.
+        // Sort by name, so that the hash key cannot affect behavior.
         let mut those: Vec<_> =
             self.steadiness.watched.iter().map(|(hash, it)| (it.name.clone(), *hash)).collect();
         those.sort_unstable();
@@ -683,7 +694,7 @@ impl FailureDetector {
                 }
                 // A member that has left, or was erased, is not restored here.
                 Some(_) if cx.table[id].status != Some(Status::Failed) => true,
-                // A dead member is not tried, so earlier observations expire.
+                // A dead member gets no trials, so earlier observations expire.
                 Some(_) if !cx.table[id].is_live() => watched.complaints.is_empty(),
                 Some(since) => {
                     watched.complaints.len() < QUIET

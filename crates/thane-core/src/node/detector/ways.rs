@@ -1,10 +1,10 @@
-//! Members with two addresses: the announced one, and one on a network with the same name as a network of this node.
+//! Members with two addresses: the announced address, and an address on a network that this node is also on by name.
 //!
-//! Two sites may give their networks the same name, or copy a configuration that has it. Then the address on that
-//! network leads nowhere, or to another machine, and the announced one works. So a member that is silent at the
-//! address in use is also pinged at the other one before it is accused. An answer there is a sign of life. If the
-//! address in use has never worked, or not for several probes, the other one replaces it, and stays in use for as
-//! long as it works.
+//! Two sites may give their networks the same name, for example by copying a configuration. The address on that network
+//! then leads nowhere or to the wrong machine, while the announced address works. A member that is silent at the
+//! address in use is therefore pinged at its other address before it is accused, and an ack from there counts as a sign
+//! of life. If the address in use has never worked, or has failed for several probes, the other address replaces it for
+//! as long as it works.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,11 +20,12 @@ use crate::networks;
 use crate::node::detector::FailureDetector;
 use crate::notice::{Level, Subsystem};
 
-/// So many probes in a row must be answered at the other address only, before one that has worked is given up: packets get lost.
+/// Number of consecutive probes acknowledged only at the other address before a previously working address is
+/// abandoned. It is more than one to tolerate packet loss.
 const MISSED_MAX: u32 = 3;
-/// Most pings to other addresses that an answer may still come for.
+/// Maximum number of outstanding pings to alternate addresses.
 pub(in crate::node) const ASKED_ELSEWHERE_MAX: usize = 64;
-/// Most members whose address in use is doubted.
+/// Maximum number of members whose current address is tracked as unreliable.
 pub(in crate::node) const DOUBTED_MAX: usize = 256;
 
 /// The state of the search for a working address.
@@ -51,7 +52,7 @@ impl FailureDetector {
         [there, announced].into_iter().find(|addr| *addr != used)
     }
 
-    /// The member has answered at the address in use.
+    /// Records that the member responded at the address in use.
     pub(in crate::node) fn way_works(&mut self, cx: &mut Context, name: &str) {
         if !cx.config.networks.is_empty()
             && let Some(id) = cx.table.find(name)
@@ -61,7 +62,7 @@ impl FailureDetector {
         }
     }
 
-    /// A member is silent at the address in use: it is asked at the other one too.
+    /// Pings a member at its other address, because it is silent at the address in use.
     pub(in crate::node) fn ask_elsewhere(&mut self, cx: &mut Context, id: MemberId) {
         let Some(to) = Self::other_way(cx, id) else { return };
         let (name, checksum, seq) = (cx.table[id].name.clone(), cx.checksum_for(id), cx.next_seq());
@@ -73,7 +74,8 @@ impl FailureDetector {
         cx.send(to, checksum, &[ping]);
     }
 
-    /// Whether the ack is that of a member that was asked at its other address. Then it lives, whatever came of the probe.
+    /// Returns whether an ack belongs to a ping to a member's other address. If so, the member is alive regardless of
+    /// the probe's result.
     pub(in crate::node) fn answered_elsewhere(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some((name, there)) = self.ways.asked.remove(&seq) else { return false };
         let Some(id) = cx.table.find(&name).filter(|id| Self::other_way(cx, *id) == Some(there)) else {
@@ -112,7 +114,7 @@ impl FailureDetector {
         });
         cx.record(id, &Cause::Rerouted { silent, to });
         if cx.table[id].state == State::Suspect {
-            // The accusation was sent to an address at which the member does not receive it.
+            // The accusation was sent to an address that does not reach the member.
             Self::say_what_is_held(cx, id, to);
         }
     }

@@ -1,4 +1,4 @@
-//! Exchanges among nodes that share what they know come to the same as those among nodes that do not.
+//! State exchanges have the same result whether or not the nodes share an interner.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ use crate::time::Time;
 const MEMBERS: u8 = 100;
 const NOW: Time = Time::ZERO;
 
-/// What a list says of one member.
+/// A member's record in a list.
 struct Listed {
     number: u8,
     incarnation: u32,
@@ -36,7 +36,7 @@ impl Listed {
     }
 }
 
-/// A whole list as a stream brings it.
+/// Encodes a full list as it would arrive on a stream.
 fn list(members: &[Listed]) -> Vec<u8> {
     let names: Vec<String> = members.iter().map(Listed::name).collect();
     let mut records = Vec::new();
@@ -75,7 +75,8 @@ fn node(name: &str, last: u8, interner: Option<&Interner>) -> Node {
     Node::new(config, Seed::from(u64::from(last)), NOW).unwrap()
 }
 
-/// Somebody opens a stream to a node and writes this; all that follows, but for the bytes of its own list, which may be in any order.
+/// Opens a stream to the node, writes `pieces` and returns the outputs, except the node's own list, whose order may
+/// vary.
 fn told(node: &mut Node, pieces: &[&[u8]]) -> Vec<Output> {
     while node.poll_output().is_some() {}
     let stream = node.handle_stream_accepted(NOW, SocketAddr::from(([10, 0, 0, 9], 40_000))).unwrap();
@@ -90,7 +91,7 @@ fn told(node: &mut Node, pieces: &[&[u8]]) -> Vec<Output> {
     .collect()
 }
 
-/// The list of a node, as it writes it to a stream that it opens.
+/// Returns the list that a node writes to an outgoing stream.
 fn list_of(node: &mut Node) -> Bytes {
     while node.poll_output().is_some() {}
     node.join(NOW, &[SocketAddr::from(([10, 0, 0, 2], 7946))], Replay::Ignore).unwrap();
@@ -109,7 +110,7 @@ fn list_of(node: &mut Node) -> Bytes {
     written.unwrap()
 }
 
-/// Another list than that of all members as they were first: who is missing, newer, older, suspect, dead, gone, back.
+/// A variant of the initial list, in which members are missing, newer, older, suspect, dead, gone or back.
 fn otherwise() -> Vec<Listed> {
     let changed = |number: u8| {
         let listed = Listed::alive(number);
@@ -135,7 +136,7 @@ fn only_news_of_a_shared_list_are_read_and_they_come_to_the_same_as_all_of_it() 
         let (mut sender, mut shares) =
             (node("sender", 1, Some(&interner)), node("receiver", 2, Some(&interner)));
         let mut alone = node("receiver", 2, None);
-        // Whoever is unknown cannot be accused, so everybody hears of all first.
+        // An unknown member cannot be accused, so every node first learns of all members.
         for learned in [&first, of_sender] {
             let _ = told(&mut sender, &[&list(learned)]);
         }
@@ -144,7 +145,7 @@ fn only_news_of_a_shared_list_are_read_and_they_come_to_the_same_as_all_of_it() 
                 let _ = told(receiver, &[&list(learned)]);
             }
         }
-        // At first the sender itself is news, afterwards nothing but who is suspect or held to be newer.
+        // At first the sender itself is new. After that, only suspects and records considered newer differ.
         for round in 0..3 {
             let bytes = list_of(&mut sender);
             let message = shares.shared_message(Role::Acceptor, &bytes).expect("the list is known");
@@ -153,7 +154,7 @@ fn only_news_of_a_shared_list_are_read_and_they_come_to_the_same_as_all_of_it() 
             assert!(read < 12 && (round > 0 || read > 0), "{read} records were read in round {round}");
             let copy = bytes.to_vec();
             assert!(shares.shared_message(Role::Acceptor, &copy).is_none(), "a copy is read in full");
-            // Whole; in two pieces; in two pieces of which only one is of the list's own memory.
+            // Send it whole, then in two pieces, then in two pieces of which only one points into the shared buffer.
             let (begin, rest) = bytes.split_at(bytes.len() / 2);
             let pieces = match round {
                 0 => vec![&bytes[..]],
