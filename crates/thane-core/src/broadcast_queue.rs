@@ -10,16 +10,16 @@ use crate::name_index::NameIndex;
 use crate::output::OpId;
 use crate::rng::Seed;
 
-/// Slots that an empty queue keeps.
+/// Maximum number of slots that an empty queue retains.
 const SLOTS_KEPT: usize = 64;
 
-/// Bytes that each part of a compound adds to its own.
+/// Overhead of each part of a compound message, in bytes.
 pub(crate) const PART_BYTES: usize = 2;
 
-/// A message as it is queued, shared by all who queue it in one process.
+/// A queued message, shared by all nodes in a process that queue it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Message {
-    /// The subject of a statement, which replaces an older one about the same member. `None` for a message that
+    /// The subject of a statement, which replaces any older statement about the same member. `None` for a message that
     /// replaces nothing.
     about: Option<Arc<str>>,
     bytes: Box<[u8]>,
@@ -30,7 +30,8 @@ impl Message {
         Arc::new(Self { about: about.cloned(), bytes: bytes.into() })
     }
 
-    /// Whether it is just this one, a statement or not. Statements of the same bytes are about the same member.
+    /// Returns whether this message has the given kind and bytes. Statements with equal bytes are about the same
+    /// member.
     pub(crate) fn is(&self, is_statement: bool, bytes: &[u8]) -> bool {
         self.about.is_some() == is_statement && *self.bytes == *bytes
     }
@@ -51,36 +52,36 @@ impl AsRef<[u8]> for Message {
 }
 
 /// A queue that returns its messages least transmitted first, then longest first, then newest first. (memberlist:
-/// `queue.go`, `TransmitLimitedQueue`. Differs from it: the numbers that order messages by age never start again.)
+/// `queue.go`, `TransmitLimitedQueue`. Unlike there, the numbers that order messages by age are never reset.)
 ///
-/// A member that joins a large cluster queues a message about each member, so an entry takes 24 bytes, and its place
-/// in the order four.
+/// A member that joins a large cluster queues a message about each member, so entries are kept small: 24 bytes, plus
+/// four in the ordering.
 #[derive(Debug)]
 pub(crate) struct BroadcastQueue {
     /// Entries by their slot.
     entries: Vec<Option<Entry>>,
     free: Vec<u32>,
-    /// The slots of messages that went out equally often and are equally long, the oldest first. No list is empty.
+    /// The slots of messages with the same transmit count and length, oldest first. No list is empty.
     order: BTreeMap<Rank, VecDeque<u32>>,
-    /// The slots of statements, as if they were members' numbers.
+    /// Maps names to the slots of statements, which stand in for member IDs.
     by_name: NameIndex,
     next_number: u64,
-    /// Commands that wait for a message, by its number. There are few.
+    /// Commands waiting for a message, by message number. Usually small.
     ops: BTreeMap<u64, OpId>,
-    /// For a message, by its number, another that goes in front of it and behind it, in the same packet. There are few.
+    /// Escorts, by message number. An escort is sent before and after its message in the same packet. Usually small.
     escorts: BTreeMap<u64, Arc<Message>>,
-    /// The numbers of messages that this node began. There are few.
+    /// The numbers of messages that originated on this node. Usually small.
     ours: BTreeSet<u64>,
-    /// Commands whose message has been sent often enough, was replaced or was pruned, in that order.
+    /// Commands whose message reached its transmit limit, was replaced or was pruned, in the order that happened.
     finished: Vec<OpId>,
-    /// Slots of the packet that is being filled; empty in between.
+    /// The slots in the packet being filled. Empty between packets.
     taken: Vec<u32>,
 }
 
-/// Which messages are meant.
+/// Selects messages by origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Whose {
-    /// Only messages that this node began.
+    /// Only messages that originated on this node.
     Ours,
     /// All messages.
     Anybodys,
@@ -96,10 +97,10 @@ struct Rank {
 #[derive(Debug)]
 struct Entry {
     message: Arc<Message>,
-    /// Counted from the queue's first message on.
+    /// A sequence number, counted from the queue's first message.
     number: u64,
     transmits: u32,
-    /// Bytes of all its parts, without what a packet adds for the first.
+    /// The size in bytes of all parts, excluding the packet overhead of the first part.
     length: u32,
 }
 
@@ -116,7 +117,7 @@ impl Entry {
 }
 
 impl BroadcastQueue {
-    /// An empty queue. `seed` keys the look-up of names.
+    /// Creates an empty queue. `seed` keys the name hash.
     pub(crate) fn new(seed: Seed) -> Self {
         Self {
             entries: Vec::new(),
@@ -132,10 +133,10 @@ impl BroadcastQueue {
         }
     }
 
-    /// Queues a message; a statement replaces an older one about the same member.
+    /// Queues a message. A statement replaces any older statement about the same member.
     ///
-    /// An `escort` is a message without which this one would be misunderstood. It travels in every packet with it, in front
-    /// of it and behind it, because memberlist may handle the parts of a packet from the last to the first.
+    /// An `escort` is a message without which this one would be misinterpreted. It is sent both before and after the
+    /// message in every packet, because memberlist may process a packet's parts in reverse order.
     pub(crate) fn queue(&mut self, message: Arc<Message>, escort: Option<Arc<Message>>, op: Option<OpId>) {
         let Some(name) = message.about.clone() else {
             self.insert(message, escort, op);
@@ -149,26 +150,26 @@ impl BroadcastQueue {
         self.by_name.insert(&name, MemberId(slot), |slot| name_in(entries, slot));
     }
 
-    /// Queues a message that this node begins.
+    /// Queues a message that originates on this node.
     pub(crate) fn queue_ours(&mut self, message: Arc<Message>) {
         let slot = self.insert(message, None, None);
         let number = self.entry(slot).number;
         self.ours.insert(number);
     }
 
-    /// The number of waiting messages that this node began.
+    /// The number of queued messages that originated on this node.
     pub(crate) fn ours(&self) -> usize {
         self.ours.len()
     }
 
-    /// Takes back the statement about `name` that is waiting, if there is one.
+    /// Removes the queued statement about `name`, if any.
     pub(crate) fn withdraw(&mut self, name: &str) {
         if let Some(slot) = self.by_name.find(name, |slot| name_in(&self.entries, slot)) {
             self.remove(slot.0);
         }
     }
 
-    /// Gives an escort to the statement about `name` that is waiting, if there is one that has none.
+    /// Attaches an escort to the queued statement about `name`, if there is one and it has no escort yet.
     pub(crate) fn escort(&mut self, name: &str, escort: Arc<Message>) {
         let Some(slot) = self.by_name.find(name, |slot| name_in(&self.entries, slot)) else { return };
         if self.entry(slot.0).parts() > 1 {
@@ -201,7 +202,7 @@ impl BroadcastQueue {
         let rank = entry.rank();
         let slot = self.free.pop().unwrap_or_else(|| {
             if self.entries.len() == self.entries.capacity() {
-                // By less than a doubling: a large cluster fills many of these at once.
+                // Grow by less than double, because a large cluster fills many of these at the same time.
                 self.entries.reserve_exact(self.entries.len() / 4 + 4);
             }
             self.entries.push(None);
@@ -214,8 +215,7 @@ impl BroadcastQueue {
 
     fn enter_order(&mut self, slot: u32, number: u64, rank: Rank) {
         let list = self.order.entry(rank).or_default();
-        // The message is mostly the newest or the oldest of its rank. A binary search would touch entries that are in
-        // no cache.
+        // The message is usually the newest or oldest of its rank, and a binary search would cause cache misses.
         let is_older = |other: &u32| number_in(&self.entries, *other) < number;
         if list.back().is_none_or(is_older) {
             list.push_back(slot);
@@ -243,7 +243,7 @@ impl BroadcastQueue {
         self.drop_entry(slot);
     }
 
-    /// Removes an entry that has left the order.
+    /// Removes an entry that is no longer in the ordering.
     fn drop_entry(&mut self, slot: u32) {
         if self.entries[slot as usize].as_ref().is_some_and(|entry| entry.message.about.is_some()) {
             let entries = &self.entries;
@@ -262,14 +262,14 @@ impl BroadcastQueue {
             }
         }
         if self.is_empty() && self.entries.len() > SLOTS_KEPT {
-            // The memory for a burst of news is not needed afterwards.
+            // Release the memory used by a burst of updates.
             (self.entries, self.free, self.order) = (Vec::new(), Vec::new(), BTreeMap::new());
             self.by_name.clear();
         }
     }
 
-    /// Appends messages to `out` until `room` bytes, with `overhead` bytes lost a message, or `parts_max` messages are reached; each
-    /// counts as sent once. Gives the bytes used.
+    /// Appends messages to `out` until it reaches `room` bytes or `parts_max` messages, charging `overhead` bytes per
+    /// message. Each counts as one transmission. Returns the number of bytes used.
     pub(crate) fn take(
         &mut self,
         overhead: usize,
@@ -286,12 +286,13 @@ impl BroadcastQueue {
             if free == 0 {
                 break;
             }
-            // The longest messages of the tier that still fit, the newest first. Once one fits, no longer one will.
+            // Take the longest messages in this tier that still fit, newest first. Longer messages cannot fit later
+            // either.
             let from = Rank { transmits: tier, length: Reverse(free) };
             let Some((rank, list)) =
                 self.order.range_mut(from..).next().filter(|(rank, _)| rank.transmits == tier)
             else {
-                // Nothing fits in this tier; go to the next one that is there.
+                // Nothing in this tier fits, so skip to the next non-empty tier.
                 let beyond = Rank { transmits: tier + 1, length: Reverse(usize::MAX) };
                 match self.order.range(beyond..).next() {
                     Some((rank, _)) => tier = rank.transmits,
@@ -342,7 +343,7 @@ impl BroadcastQueue {
         used
     }
 
-    /// Takes messages out for good, the oldest first, as many as fit a packet with `room` bytes and `parts_max` parts.
+    /// Removes and returns the oldest messages that fit in a packet of `room` bytes and `parts_max` parts.
     pub(crate) fn take_oldest(&mut self, whose: Whose, room: usize, parts_max: usize) -> Vec<Arc<Message>> {
         let numbered =
             self.entries.iter().zip(0..).filter_map(|(entry, slot)| Some((entry.as_ref()?.number, slot)));
@@ -369,7 +370,8 @@ impl BroadcastQueue {
         taken
     }
 
-    /// Drops the most transmitted, then shortest, then oldest messages until at most `depth_max` are left. Gives how many went.
+    /// Drops the most transmitted, then shortest, then oldest messages until at most `depth_max` remain. Returns the
+    /// number dropped.
     pub(crate) fn prune(&mut self, depth_max: usize) -> usize {
         let mut dropped = 0;
         while self.len() > depth_max
@@ -381,7 +383,7 @@ impl BroadcastQueue {
         dropped
     }
 
-    /// How often the message went out that went out least; `None` if none waits.
+    /// The lowest transmit count of any queued message, or `None` if the queue is empty.
     pub(crate) fn fewest_transmits(&self) -> Option<u32> {
         self.order.first_key_value().map(|(rank, _)| rank.transmits)
     }
@@ -434,7 +436,7 @@ fn name_in(entries: &[Option<Entry>], slot: MemberId) -> &str {
     name.expect("invariant: the index leads to statements that are there")
 }
 
-/// Bytes that an escort adds to a message: it goes twice.
+/// The number of bytes that an escort adds to a message. It is sent twice.
 fn escort_bytes(escort: &[u8]) -> u32 {
     2 * (escort.len() + PART_BYTES) as u32
 }

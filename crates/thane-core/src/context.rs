@@ -1,7 +1,7 @@
 //! State and services that all parts of the node share: time, randomness, settings, the member table, queues and streams.
 //!
-//! A part's methods take a `cx: &mut Context` beside the part's own state. The context decides nothing and calls no part: what another part must do is
-//! returned to the [`Node`](crate::Node), which owns them all.
+//! A part's methods take a `cx: &mut Context` alongside the part's own state. The context makes no decisions and never
+//! calls a part. Work for another part is returned to the [`Node`](crate::Node), which owns them all.
 
 pub(crate) mod coordinates;
 mod evidence;
@@ -50,14 +50,14 @@ use crate::time::Time;
 use crate::timers::Timers;
 use crate::vivaldi::VivaldiClient;
 
-/// Where the local node stands between start and stop. (Serf: `serf.go`, `SerfState`.)
+/// The lifecycle state of the local node. (Serf: `serf.go`, `SerfState`.)
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LifeState {
     /// Running.
     Alive,
-    /// A graceful leave is under way.
+    /// A graceful leave is in progress.
     Leaving,
-    /// The leave is complete; the node still answers probes until it is dropped.
+    /// The leave is complete. The node still acknowledges probes until it is dropped.
     Left,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Context {
     /// The time of the last input.
     pub(crate) now: Time,
     pub(crate) life: LifeState,
-    /// The number of inputs so far. It shows which changes came with the same input.
+    /// The number of inputs so far, used to tell which changes came from the same input.
     pub(crate) inputs: u64,
     pub(crate) rng: Rng,
     pub(crate) next_seq: u32,
@@ -84,15 +84,15 @@ pub(crate) struct Context {
     pub(crate) own: MemberId,
     pub(crate) awareness: Awareness,
     pub(crate) recent_intents: RecentIntents,
-    /// Members that are leaving and are to be erased once they have left.
+    /// Leaving members that will be erased once they have left.
     pub(crate) awaiting_prune: BTreeSet<Arc<str>>,
-    /// Whether this node has exchanged state with another member, in this life or an earlier one.
+    /// Whether this node has exchanged state with another member, in this run or a previous run.
     pub(crate) has_cluster: bool,
-    /// Whether the driver has names to find others by.
+    /// Whether the driver has seed names.
     pub(crate) has_seeds: bool,
     pub(crate) search: search::Search,
     pub(crate) fleet: Fleet,
-    /// Members that went in this input. Queries do not wait for their answers any more.
+    /// Members that failed or left during this input, so that queries stop waiting for them.
     pub(crate) gone: Vec<Arc<str>>,
     /// Membership changes that layers receive at the end of the input. `None` without layers.
     pub(crate) changes: Option<Vec<Event>>,
@@ -100,21 +100,21 @@ pub(crate) struct Context {
     // Packets and streams.
     pub(crate) codec: Codec,
     pub(crate) sealing: Sealing,
-    /// Set while packets cannot leave.
+    /// Set while packets cannot be sent.
     pub(crate) held: Option<Held>,
-    /// For operators: whose packets are not understood.
+    /// Lets operators see whose packets cannot be decoded.
     pub(crate) last_dropped_packet: Option<DroppedPacket>,
     pub(crate) streams: BTreeMap<StreamId, Stream>,
     pub(crate) next_stream: u64,
 
     // Gossip.
-    /// Statements about members, one a member.
+    /// Statements about members, at most one per member.
     pub(crate) statements: BroadcastQueue,
-    /// Serf's three queues. Their messages carry memberlist's user type byte already.
+    /// Serf's three queues. Their messages already include memberlist's user message type byte.
     pub(crate) intents: BroadcastQueue,
     pub(crate) queries: BroadcastQueue,
     pub(crate) events: BroadcastQueue,
-    /// Packets so far in which users' messages went along; every fourth is theirs first.
+    /// The number of packets filled while Serf messages were queued. Every fourth gives them priority.
     pub(crate) mixed_packets: u32,
     pub(crate) spread: Spread,
     pub(crate) send_rate: SendRate,
@@ -123,12 +123,12 @@ pub(crate) struct Context {
     /// This node's network coordinate; `None` if coordinates are off.
     pub(crate) vivaldi: Option<VivaldiClient>,
     pub(crate) near: Near,
-    /// The coordinate that members were last sent.
+    /// The coordinate that was last sent to other members.
     pub(crate) told: Option<Coordinate>,
 }
 
 impl Context {
-    /// A context in which this node is the only member. `own_meta`: its tags, as the wire has them.
+    /// Creates a context in which this node is the only member. `own_meta` holds its encoded tags.
     pub(crate) fn new(
         config: Config,
         codec: Codec,
@@ -149,7 +149,7 @@ impl Context {
         };
         let own = table.add(&ourselves, now, &mut rng);
         let next_seq = rng.u32();
-        // Without the health score there is only one score, healthy.
+        // Without LHA-Probe, the only possible score is healthy.
         let worst = if config.detector.lha_probe { config.awareness_max_multiplier } else { 1 };
         Self {
             awareness: Awareness::new(worst),
@@ -237,7 +237,7 @@ impl Context {
         }
     }
 
-    /// Counts and logs an invalid message, which is dropped.
+    /// Counts and logs an invalid message that is being dropped.
     pub(crate) fn drop_message(
         &mut self,
         layer: notice::Subsystem,
@@ -252,7 +252,7 @@ impl Context {
         self.table.set_status(id, status, self.now);
     }
 
-    /// Whether a suspicion must not end now.
+    /// Returns whether suspicions are currently prevented from expiring.
     pub(crate) fn verdict_must_wait(&self) -> bool {
         self.held.is_some() && self.config.detector.pause_doubt
     }

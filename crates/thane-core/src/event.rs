@@ -70,7 +70,7 @@ pub enum Path {
     Local,
 }
 
-/// The evidence for a member's current state, as design rule 4 requires.
+/// The evidence for why a member is in its current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {

@@ -227,7 +227,8 @@ impl Table {
         &self.left
     }
 
-    /// Changes the detector's state for a member that it remembers. Only [`Table::forget`] sets [`State::Forgotten`].
+    /// Changes the detector's state for a member that it remembers. Only `forget_and_shuffle` sets
+    /// [`State::Forgotten`].
     pub(crate) fn set_state(&mut self, id: MemberId, state: State, now: Time) {
         assert_ne!(state, State::Forgotten);
         let entry = &mut self[id];

@@ -1,4 +1,4 @@
-//! The queue against recorded traces of memberlist's and of Serf's, and the tables of memberlist's own tests.
+//! Tests the queue against traces recorded from memberlist and Serf, and against memberlist's own test tables.
 
 use serde_json::Value;
 
@@ -38,7 +38,7 @@ fn take(queue: &mut BroadcastQueue, overhead: usize, room: usize, limit: u32) ->
     out.iter().map(id).collect()
 }
 
-/// Each message's id is that of the command that waits for it: `m012` is command 12.
+/// A message's ID names the command that waits for it: `m012` is command 12.
 fn op_of(id: &str) -> OpId {
     OpId(id.trim_start_matches('m').parse().unwrap())
 }
@@ -47,15 +47,16 @@ fn finished(queue: &mut BroadcastQueue) -> Vec<String> {
     queue.take_finished().into_iter().map(|op| format!("m{:03}", op.0)).collect()
 }
 
-/// Whether messages of one length come in another order, or one is in the place of another of its length.
+/// Returns whether the lists differ, and asserts that they differ only among messages of equal length.
 fn turned_round(got: &[String], wanted: &[String], lengths: &BTreeMap<String, usize>, op: &Value) -> bool {
     let by_length = |ids: &[String]| ids.iter().map(|id| lengths[id]).collect::<Vec<usize>>();
     assert_eq!(by_length(got), by_length(wanted), "{op}: {got:?}");
     got != wanted
 }
 
-/// Differs from memberlist: the numbers that tell newer from older start again there whenever the queue is empty, even for a moment, so
-/// that an older message may pass for the newer one. Where that shows, ours has another message of the same length.
+/// Differs from memberlist: it resets the numbers that order messages by age whenever the queue is empty, however
+/// briefly, so an older message can appear newer. In those steps, our queue returns a different message of the same
+/// length.
 #[test]
 fn every_recorded_trace_of_memberlist_is_ours_too() {
     let all: Value = serde_json::from_str(include_str!("../../tests/vectors/gossip/queue.json")).unwrap();
@@ -190,7 +191,7 @@ fn an_escort_goes_in_front_and_behind_and_counts_with_its_message() {
     let mut queue = BroadcastQueue::new(Seed::from(0));
     queue.queue(about(Some("a"), "m1", 10), Some(message("e1", 6)), Some(OpId(1)));
     queue.queue(about(Some("b"), "m2", 20), None, None);
-    // 10 + 2 × (6 + 2) bytes: longer than the other, which is what decides who comes first.
+    // With its escort, the message is 10 + 2 × (6 + 2) bytes. That makes it the longer one, so it goes first.
     assert_eq!(take(&mut queue, 2, 27, 4), ["m2"], "all of it must fit");
     assert_eq!(take(&mut queue, 2, 28, 4), ["e1", "m1", "e1"]);
     queue.escort("b", message("e2", 6));
@@ -212,7 +213,7 @@ fn in_a_hurry_the_oldest_go_first_and_for_good() {
         let message = message(&format!("m{at}"), 10 + at);
         if at % 2 == 0 { queue.queue(message, None, None) } else { queue.queue_ours(message) }
     }
-    // Those that were sent before are no less old.
+    // Having been transmitted does not change a message's age.
     assert_eq!(take(&mut queue, 2, 17, 4), ["m5"]);
     assert_eq!(queue.ours(), 3);
     let ids = |taken: Vec<Arc<Message>>| taken.iter().map(id).collect::<Vec<_>>();

@@ -12,9 +12,9 @@ use crate::member_id::MemberId;
 use crate::notice::{Level, Subsystem};
 use crate::vivaldi;
 
-/// A coordinate that has moved by less is not sent again to members that have the last one.
+/// Minimum distance that the coordinate must move before it is resent to members that have the previous value.
 const MOVED_MIN: Duration = Duration::from_micros(500);
-/// The same for members far from the middle: a part of their distance to it.
+/// The same threshold for nodes far from the origin, as a fraction of their distance from it.
 const MOVED_SHARE: f64 = 0.05;
 
 impl Context {
@@ -37,8 +37,8 @@ impl Context {
         message
     }
 
-    /// The coordinate to send. It stays the same until this node has moved by more than the noise, so that most
-    /// members need not be sent it again.
+    /// Returns the coordinate to send. It changes only when this node has moved by more than the noise, so most members
+    /// do not need it resent.
     pub(crate) fn told_coordinate(&mut self) -> Option<Vec<u8>> {
         let now = self.vivaldi.as_ref()?.coordinate();
         let moved = self.told.as_ref().and_then(|told| vivaldi::distance(told, now));
@@ -48,7 +48,8 @@ impl Context {
         self.told.as_ref().map(payload_of)
     }
 
-    /// A member has answered a direct probe, in time. An ack without a payload comes from a member that has no coordinates.
+    /// Updates coordinates after a timely ack to a direct probe. An empty payload means that the member has coordinates
+    /// disabled.
     pub(crate) fn round_trip_measured(&mut self, name: &str, rtt: Duration, payload: &[u8]) {
         let Some(vivaldi) = &mut self.vivaldi else { return };
         let other = match Coordinate::decode_ack(payload) {
@@ -62,7 +63,7 @@ impl Context {
                 return;
             }
         };
-        // A member that was erased meanwhile leaves nothing behind.
+        // Store nothing for a member that was erased in the meantime.
         let Some(id) = self.table.find(name).filter(|id| self.table[*id].status.is_some()) else { return };
         let (entry, rng) = (self.table.aside(id), &mut self.rng);
         let mut filter = entry.measured().map(|measured| measured.filter.clone()).unwrap_or_default();
@@ -87,14 +88,14 @@ impl Context {
     }
 }
 
-/// A coordinate in the short encoding of Thane's members.
+/// Encodes a coordinate in Thane's short format.
 pub(crate) fn payload_of(coordinate: &Coordinate) -> Vec<u8> {
     let mut payload = Vec::new();
     coordinate.encode_short(&mut payload);
     payload
 }
 
-/// The distance to the middle of the space.
+/// The coordinate's distance from the origin.
 pub(crate) fn size_of(coordinate: &Coordinate) -> Duration {
     let middle = Coordinate { vec: vec![0.0; coordinate.vec.len()], ..Coordinate::default() };
     vivaldi::distance(coordinate, &middle).unwrap_or_default()

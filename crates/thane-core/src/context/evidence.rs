@@ -1,4 +1,4 @@
-//! Notes of why members are in their states, when they last answered, and whose packets could not be used.
+//! Recording why members are in their states, when they last responded, and whose packets were dropped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::notice::{Level, Subsystem};
 use crate::time::Time;
 
 impl Context {
-    /// Keeps the evidence for a change that has just been made.
+    /// Records the evidence for a change that was just applied.
     pub(crate) fn record(&mut self, id: MemberId, cause: &Cause) {
         let (now, health) = (self.now, self.awareness.score());
         let entry = &mut self.table[id];
@@ -22,12 +22,12 @@ impl Context {
         entry.add_evidence(Evidence { at: now, state, incarnation, cause: cause.clone(), health, rtt });
     }
 
-    /// A member has answered a probe that left at `sent`.
+    /// Records a member's response to a probe that was sent at `sent`.
     pub(crate) fn note_answer(&mut self, target: &Arc<str>, sent: Time, way: AnswerWay) {
         if let Some(id) = self.table.find(target) {
             let rtt = match way {
                 AnswerWay::Direct => Some(self.now.since(sent)),
-                // The TCP ack was only faster than the packet, so it measures no round trip.
+                // The TCP ack merely beat the UDP ack, so it does not measure the round trip.
                 AnswerWay::Tcp => self.table[id].answered().and_then(Answered::usual_rtt),
                 AnswerWay::Relayed | AnswerWay::TcpOnly => None,
             };

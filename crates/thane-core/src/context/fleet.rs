@@ -1,4 +1,4 @@
-//! The state that the node shares with its layer of cells.
+//! State that the node shares with the cells layer.
 
 use super::Context;
 use super::streams::Purpose;
@@ -13,25 +13,25 @@ use crate::time::Time;
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(crate) struct Fleet {
-    /// Until then gossip from unknown addresses is ignored: another cell may still list this address.
+    /// Gossip from unknown addresses is ignored until this time, because another cell may still list this address.
     pub(crate) quarantine_until: Time,
-    /// The packet that is being handled falls under the quarantine, so replies carry no gossip.
+    /// Whether the current packet is quarantined, in which case replies carry no gossip.
     pub(crate) withholds_gossip: bool,
-    /// A seed or a join has led to another cell of the fleet.
+    /// Whether a seed or a join has led to another cell in the fleet.
     pub(crate) has_met_other_cell: bool,
-    /// That cell has responded to the request for the contacts of the local cell.
+    /// Whether that cell has responded to the request for the local cell's contacts.
     pub(crate) has_looked_up_cell: bool,
-    /// This member has found or founded its cell, and has the directory.
+    /// Whether this member has found or created its cell, and has the directory.
     pub(crate) is_placed: bool,
-    /// Requests of the layer, which the node carries out at the end of the input.
+    /// Requests from the layer, which the node carries out at the end of the input.
     pub(crate) errands: Vec<Errand>,
-    /// The running join of an [`Errand::Join`].
+    /// The join in progress for an [`Errand::Join`].
     pub(crate) joining: Option<OpId>,
 }
 
 #[derive(Debug)]
 pub(crate) enum Errand {
-    /// Join these members, if they still have their addresses.
+    /// Join these members, if they are still at their addresses.
     Join(Vec<Peer>),
     /// Exchange state with a random member.
     Exchange,
@@ -52,14 +52,15 @@ impl Context {
             && self.live_with_cell().any(|entry| cell::is_gateway(&entry.meta))
     }
 
-    /// The live members that run the layer of cells.
+    /// The live members that run the cells layer.
     pub(crate) fn live_with_cell(&self) -> impl Iterator<Item = &Entry> {
         self.live_members()
             .map(|(_, entry)| entry)
             .filter(|entry| entry.abilities.has(Capabilities::layer(cell::LAYER)))
     }
 
-    /// Begins or extends the quarantine: for as long as others take to give up a member, and gossip to it afterwards.
+    /// Starts or extends the quarantine. It lasts as long as other members take to declare a member dead and then stop
+    /// gossiping to it.
     pub(crate) fn quarantine(&mut self) {
         if self.config.cell.is_some() {
             self.fleet.quarantine_until = self.now + self.config.gossip_to_the_dead_time * 2;
@@ -68,7 +69,7 @@ impl Context {
 }
 
 impl Fleet {
-    /// Whether a join that the layer of cells has requested is pending.
+    /// Returns whether a join requested by the cells layer is pending.
     pub(crate) fn is_joining(&self) -> bool {
         self.joining.is_some() || self.errands.iter().any(|errand| matches!(errand, Errand::Join(_)))
     }

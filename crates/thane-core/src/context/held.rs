@@ -1,29 +1,29 @@
-//! Gossip and state exchanges that fall due while packets cannot be sent: see `node/held.rs`.
+//! Gossip and state exchanges that come due while packets cannot be sent. See `node/held.rs`.
 
 use std::time::Duration;
 
 use super::Context;
 use crate::time::Time;
 
-/// Since when nothing leaves, and what waits for it.
+/// When sending became blocked, and which tasks are waiting for it to resume.
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(crate) since: Time,
-    /// The part of that time that suspects were given back already, because this node was paused too.
+    /// The part of the blocked time by which suspicions were already extended, because this node was also paused.
     pub(crate) excused: Duration,
-    /// A round of gossip fell due.
+    /// Whether a gossip round came due.
     pub(crate) gossip: bool,
-    /// A state exchange fell due.
+    /// Whether a state exchange came due.
     pub(crate) push_pull: bool,
 }
 
 impl Context {
-    /// Whether the round of gossip that is due must wait; it is then made up for.
+    /// Returns whether a due gossip round must wait, and if so marks it to run later.
     pub(crate) fn gossip_must_wait(&mut self) -> bool {
         self.held.as_mut().map(|held| held.gossip = true).is_some()
     }
 
-    /// Whether the state exchange that is due must wait; it is then made up for.
+    /// Returns whether a due state exchange must wait, and if so marks it to run later.
     pub(crate) fn push_pull_must_wait(&mut self) -> bool {
         let waits = self.config.detector.pause_doubt;
         self.held.as_mut().filter(|_| waits).map(|held| held.push_pull = true).is_some()

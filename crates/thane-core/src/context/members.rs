@@ -36,7 +36,7 @@ impl Context {
 
     // ---- hooks from the detector ----
 
-    /// The detector has found a member alive that was dead, had left or was unknown.
+    /// Handles a member that the detector found alive after it was dead, left or unknown.
     pub(crate) fn member_joined(&mut self, id: MemberId, cause: Cause) {
         let (now, flap) = (self.now, self.config.flap_timeout);
         let entry = &self.table[id];
@@ -61,11 +61,11 @@ impl Context {
         self.emit(id, Event::Joined, cause);
     }
 
-    /// The detector has declared a member dead, or the member has said goodbye. Its leave intent decides whether it
-    /// has failed or left.
+    /// Handles a member that was declared dead or sent a leave message. Its leave intent determines whether it has
+    /// failed or left.
     ///
-    /// Differs from Serf: only a member that leaves says goodbye, so this is a leave even if the intent has not
-    /// arrived yet. Serf reports a failure then, and a leave once the intent arrives.
+    /// Differs from Serf: only a leaving member sends a leave message, so that counts as a leave even before the intent
+    /// arrives. Serf reports a failure first, and a leave once the intent arrives.
     pub(crate) fn member_gone(&mut self, id: MemberId, cause: Cause) {
         let said_goodbye = matches!(cause, Cause::SaidGoodbye { .. });
         match self.table[id].status {
@@ -87,8 +87,9 @@ impl Context {
         self.emit(id, Event::Left, cause);
     }
 
-    /// The leave intent that explains a member's goodbye, as part of a packet. `None` if the name is so long that it
-    /// would crowd out the rest, or if the member is to be erased: then the original intent must reach everybody.
+    /// Returns the leave intent to send with a member's leave message, framed as a packet part. Returns `None` if the
+    /// name is so long that it would crowd out other messages, or if the member is being pruned, since the original
+    /// intent must then reach every member.
     pub(crate) fn leave_intent_held(&self, id: MemberId) -> Option<Arc<Message>> {
         let entry = &self.table[id];
         if self.awaiting_prune.contains(&entry.name) {
@@ -105,13 +106,13 @@ impl Context {
         self.emit(id, Event::Updated, cause);
     }
 
-    /// Whether another member is alive in Serf's view. Without one, no broadcast need be awaited.
+    /// Returns whether another member is alive in Serf's view. If not, there is no need to wait for broadcasts.
     pub(crate) fn has_company(&self) -> bool {
         let own_is_alive = self.table[self.own].status == Some(Status::Alive);
         self.table.status_alive() > usize::from(own_is_alive)
     }
 
-    /// The same for the detector.
+    /// Returns whether another member is alive or suspect in the detector's view.
     pub(crate) fn detector_has_company(&self) -> bool {
         let own_is_live = matches!(self.table[self.own].state, State::Alive | State::Suspect);
         self.table.live() > usize::from(own_is_live)
@@ -132,13 +133,13 @@ impl Context {
         self.table.find(name).is_some_and(|id| self.table[id].status.is_some())
     }
 
-    /// The members that are live now, ourselves among them.
+    /// The currently live members, including this node.
     pub(crate) fn live_members(&self) -> impl Iterator<Item = (MemberId, &Entry)> {
         let alive = |status| matches!(status, Some(Status::Alive | Status::Leaving));
         self.table.iter().filter(move |(_, entry)| entry.is_live() && alive(entry.status))
     }
 
-    /// Their names.
+    /// The names of the live members.
     pub(crate) fn live_names(&self) -> BTreeSet<Arc<str>> {
         self.live_members().map(|(_, entry)| entry.name.clone()).collect()
     }

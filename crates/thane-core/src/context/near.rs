@@ -1,15 +1,17 @@
-//! Proximity-aware gossip: most messages go to members nearby.
+//! Proximity-aware gossip: most messages go to nearby members.
 //!
-//! Targets are drawn among all members. A message for one that is known to be far mostly goes to one nearby instead.
-//! So news crosses regions in few copies, and spreads inside each region at the speed of its network.
+//! Targets are drawn from all members, but a target that is known to be far away is usually replaced by a nearby
+//! member. Only a few copies of an update cross between regions, and it spreads within each region at the speed of the
+//! local network.
 //!
-//! * **Near** members have a much shorter round trip than the rest. The last round trips show what is much shorter.
-//!   If all members are about equally far, distance plays no part.
-//! * **Far** members with similar coordinates are a region. Each region gets about as many copies as two single
-//!   members would ([`COPIES`]), whatever its size. A member that is alone in its region gets all of its messages.
-//! * **Members that were not measured yet** get all of their messages too, as everybody does in a new cluster.
-//! * **Probes** are not steered, since SWIM probes members in turn. Only one of the relays of an indirect ping is
-//!   chosen by its place.
+//! * **Near** members have a much shorter round trip than the rest, with the threshold derived from recent round trips.
+//!   If all members are about equally far away, distance is ignored.
+//! * **Far** members with similar coordinates form a region. Regardless of its size, each region gets about as many
+//!   copies as two individual members would ([`COPIES`]). A member that is alone in its region gets all of its
+//!   messages.
+//! * **Unmeasured** members also get all of their messages. In a new cluster, that is every member.
+//! * **Probes** are not redirected, since SWIM probes members in turn. Only one relay of each indirect ping is chosen
+//!   by location.
 //!
 //! Sources: A. Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987), section 3, for
 //! choosing by distance; D. Kempe, J. Kleinberg, A. Demers, "Spatial Gossip and Resource Location Protocols" (2001),
@@ -26,38 +28,40 @@ use crate::member::State;
 use crate::member_id::MemberId;
 use crate::vivaldi;
 
-/// The copies of a message that a region gets from all others, in multiples of those that a single member sends. With
-/// fewer, the last member waits longer if there are two regions or a member that is alone. More copies are no faster.
+/// Number of copies of a message that a region gets from all other regions, as a multiple of the number that a single
+/// member sends. With fewer, the last member waits longer if there are two regions or an isolated member. More copies
+/// are no faster.
 const COPIES: f32 = 2.0;
-/// The least that go to it from each of the others: the news may have begun there.
+/// Minimum number of copies that a region gets from each other region, since the update may have originated there.
 const COPIES_MIN: f32 = 0.5;
-/// The number of recent answers from which near and far are derived. Each turn of the probe ring asks everybody once,
-/// so they are a sample of all members.
+/// Number of recent acks used to classify members as near or far. Each pass through the probe ring pings every member
+/// once, so the acks are a fair sample.
 const SAMPLE: usize = 64;
-/// With fewer answers than this, no member is near.
+/// Minimum number of acks before any member is considered near.
 const SAMPLE_MIN: usize = 16;
-/// Recompute which members are near after this many answers.
+/// Number of acks between recomputations of which members are near.
 const LOOK_EVERY: u32 = 8;
-/// So many times longer is the way to the first member that is far.
+/// Minimum ratio between consecutive round-trip times that separates near from far members.
 const GAP: u32 = 3;
-/// Without such a gap, so many times longer is the usual way than that to the nearest eighth.
+/// If there is no such gap, the minimum ratio of the median round trip to the round trip of the nearest eighth.
 const SLOPE: u32 = 4;
-/// In microseconds: no member with a shorter round trip is far. Within a data centre, differences are noise.
+/// Minimum round trip of a far member, in microseconds. Within a datacenter, differences are noise.
 const FAR_MIN: u32 = 2000;
-/// Most members nearby that are remembered. More would make no difference to how news spread.
+/// Maximum number of nearby members remembered. More would not change how updates spread.
 const NEAR_MAX: usize = 64;
-/// Fewer are no company that spreads news.
+/// Minimum number of nearby members needed to spread updates locally.
 const NEAR_MIN: usize = 3;
-/// Draws for a member nearby. Some may have gone, or be chosen already.
+/// Number of attempts to draw a nearby member, since some may be gone or already chosen.
 const DRAWS: usize = 4;
-/// Members lie together if they are closer to each other than this part of the way to them.
+/// Members are in the same region if the distance between them is within this fraction of their distance from this
+/// node.
 const TOGETHER: f32 = 0.25;
-/// Among so many members the one nearest to a probed one is looked for.
+/// Number of members sampled to find a relay near the probe target.
 const RELAYS_DRAWN: usize = 16;
-/// Dimensions that are looked at: all that Serf's coordinates have.
+/// Number of dimensions considered, which is all that Serf's coordinates have.
 const AXES: usize = 8;
 
-/// Where a member lies, in seconds.
+/// A member's position, in seconds.
 #[derive(Debug, Clone, Copy)]
 struct Spot {
     axes: [f32; AXES],
@@ -71,14 +75,14 @@ impl Spot {
         Self { axes, height: coordinate.height as f32 }
     }
 
-    /// About the round trip between two members, in seconds.
+    /// The approximate round trip between two members, in seconds.
     fn apart(&self, other: &Self) -> f32 {
         let squares = self.axes.iter().zip(&other.axes).map(|(a, b)| (a - b) * (a - b));
         squares.sum::<f32>().sqrt() + self.height + other.height
     }
 }
 
-/// An answer to a probe.
+/// A probe's round-trip time and the position of its target.
 #[derive(Debug, Clone, Copy)]
 struct Answer {
     /// In microseconds.
@@ -86,15 +90,15 @@ struct Answer {
     from: Spot,
 }
 
-/// Statistics of round trips, which tell near members from far ones.
+/// Round-trip statistics that distinguish near members from far members.
 #[derive(Debug, Default)]
 pub(crate) struct Near {
-    /// The last ones.
+    /// The most recent acks.
     answers: VecDeque<Answer>,
     answered: u32,
     /// The longest round trip to a near member, in microseconds. `None` if no members are much nearer than the rest.
     reach: Option<u32>,
-    /// Members nearby, those measured last.
+    /// The most recently measured nearby members.
     members: VecDeque<MemberId>,
 }
 
@@ -117,12 +121,12 @@ impl Near {
         }
     }
 
-    /// Whether some members are far, and there is company nearby.
+    /// Returns whether some members are far away and enough members are nearby.
     fn is_apart(&self) -> bool {
         self.reach.is_some() && self.members.len() >= NEAR_MIN
     }
 
-    /// Which part of what falls on this member goes to it, and not to one nearby.
+    /// Returns the fraction of the messages drawn for this member that it receives, instead of a nearby member.
     fn share_of(&self, entry: &Entry, ours: &Spot, members: usize) -> f32 {
         let rtt = entry.answered().and_then(Answered::usual_rtt);
         let (Some(reach), Some(rtt), Some(measured)) = (self.reach, rtt, entry.measured()) else {
@@ -139,24 +143,24 @@ impl Near {
         let here = self.part(|answer| answer.rtt <= reach);
         let together = self.part(|answer| answer.from.apart(&there) <= rtt * TOGETHER);
         let wanted = COPIES_MIN.max(COPIES * here);
-        // The number of messages from all members here to all members there, if distance played no part.
+        // The number of messages from all members here to all members there, if distance were ignored.
         let drawn = here * together * members as f32;
         wanted / drawn.max(wanted)
     }
 
-    /// The share of the last answers for which this holds.
+    /// The fraction of recent acks that satisfy the predicate.
     fn part(&self, holds: impl Fn(&Answer) -> bool) -> f32 {
         let count = self.answers.iter().filter(|answer| holds(answer)).count();
         count as f32 / self.answers.len() as f32
     }
 }
 
-/// Up to which round trip members are near, if some are much nearer than the others.
+/// Returns the maximum round trip of a near member, if some members are much nearer than the rest.
 fn reach(mut rtts: Vec<u32>) -> Option<u32> {
     rtts.sort_unstable();
     let few = (rtts.len() / 16).max(2);
     let is_far = |rtt: u32, times: u32, near: u32| rtt >= FAR_MIN && rtt / times > near;
-    // The ways inside a region, and those out of it.
+    // Look for a gap between round trips within the region and round trips that leave it.
     let gap = (few..=rtts.len() - few).find(|at| is_far(rtts[*at], GAP, rtts[at - 1]));
     let nearest = rtts[rtts.len() / 8];
     let is_steep = is_far(rtts[rtts.len() / 2], SLOPE, nearest);
@@ -164,7 +168,7 @@ fn reach(mut rtts: Vec<u32>) -> Option<u32> {
 }
 
 impl Context {
-    /// A member has answered our ping in this time, and its coordinate is known.
+    /// Records the round trip to a member whose coordinate is known.
     pub(crate) fn note_distance(&mut self, id: MemberId, rtt: Duration) {
         let Some(measured) = self.table[id].measured() else { return };
         let rtt = u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX);
@@ -176,7 +180,7 @@ impl Context {
         self.config.near_first && self.near.is_apart()
     }
 
-    /// Members to turn to, as [`crate::table::Table::choose`] draws them, those nearby first.
+    /// Like [`crate::table::Table::choose`], but prefers nearby members.
     pub(crate) fn choose_near(
         &mut self,
         k: usize,
@@ -203,8 +207,8 @@ impl Context {
         chosen
     }
 
-    /// Chooses relays for an indirect ping. They are drawn among all members, so that they use other paths than this
-    /// node. One of them is near the target, so that its answer is in time even from the other end of the world.
+    /// Chooses relays for an indirect ping. They are drawn from all members, so that they use different paths than this
+    /// node. One is near the target, so that its ack arrives in time even from the other side of the world.
     pub(crate) fn choose_relays(&mut self, target: MemberId) -> Vec<MemberId> {
         let own = self.own;
         let fits = |id: MemberId, entry: &Entry| id != own && id != target && entry.state == State::Alive;
@@ -231,7 +235,7 @@ impl Context {
 mod tests {
     use super::*;
 
-    /// Round trips in milliseconds, so many of each.
+    /// Each group is a count and a round-trip time in milliseconds.
     fn reach_of(groups: &[(u32, u32)]) -> Option<u32> {
         let each =
             groups.iter().flat_map(|(count, millis)| (0..*count).map(move |nth| millis * 1000 + nth * 10));

@@ -1,4 +1,4 @@
-//! Sealing and sending packets.
+//! Encoding, encrypting and sending packets.
 
 use std::net::SocketAddr;
 
@@ -14,10 +14,10 @@ use crate::output::Output;
 use crate::rng::Drawn;
 use crate::sealing::Sealed;
 
-/// The memberlist protocol version from which a peer understands the checksum header.
+/// Minimum memberlist protocol version that supports the checksum header.
 const CHECKSUM_PROTOCOL_MIN: u8 = 5;
 
-/// The bytes of an IP as pings carry it; none at all for no address.
+/// An IP address as encoded in pings. Empty if there is no address.
 #[derive(Debug)]
 pub(crate) struct ReplyIp {
     bytes: [u8; 16],
@@ -46,9 +46,10 @@ impl Context {
         message
     }
 
-    /// The address to which answers are to be sent, as a ping carries it; none for back to where the ping came from.
+    /// Returns the reply address for a ping, or an empty address to have the ack sent to the ping's source.
     ///
-    /// On several networks no single address is right for all: only the way that the ping took is known to work.
+    /// With several networks, no single address works for every peer. Only the path that the ping took is known to
+    /// work.
     pub(crate) fn source(&self) -> (ReplyIp, u16) {
         let own = &self.table[self.own];
         if self.config.networks.is_empty() {
@@ -59,7 +60,8 @@ impl Context {
         }
     }
 
-    /// The address at which to send to this member: over a shared network, if the member announces `announced`.
+    /// Returns the address at which to reach a member. A shared network is used only if the member's announced address
+    /// is `announced`.
     pub(crate) fn way_to(&self, name: &str, announced: SocketAddr) -> SocketAddr {
         let known = self.table.find(name).map(|id| &self.table[id]);
         known.filter(|entry| entry.addr() == announced).map_or(announced, Entry::reached_at)
@@ -67,8 +69,8 @@ impl Context {
 
     // ---- sending ----
 
-    /// Whether packets to this member carry a checksum.
-    /// Differs from Serf: it knows the receiver only on some paths and leaves the checksum out on the others.
+    /// Returns whether packets to this member carry a checksum. Differs from Serf: it knows the receiver only on some
+    /// code paths, and omits the checksum on the others.
     pub(crate) fn checksum_for(&self, id: MemberId) -> Checksum {
         if self.table[id].protocol_max() >= CHECKSUM_PROTOCOL_MIN { Checksum::Add } else { Checksum::Omit }
     }
@@ -94,7 +96,7 @@ impl Context {
         self.send(to, checksum, &[framed]);
     }
 
-    /// Seals these messages as one packet.
+    /// Encodes these messages as one packet, encrypting it if required.
     pub(crate) fn seal(&mut self, checksum: Checksum, messages: &[impl AsRef<[u8]>]) -> Vec<u8> {
         let drawn = self.rng.nonce();
         let what = Sealed::Packet { checksum: checksum == Checksum::Add };
@@ -108,7 +110,8 @@ impl Context {
         self.outputs.push_back(Output::Send { to, packet });
     }
 
-    /// The nonce for what is sealed next, which is counted. Without encryption there is none to make.
+    /// Returns the nonce for the next encrypted message, and counts the use of the key. Returns zeros if encryption is
+    /// off.
     pub(crate) fn nonce(&mut self, drawn: Drawn, what: Sealed, parts: &[impl AsRef<[u8]>]) -> [u8; 12] {
         if !self.codec.seals() {
             return [0; 12];

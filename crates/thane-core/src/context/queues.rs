@@ -1,4 +1,4 @@
-//! The queues of gossip, and what goes from them into a packet.
+//! The gossip queues, and how packets are filled from them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,17 +18,17 @@ use crate::notice::Level;
 use crate::notice::Subsystem;
 use crate::output::OpId;
 
-/// Bytes of a compound's header.
+/// Size of a compound message's header, in bytes.
 const COMPOUND_BYTES: usize = 2;
 
-/// Between two looks at their depth, Serf's queues may grow to this many times it. Differs from Serf: there a flood of messages fills
-/// the memory until the next look.
+/// The factor by which Serf's queues may exceed their maximum depth between depth checks. Differs from Serf: there, a
+/// flood of messages can fill memory until the next check.
 pub(crate) const QUEUE_SURGE: usize = 2;
-/// Messages in one queue that are left to the rounds of gossip.
+/// Maximum queue length that is left to regular gossip rounds.
 pub(crate) const CALM_MAX: usize = 16;
 
 impl Context {
-    /// Sends one message, and in what is left of the packet, whatever is queued.
+    /// Sends a message, and fills the rest of the packet with queued gossip.
     pub(crate) fn send_with_gossip(&mut self, to: SocketAddr, checksum: Checksum, message: Vec<u8>) {
         if self.nothing_to_gossip() || self.fleet.withholds_gossip {
             return self.send(to, checksum, &[message]);
@@ -39,7 +39,8 @@ impl Context {
         self.send(to, checksum, &parts(&messages));
     }
 
-    /// Makes a message for the queues; a statement if it is `about` a member. Simulated nodes share one copy.
+    /// Creates a message for the queues, which is a statement if it is `about` a member. Simulated nodes share one
+    /// copy.
     pub(crate) fn shared(&self, about: Option<&Arc<str>>, message: &[u8]) -> Arc<Message> {
         match &self.config.interner {
             Some(interner) => interner.message(about, message),
@@ -47,7 +48,7 @@ impl Context {
         }
     }
 
-    /// Bytes that parts of one packet, with [`PART_BYTES`] each, may take together.
+    /// The bytes available for the parts of one packet, including [`PART_BYTES`] for each part.
     pub(crate) fn packet_room(&self) -> usize {
         self.config.udp_buffer_size.saturating_sub(COMPOUND_BYTES + self.codec.packet_overhead())
     }
@@ -62,9 +63,9 @@ impl Context {
 
     /// Fills `room` bytes: statements about members first, then intents, queries and events.
     ///
-    /// Differs from Serf: while others wait, statements get at most three quarters of a packet, so that a restless cluster does not
-    /// starve its users' messages. And one packet in four is filled the other way round, so that neither many intents nor the size
-    /// of an event keeps it waiting.
+    /// Differs from Serf: while other messages are queued, statements get at most three quarters of a packet, so that
+    /// membership churn does not starve application messages. One packet in four is also filled in reverse order, so
+    /// that an event is not held back by its size or by a backlog of intents.
     pub(crate) fn take_gossip(&mut self, room: usize, out: &mut Vec<Arc<Message>>) {
         if self.nothing_to_gossip() {
             return;
@@ -83,7 +84,7 @@ impl Context {
         }
     }
 
-    /// Takes what belongs to Serf's layer; from the last queue to the first if `events_first`. Gives the bytes taken.
+    /// Takes messages from Serf's queues, in reverse queue order if `events_first`. Returns the number of bytes taken.
     pub(crate) fn take_users_messages(
         &mut self,
         room: usize,
@@ -111,15 +112,15 @@ impl Context {
         used
     }
 
-    /// Measures the messages of Serf's layer among these.
+    /// Records the size of each Serf message among these.
     pub(crate) fn measure_sent(&mut self, messages: &[Arc<Message>]) {
         for message in messages.iter().filter(|message| message.first() == Some(&kind::USER)) {
-            // Without memberlist's byte for messages of its users.
+            // Exclude memberlist's user message type byte.
             self.measure(Measure::MessageSent, (message.len() - 1) as f64);
         }
     }
 
-    /// The depth to which each of Serf's queues is cut back.
+    /// The depth to which each of Serf's queues is pruned.
     pub(crate) fn queue_depth_max(&self) -> usize {
         match self.config.min_queue_depth {
             0 => self.config.max_queue_depth,
@@ -127,8 +128,8 @@ impl Context {
         }
     }
 
-    /// Queues a statement about a member, in place of the last one. There is one for each member, and for each that
-    /// was forgotten before its statement was sent often enough, so the limit on members bounds the queue too.
+    /// Queues a statement about a member, replacing the previous statement. The queue holds one per member, including
+    /// members forgotten before their statement reached its transmit limit, so it is capped at the member limit.
     pub(crate) fn queue_statement(
         &mut self,
         message: Arc<Message>,
@@ -141,12 +142,12 @@ impl Context {
         }
     }
 
-    /// Queues a Serf message (its own type byte first) for gossip.
+    /// Queues a Serf message, including its type byte, for gossip.
     pub(crate) fn queue_serf(&mut self, queue: Queue, message: &[u8], op: Option<OpId>) {
         self.queue_with(queue, message, |queue, message| queue.queue(message, None, op));
     }
 
-    /// Queues a user event or a query of this node.
+    /// Queues a user event or query that originates from this node.
     pub(crate) fn queue_ours(&mut self, queue: Queue, message: &[u8]) {
         self.queue_with(queue, message, BroadcastQueue::queue_ours);
     }
@@ -173,7 +174,7 @@ impl Context {
         if waiting > surge {
             self.counters.broadcasts_pruned += queue.prune(surge) as u64;
         }
-        // More than that go out in rushes.
+        // Larger backlogs are sent in rushes instead.
         if waiting <= CALM_MAX {
             self.spread_at_once();
         }
@@ -187,7 +188,7 @@ impl Context {
     }
 }
 
-/// A Serf message (its own type byte first) as a part of a packet.
+/// Frames a Serf message, including its type byte, as a packet part.
 pub(crate) fn frame(message: &[u8]) -> Vec<u8> {
     let mut framed = Vec::with_capacity(message.len() + 1);
     gossip::encode_user(message, &mut framed);

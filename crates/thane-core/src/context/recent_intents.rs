@@ -1,6 +1,6 @@
-//! Intents about unknown names: an intent may overtake the member's announcement.
+//! Intents about unknown names. An intent can overtake the member's announcement.
 //!
-//! When many members join at once, most intents arrive before the announcements. So they are stored compactly.
+//! When many members join at once, most intents arrive before the announcements, so they are stored compactly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,20 +10,20 @@ use crate::name_index::NameIndex;
 use crate::rng::Seed;
 use crate::time::Time;
 
-/// Most intents about unknown members that are remembered.
+/// Maximum number of intents about unknown members that are remembered.
 pub(crate) const RECENT_INTENTS_MAX: usize = 1 << 16;
 
-/// Which intent.
+/// The kind of an intent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IntentKind {
     Join,
     Leave,
 }
 
-/// The last intent about each of some names.
+/// The latest intent for each unknown name.
 #[derive(Debug)]
 pub(crate) struct RecentIntents {
-    /// The places of names in `entries`, as if they were members' numbers.
+    /// Maps names to indexes in `entries`, which stand in for member IDs.
     by_name: NameIndex,
     pub(crate) entries: Vec<RecentIntent>,
 }
@@ -44,7 +44,7 @@ pub(crate) enum Upsert {
 }
 
 impl RecentIntents {
-    /// No intents. `seed` keys the look-up of names.
+    /// Creates an empty set. `seed` keys the name hash.
     pub(crate) fn new(seed: Seed) -> Self {
         Self { by_name: NameIndex::new(seed), entries: Vec::new() }
     }
@@ -61,8 +61,8 @@ impl RecentIntents {
         self.find(name).map(|at| &self.entries[at])
     }
 
-    /// Keeps the intent if it is newer than what is known; only then is it news. (Serf: upsertIntent.) A name that is not known yet is
-    /// kept as `named` has it.
+    /// Stores the intent if it is newer than the known intent. `named` supplies the stored copy of a new name. (Serf:
+    /// upsertIntent.)
     pub(crate) fn upsert(
         &mut self,
         name: &str,
@@ -83,7 +83,7 @@ impl RecentIntents {
             return Upsert::Refused;
         }
         if self.entries.len() == self.entries.capacity() {
-            // By less than a doubling: a large cluster fills many of these at once.
+            // Grow by less than double, because a large cluster fills many of these at the same time.
             self.entries.reserve_exact(self.entries.len() / 4 + 4);
         }
         let at = MemberId(self.entries.len() as u32);
@@ -93,7 +93,7 @@ impl RecentIntents {
         Upsert::News
     }
 
-    /// Forgets those that are older than this.
+    /// Removes intents older than `timeout`.
     pub(crate) fn reap(&mut self, now: Time, timeout: Duration) {
         let is_recent = |intent: &RecentIntent| now.since(intent.recorded) <= timeout;
         if self.entries.iter().all(is_recent) {

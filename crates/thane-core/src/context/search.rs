@@ -1,4 +1,4 @@
-//! The first search for the cluster after a start.
+//! The initial search for the cluster after startup.
 //!
 //! A replica without peers has to know whether peers are still expected, were unreachable, or do not exist.
 
@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Context;
 use crate::time::Time;
 
-/// Maximum duration of a first attempt. Seeds that drop packets use up a connection timeout each.
+/// Maximum duration of a first attempt. Each seed that drops packets uses up a connection timeout.
 pub(crate) const SEARCH_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
@@ -61,9 +61,9 @@ impl Attempt {
 pub(crate) struct Progress {
     /// Set while an attempt is pending. After this time, the attempt counts as failed.
     pub(crate) deadline: Option<Time>,
-    /// An attempt has failed.
+    /// Whether an attempt has failed.
     pub(crate) has_failed: bool,
-    /// Set if a seed was in another cell, until this member has its place in the fleet.
+    /// Set if a seed was in another cell, until this member has been placed in the fleet.
     pub(crate) placing: Option<Placing>,
 }
 
@@ -85,7 +85,7 @@ impl Context {
         };
         Progress {
             deadline: seeds.deadline().max(rejoin.deadline()),
-            // A seed in another cell refuses the join, but it was reached.
+            // A seed in another cell rejects the join, but it was reached.
             has_failed: [seeds, rejoin].contains(&&Attempt::Failed) && !fleet.has_met_other_cell,
             placing: (fleet.has_met_other_cell && !fleet.is_placed).then_some(placing),
         }

@@ -1,4 +1,4 @@
-//! How fast user events and queries may be sent: see `node/dissemination/rush.rs`.
+//! Rate limits for user events and queries. See `node/dissemination/rush.rs`.
 
 use std::time::Duration;
 
@@ -8,25 +8,27 @@ use crate::formulas::retransmit_limit;
 use crate::output::CommandError;
 use crate::time::Time;
 
-/// Time between two rushes, as a part of the gossip interval.
+/// Time between rushes, as a fraction of the gossip interval.
 pub(crate) const RUSH_GAP: f64 = 0.1;
-/// The share of the remembered Lamport times that this node's unsent messages may fill.
+/// This node's unsent messages may fill this fraction (1/n) of the remembered Lamport times.
 const WAITING_SHARE: usize = 8;
-/// A clock that runs on by so much of its time at once is in a hurry, and events may be missing.
+/// The backlog of the event clock, as a fraction of the gossip interval, that counts as a burst in which events may be
+/// lost.
 const HURRY: f64 = 0.02;
-/// How long after a rush copies of old messages are no news for operators. Serf's members send the oldest last.
+/// How long after a rush late copies of old messages are expected, and not worth reporting. Serf members send the
+/// oldest messages last.
 const LATE_COPIES: Duration = Duration::from_secs(60);
 
-/// How busy the Lamport clocks of user events and queries are.
+/// The load on the Lamport clocks for user events and queries.
 #[derive(Debug, Default)]
 pub(crate) struct SendRate {
     events: Pace,
     queries: Pace,
-    /// When too many messages were last seen to wait.
+    /// When a queue was last seen to be backed up.
     pub(crate) crowded: Option<Time>,
 }
 
-/// A leaky bucket: until when a Lamport clock is busy with the steps that it has taken.
+/// A leaky bucket, represented as the time at which a Lamport clock's recent steps will have drained.
 #[derive(Debug, Default)]
 struct Pace {
     busy_until: Time,
@@ -40,16 +42,16 @@ struct Allowance {
 }
 
 impl Pace {
-    /// The clock has run on.
+    /// Records that the clock advanced by `steps`.
     fn ran(&mut self, now: Time, steps: u64, allowance: Allowance) {
         let steps = u32::try_from(steps).unwrap_or(u32::MAX).min(allowance.steps.saturating_mul(2));
         let busy =
             self.busy_until.max(now) + allowance.time.mul_f64(f64::from(steps) / f64::from(allowance.steps));
-        // A clock that jumps, as when clusters meet, is no reason to wait for long.
+        // A clock jump, such as when clusters merge, must not cause a long wait.
         self.busy_until = busy.min(now + 2 * allowance.time);
     }
 
-    /// How long to wait until it may run on; zero for not at all.
+    /// Returns how long to wait before the clock may advance again, which may be zero.
     fn wait(&self, now: Time, allowance: Allowance) -> Duration {
         self.busy_until.since(now).saturating_sub(allowance.time)
     }
@@ -57,13 +59,13 @@ impl Pace {
 
 impl Context {
     fn allowance(&self, remembered: usize) -> Allowance {
-        // Each tenfold size takes another round.
+        // Each tenfold increase in cluster size takes one more round.
         let rounds = retransmit_limit(1, self.table.with_status()).max(1);
         let steps = u32::try_from(remembered / 2).unwrap_or(u32::MAX).max(1);
         Allowance { time: self.config.gossip_interval * rounds, steps }
     }
 
-    /// Whether another message of this node can be sent now.
+    /// Checks whether this node may send another message now.
     pub(crate) fn may_send(&mut self, queue: Queue) -> Result<(), CommandError> {
         self.wait_to_send(queue).inspect_err(|_not_yet| self.counters.messages_put_off += 1)
     }
@@ -85,7 +87,7 @@ impl Context {
         if retry_after.is_zero() { Ok(()) } else { Err(CommandError::NotYet { what, retry_after }) }
     }
 
-    /// The clock of the user events, or of the queries, ran on.
+    /// Records that the event clock or the query clock advanced.
     pub(crate) fn clock_ran(&mut self, queue: Queue, steps: u64) {
         if steps == 0 {
             return;
@@ -100,12 +102,12 @@ impl Context {
         }
     }
 
-    /// Whether a message that is too old is most likely a late copy of one that has arrived.
+    /// Returns whether a message that is too old is probably a late copy of one that was already delivered.
     pub(crate) fn expects_late_copies(&self) -> bool {
         self.send_rate.crowded.is_some_and(|needed| self.now.since(needed) < LATE_COPIES)
     }
 
-    /// Whether so many user events come that some may get lost.
+    /// Returns whether user events are arriving so fast that some may be lost.
     pub(crate) fn hurries(&self) -> bool {
         let busy = self.send_rate.events.busy_until.since(self.now);
         busy >= self.config.gossip_interval.mul_f64(HURRY) && self.detector_has_company()
@@ -126,7 +128,7 @@ mod tests {
         pace.ran(at(1000), 10, allowance);
         assert_eq!(pace.wait(at(1000), allowance), Duration::from_millis(20));
         assert_eq!(pace.wait(at(1020), allowance), Duration::ZERO);
-        // A clock that jumps is no reason to wait for long.
+        // A clock jump must not cause a long wait.
         pace.ran(at(1020), u64::MAX, allowance);
         assert_eq!(pace.wait(at(1020), allowance), Duration::from_millis(200));
         assert_eq!(pace.wait(at(9000), allowance), Duration::ZERO);

@@ -1,29 +1,29 @@
-//! News that are to be passed on at once, in waves: see `node/dissemination/waves.rs`.
+//! Updates that are forwarded immediately, in waves. See `node/dissemination/waves.rs`.
 
 use std::net::SocketAddr;
 
 use super::Context;
 use crate::time::Time;
 
-/// The waves that are due.
+/// The state of pending waves.
 #[derive(Debug, Default)]
 pub(crate) struct Spread {
     /// When the last wave went out.
     pub(crate) last: Option<Time>,
-    /// Some queued news has not been sent often enough.
+    /// Whether a queued update still needs more transmissions.
     pub(crate) is_wanted: bool,
-    /// A timer is set for the next wave.
+    /// Whether a timer is set for the next wave.
     pub(crate) is_set: bool,
-    /// The input that brought the latest news.
+    /// The input that produced the latest update.
     pub(crate) news_input: u64,
-    /// Members that have all news that waits for a wave: those that sent it here, and those that it was sent to.
+    /// Members that already have every pending update, because they sent it to this node or received it from this node.
     pub(crate) knowing: Vec<SocketAddr>,
-    /// Where the earlier ones were known when the latest came. `None` if nothing else was waiting.
+    /// The members that had the earlier updates when the latest arrived, or `None` if nothing else was pending.
     pub(crate) knew_before: Option<Vec<SocketAddr>>,
 }
 
 impl Context {
-    /// News was queued that is to be sent at once.
+    /// Requests a wave for an update that was just queued.
     pub(crate) fn spread_at_once(&mut self) {
         if !self.config.detector.spread_at_once || self.config.gossip_interval.is_zero() {
             return;
@@ -36,7 +36,7 @@ impl Context {
         self.spread.is_wanted = true;
     }
 
-    /// A packet of this member was handled, so the member has the news in it.
+    /// Records that the sender of the current packet already has the updates in it.
     pub(crate) fn told_by(&mut self, from: SocketAddr) {
         let knows_all = |knew: &Vec<SocketAddr>| knew.contains(&from);
         if self.spread.is_wanted

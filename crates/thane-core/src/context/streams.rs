@@ -20,23 +20,26 @@ use crate::timers::{Timer, TimerKey};
 /// The purpose of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// A request of another member.
+    /// A request from another member.
     Inbound,
-    /// A full state exchange of this node: part of a join, of a reconnect (`join` without `op`), or a routine one.
+    /// An outgoing full state exchange: part of a join, part of a reconnect (`join` without `op`), or routine.
     PushPull { join: bool, op: Option<OpId> },
-    /// Asks for a peer's list without giving the own one: see `cell_guard`. With `joins`, a join follows if the list is acceptable.
+    /// Fetches a peer's list without sending this node's list (see `cell_guard`). With `joins`, a join follows if the
+    /// list is acceptable.
     Survey { joins: bool, op: Option<OpId> },
-    /// Asks whether the member of this name lives there. If it does, an exchange of state follows, as part of a join or of a reconnect.
+    /// Verifies that the named member is at this address. If so, a state exchange follows as part of a join or
+    /// reconnect.
     Ask { seq: u32, target: Arc<str>, op: Option<OpId> },
     /// The TCP half of a probe.
     Ping { seq: u32, target: Arc<str> },
-    /// The TCP half of a look at a member.
+    /// The TCP half of a direct check.
     Look { seq: u32, target: Arc<str> },
-    /// Tells a member that this node's name has moved to its address.
+    /// Notifies a member that this node's name has moved to this node's address.
     HandOver,
-    /// An exchange of state that begins with a digest: see `digests`. User events of these Lamport times are part of it.
+    /// A state exchange that begins with a digest (see `digests`). It includes the user events in this range of Lamport
+    /// times.
     Compare { target: Arc<str>, events: Range<u64> },
-    /// A layer's conversation that this node opens, with its first message.
+    /// A conversation that this node opens for a layer, with its first message.
     Talk { layer: u8, first: Bytes },
 }
 
@@ -48,24 +51,25 @@ pub(crate) struct Stream {
     pub(crate) decoder: StreamDecoder,
     pub(crate) connected: bool,
     pub(crate) deadline: TimerKey,
-    /// How long the present stage may take, for the error text.
+    /// The timeout of the current stage, for the error message.
     pub(crate) allowed: Duration,
     pub(crate) begun: Time,
     pub(crate) bytes_received: usize,
-    /// A message of a node of the same process whose bytes have arrived so far, and how many of them.
+    /// The shared message from a node in the same process that matches the data so far, and the number of bytes
+    /// received.
     pub(crate) followed: Option<(Arc<SharedMessage>, usize)>,
     /// The state of the conversation, if more than one message may arrive.
     pub(crate) talk: Option<Conversation>,
 }
 
-/// Several messages on one stream.
+/// A multi-message exchange on one stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Conversation {
-    /// The layer that talks. 0: the core, in a state exchange.
+    /// The layer that owns the conversation, or 0 for the core's state exchange.
     pub(crate) layer: u8,
-    /// How often the other side has spoken.
+    /// The number of messages received from the peer.
     pub(crate) turns: u32,
-    /// Nothing is missing if it ends now.
+    /// Whether the conversation could end now without missing anything.
     pub(crate) is_complete: bool,
 }
 
@@ -74,12 +78,12 @@ impl Stream {
         &self.purpose
     }
 
-    /// The address of the other side.
+    /// The peer's address.
     pub(crate) fn peer(&self) -> SocketAddr {
         self.peer
     }
 
-    /// Whether it is a conversation of this layer.
+    /// Returns whether the stream is a conversation of this layer.
     pub(crate) fn talks_of(&self, number: u8) -> bool {
         self.talk.is_some_and(|talk| talk.layer == number)
     }
@@ -105,7 +109,7 @@ impl Context {
         id
     }
 
-    /// Closes a stream of this node that is not open yet. Open ones go on.
+    /// Closes an outgoing stream if it has not connected yet. A connected stream stays open.
     pub(crate) fn give_up_dialing(&mut self, id: StreamId) {
         if self.streams.get(&id).is_some_and(|stream| !stream.connected) {
             self.take_stream(id);
@@ -152,7 +156,7 @@ impl Context {
     pub(crate) fn take_stream(&mut self, id: StreamId) -> Option<Stream> {
         let stream = self.streams.remove(&id)?;
         if self.streams.is_empty() {
-            // An emptied map keeps its root of 5 kB, which is an eighth of a simulated member.
+            // An emptied map keeps its 5 kB root node, which is an eighth of a simulated member's memory.
             self.streams.clear();
         }
         self.timers.cancel(stream.deadline);
@@ -163,7 +167,7 @@ impl Context {
         self.outputs.push_back(Output::Close { stream: id });
     }
 
-    /// The number of connections that looks have opened, also of looks that are over.
+    /// The number of connections opened by checks, including checks that have ended.
     pub(crate) fn look_streams(&self) -> usize {
         self.streams.values().filter(|stream| matches!(stream.purpose(), Purpose::Look { .. })).count()
     }
@@ -193,11 +197,11 @@ impl Context {
         self.rearm(id, self.config.tcp_timeout);
         let mut framed = Vec::new();
         stream::encode_talk(layer, message, &mut framed);
-        // The label stands at the beginning of a stream only.
+        // The label is sent only at the start of a stream.
         self.write(id, Role::Acceptor, &framed);
     }
 
-    /// How to exchange state with this member. `may_compare`: whether an exchange may begin with a digest.
+    /// Chooses how to exchange state with a member. `may_compare` allows an exchange that begins with a digest.
     pub(crate) fn exchange_with(&self, id: MemberId, may_compare: bool) -> Purpose {
         if may_compare && self.table[id].abilities.has(Capabilities::DIGESTS) {
             Purpose::Compare { target: self.table[id].name.clone(), events: 0..u64::MAX }

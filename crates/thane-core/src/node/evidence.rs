@@ -1,5 +1,5 @@
-//! Evidence for operators: why a member is in its state, when it last answered, how long a suspect has left, and
-//! which packets were dropped.
+//! Evidence for operators: why a member is in its state, when it last responded, how long a suspect has left, and which
+//! packets were dropped.
 
 use std::sync::Arc;
 
@@ -8,36 +8,37 @@ use crate::event::{Comparison, DroppedPacket, Evidence, LastAnswer};
 use crate::time::Time;
 
 impl Node {
-    /// The last changes in a member's life, the oldest first; at most eight are kept.
+    /// Returns a member's most recent state changes, oldest first. At most eight are kept.
     pub fn evidence(&self, name: &str) -> Vec<Evidence> {
         self.cx.table.find(name).map(|id| self.cx.table[id].evidence()).unwrap_or_default()
     }
 
-    /// A member's last answer to a probe of this node. `None` if there was none.
+    /// Returns a member's most recent response to a probe by this node, if any.
     pub fn last_answer(&self, name: &str) -> Option<LastAnswer> {
         let answered = self.cx.table[self.cx.table.find(name)?].answered()?;
         Some(LastAnswer { at: answered.at, rtt: answered.rtt(), way: answered.way })
     }
 
-    /// The time at which a suspect will be declared dead, if it does not refute and no further member accuses it.
-    /// `None` for others.
+    /// Returns when a suspect will be declared dead, unless it refutes or more members accuse it. Returns `None` if the
+    /// member is not suspect.
     pub fn suspicion_ends(&self, name: &str) -> Option<Time> {
         let entry = &self.cx.table[self.cx.table.find(name)?];
         Some(entry.suspicion()?.ends())
     }
 
-    /// The accusers of a suspect, the first one first. Empty for other members.
+    /// Returns a suspect's accusers, earliest first. The list is empty if the member is not suspect.
     pub fn accusers(&self, name: &str) -> Vec<Arc<str>> {
         let suspicion = self.cx.table.find(name).and_then(|id| self.cx.table[id].suspicion());
         suspicion.map(|suspicion| suspicion.accusers().to_vec()).unwrap_or_default()
     }
 
-    /// The last comparison of the member list with that of another member. `None` before the first one, and where all others run Serf.
+    /// Returns the result of the last digest comparison with another member. Returns `None` if there has been none,
+    /// which is always the case if all other members run Serf.
     pub fn last_comparison(&self) -> Option<Comparison> {
         self.anti_entropy.last_comparison
     }
 
-    /// The last packet that could not be used.
+    /// Returns the last packet that was dropped as unusable.
     pub fn last_dropped_packet(&self) -> Option<&DroppedPacket> {
         self.cx.last_dropped_packet.as_ref()
     }

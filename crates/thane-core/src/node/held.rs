@@ -1,14 +1,14 @@
-//! Backpressure: the socket accepts no more packets for a while.
+//! Backpressure: periods in which the socket accepts no more packets.
 //!
-//! The driver reports when its socket is full, and when it accepts packets again. In between, probes and rounds of
-//! gossip wait, and at most one of each is made up for: a round that nobody receives is useless, and a probe whose
-//! ping was not sent accuses nobody. Activities without packets go on. memberlist's tasks do the same when the socket
-//! blocks them. A state exchange, for which one of them opens a stream, is given up after the usual time of a stream.
+//! The driver reports when its socket is full and when it accepts packets again. In between, probes and gossip rounds
+//! wait, because a round that is never received is useless and a probe whose ping was not sent proves nothing. At most
+//! one of each runs late afterward. Tasks that send no packets continue. memberlist's tasks behave the same way when
+//! the socket blocks them. A state exchange started by one of them still times out like any other stream.
 //!
-//! With [`crate::Detector::pause_doubt`] the node concludes more. A node that cannot send gets no answers, and mostly
-//! receives nothing either: a process that is starved or blocked finds its socket full first. So a probe that has
-//! timed out meanwhile is dropped without a verdict, no suspicion ends, and each suspect gets that time back. A state
-//! exchange waits, and is made up for, since it brings what was missed.
+//! With [`crate::Detector::pause_doubt`], the node is more cautious. A node that cannot send gets no acks, and usually
+//! receives nothing else either, since a full socket is the first symptom of a starved or blocked process. A probe that
+//! times out during this period is therefore dropped without a verdict, no suspicion expires, and every suspicion is
+//! extended by the lost time. A state exchange is deferred and runs afterward, to fetch what was missed.
 
 use std::time::Duration;
 
@@ -19,19 +19,19 @@ use crate::node::dissemination::Dissemination;
 use crate::time::Time;
 
 impl Node {
-    /// The socket accepts no more packets, so the outputs of the last input cannot be sent yet. The driver may drop
-    /// or keep them. Further calls change nothing.
+    /// Reports that the socket is full, so the last input's packets cannot be sent yet. The driver may drop or buffer
+    /// them. Repeated calls have no effect.
     pub fn handle_sends_held(&mut self, now: Time) {
         let since = self.cx.now;
         self.cx.held.get_or_insert(Held { since, excused: Duration::ZERO, gossip: false, push_pull: false });
         self.advance(now);
-        // Members that are being checked can neither be pinged nor have received the last ping.
+        // Members being checked cannot be pinged, and may not have received the last ping.
         self.detector.abandon_looks(&mut self.cx);
         self.detector.abandon_trials();
         self.settle();
     }
 
-    /// Packets can be sent again, and what was kept has been sent.
+    /// Reports that packets can be sent again, and that any buffered packets have been sent.
     pub fn handle_sends_resumed(&mut self, now: Time) {
         self.advance(now);
         if let Some(held) = self.cx.held.take() {

@@ -1,4 +1,4 @@
-//! Commands to the layers that ride on this node, and the results of their records.
+//! Commands to this node's layers, and the results of persisting their records.
 
 use bytes::Bytes;
 
@@ -8,17 +8,17 @@ use crate::output::CommandError;
 use crate::time::Time;
 
 impl Node {
-    /// Gives a layer a command of the application, and returns its answer.
+    /// Executes an encoded application command on a layer, and returns the encoded result.
     ///
     /// # Errors
-    /// If there is no such layer, or it refuses the command.
+    /// Fails if the layer does not exist or rejects the command.
     pub fn command_layer(&mut self, now: Time, layer: u8, command: &[u8]) -> Result<Bytes, CommandError> {
         self.ask_layer(now, layer, |it, cx| it.command(cx, command).map_err(CommandError::Layer))
     }
 
-    /// Makes Thane's own layers report [`CommandError::Typed`], which has a kind, instead of [`CommandError::Layer`].
+    /// Makes the built-in layers report [`CommandError::Typed`], which has a kind, instead of [`CommandError::Layer`].
     ///
-    /// This is opt-in because applications match on `Layer`. It changes no decision, so recordings do not contain it.
+    /// This is opt-in because applications match on `Layer`. It affects no decisions, so recordings do not include it.
     pub fn use_typed_errors(&mut self) {
         self.layers.has_typed_errors = true;
     }
@@ -28,7 +28,7 @@ impl Node {
         self.layers.has_typed_errors
     }
 
-    /// Calls a layer for the application.
+    /// Calls a layer on behalf of the application.
     pub(crate) fn ask_layer<R>(
         &mut self,
         now: Time,
@@ -47,7 +47,7 @@ impl Node {
         }
     }
 
-    /// The record of [`Output::Keep`](crate::Output::Keep) was written, or could not be.
+    /// Reports the result of writing the record for [`Output::Keep`](crate::Output::Keep).
     pub fn handle_kept(&mut self, now: Time, layer: u8, record: u64, result: Result<(), String>) {
         self.advance(now);
         self.layers.record_kept(&mut self.cx, layer, record, result);

@@ -1,4 +1,4 @@
-//! How full everything is whose size others can drive up, and the limit that each keeps.
+//! The current size and limit of every data structure that peers can cause to grow.
 
 use super::Node;
 use crate::context::queues::QUEUE_SURGE;
@@ -20,16 +20,17 @@ use crate::snapshot::LOST_MAX;
 /// The size and the limit of a queue, table or buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Occupancy {
-    /// The name of what is counted, in the plural.
+    /// What is being counted, as a plural noun.
     pub what: &'static str,
-    /// The present number.
+    /// The current count.
     pub held: usize,
-    /// The most that it may contain.
+    /// The maximum count.
     pub limit: usize,
 }
 
 impl Node {
-    /// Everything that grows with what others send, beside its limit. Looking costs a pass over the open streams.
+    /// Returns the size and limit of every data structure that grows with peers' traffic. Each call scans the open
+    /// streams.
     pub fn occupancy(&self) -> impl Iterator<Item = Occupancy> + use<> {
         let surge = self.cx.queue_depth_max().saturating_mul(QUEUE_SURGE);
         let (event_times, event_bytes) = self.serf.user_events.buffer().held();

@@ -1,4 +1,4 @@
-//! A packet's way in, pings and their answers, and sending.
+//! Decoding incoming packets and dispatching their messages.
 
 use std::net::SocketAddr;
 
@@ -43,8 +43,9 @@ impl Node {
         }
     }
 
-    /// Whether a packet is meant for the former owner of this node's address: it comes from no known member, and
-    /// pings another name, or nobody while others do. Its gossip may belong to another cluster.
+    /// Returns whether a packet is meant for the previous owner of this node's address, in which case its gossip may
+    /// belong to another cluster. Such a packet comes from an unknown sender, and either pings a different name or has
+    /// no ping while other recent packets did.
     fn is_for_another(&mut self, from: SocketAddr, messages: &[Result<Message<'_>, DecodeError>]) -> bool {
         let own = short_name(&self.cx.table[self.cx.own].name);
         let targets: Vec<_> = messages.iter().flatten().filter_map(names_target).collect();
@@ -145,7 +146,7 @@ impl Node {
     }
 }
 
-/// Whether a message spreads news, and does not probe anybody.
+/// Returns whether a message carries an update, as opposed to being part of a probe.
 fn is_gossip(message: &Message<'_>) -> bool {
     matches!(
         message,
@@ -162,7 +163,7 @@ fn names_target(message: &Message<'_>) -> Option<u32> {
     }
 }
 
-/// The member whose entry is looked at for this message.
+/// The member whose entry this message will access.
 fn whom<'a>(message: &Message<'a>) -> Option<&'a str> {
     let Message::User(payload) = message else { return message.about() };
     if !matches!(payload.first(), Some(&(serf::kind::JOIN | serf::kind::LEAVE))) {

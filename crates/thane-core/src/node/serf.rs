@@ -1,17 +1,17 @@
-//! Serf's view of the cluster: members with a status, events and queries, and commands that take time.
+//! Serf's view of the cluster: member status, events, queries and asynchronous commands.
 //!
-//! | part | what |
+//! | Part | Purpose |
 //! | --- | --- |
-//! | `status` | intents, forgetting, reconnecting |
-//! | `lost` | members that failed and were forgotten |
-//! | `user_events` | sending them, delivering each once, and asking for those that were missed |
-//! | `queries` | taking each once, answering, and asking some of our own |
-//! | `questions` | what the node itself asks and answers, and answers passed on for others |
-//! | `conflict` | the vote over our name |
-//! | `keys` | key management over the cluster |
+//! | `status` | intents, reaping, reconnecting |
+//! | `lost` | members that failed and were reaped |
+//! | `user_events` | sending events, delivering each once, and fetching missed events |
+//! | `queries` | sending queries, deduplicating them, and responding |
+//! | `questions` | internal queries, and relaying responses for other members |
+//! | `conflict` | the vote on this node's name |
+//! | `keys` | cluster-wide key management |
 //! | `commands` | join, leave, force-leave, tags |
 //! | `rejoin` | finding the cluster again after a restart or a long partition |
-//! | `seeds` | finding it by names, when nobody else is left |
+//! | `seeds` | finding the cluster by DNS names when no seed is a live member |
 
 pub(in crate::node) mod commands;
 pub(in crate::node) mod conflict;
@@ -31,15 +31,16 @@ use self::user_events::UserEvents;
 use crate::config::Config;
 use crate::lamport::LamportClock;
 
-/// Serf's layer above the failure detector. What it knows of members is in the table of the [`Context`](crate::context::Context).
+/// Serf's layer on top of the failure detector. Its per-member state is in the table of the
+/// [`Context`](crate::context::Context).
 #[derive(Debug)]
 pub(in crate::node) struct Serf {
-    /// The Lamport clock of intents.
+    /// The Lamport clock for intents.
     pub(in crate::node) clock: LamportClock,
     pub(in crate::node) user_events: UserEvents,
     pub(in crate::node) queries: Queries,
     pub(in crate::node) lost: LostMembers,
-    /// Key ring changes that are made and wait to be written, before they are answered.
+    /// Keyring changes that have been applied, and are waiting to be persisted before the response is sent.
     pub(in crate::node) persisting: PersistingTable,
     next_persist: u64,
 }

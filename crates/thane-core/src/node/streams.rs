@@ -20,8 +20,8 @@ use crate::measure::Measure;
 use crate::notice::{Level, Subsystem};
 use crate::output::{ExchangeError, OpId, StreamId};
 
-/// The most inbound streams at one time. memberlist refuses the 128th. A seed of a large cluster that starts all at
-/// once meets more, and a stream costs little here.
+/// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a large cluster that
+/// starts all at once sees more than that, and streams are cheap here.
 pub(crate) const INBOUND_STREAMS_MAX: usize = 512;
 
 impl Node {
@@ -46,7 +46,7 @@ impl Node {
                 self.cx.rearm(id, self.cx.config.tcp_timeout);
                 self.cx.encode_ping(*seq, target)
             }
-            // A probe's deadline does not move.
+            // Connecting does not extend a probe's deadline.
             Purpose::Ping { seq, target } | Purpose::Look { seq, target } => {
                 self.cx.encode_ping(*seq, target)
             }
@@ -102,7 +102,7 @@ impl Node {
         let mut pushed = self.take_in(id, bytes);
         while let Ok(Some(StreamMessage::Talk { layer, message })) = pushed {
             self.said(id, layer, &message);
-            // The same bytes may have the next message, if the stream is still open.
+            // The buffer may already contain the next message, if the stream is still open.
             let Some(stream) = self.cx.streams.get_mut(&id) else { return };
             stream.decoder.go_on();
             pushed = stream.decoder.push(&self.cx.codec, &[]);
@@ -120,7 +120,7 @@ impl Node {
 
     // ---- conversations ----
 
-    /// A message of a conversation has come.
+    /// Handles one message of a conversation.
     fn said(&mut self, id: StreamId, layer: u8, message: &Bytes) {
         let Some(stream) = self.cx.streams.get_mut(&id) else { return };
         let begins = stream.talk.is_none();
@@ -146,7 +146,7 @@ impl Node {
         let next = if is_for_another {
             Ok(self.answer_for_another(peer))
         } else if is_from_other_cell {
-            // In a full exchange it learns that this member has left it.
+            // In a full exchange, the peer learns that this member has left its cell.
             Ok(Move::Last(Body::Whole))
         } else if is_inbound {
             self.answer_turn(peer, turn.body)
@@ -180,7 +180,7 @@ impl Node {
         self.talk_over(id, &stream, Err(error));
     }
 
-    /// Ends a conversation from our side, as one that is complete.
+    /// Ends a conversation from this side, treating it as complete.
     pub(super) fn end_talk(&mut self, id: StreamId) {
         let Some(stream) = self.cx.take_stream(id) else { return };
         self.cx.close(id);
@@ -189,12 +189,12 @@ impl Node {
         }
     }
 
-    /// A conversation is over, and not by our doing.
+    /// Handles the end of a conversation that this node did not end itself.
     fn talk_over(&mut self, id: StreamId, stream: &Stream, result: Result<(), ExchangeError>) {
         match (&stream.talk, result) {
             (Some(Conversation { layer: 1.., .. }), result) => {
-                // A layer that opens a stream to a member that has just gone tries another one. That is no fault of
-                // the network.
+                // A layer that dials a member that has just gone simply tries another member. That is not a network
+                // failure.
                 self.cx.counters.streams_failed += u64::from(result.is_err() && stream.connected);
                 let layer = stream.talk.map_or(0, |talk| talk.layer);
                 self.layers.talk(
@@ -210,7 +210,8 @@ impl Node {
         }
     }
 
-    /// The message, once it is whole. What a node of the same process has made need not be decoded (see `shared_state`).
+    /// Buffers bytes and returns a message once it is complete. Messages from a node in the same process skip decoding
+    /// (see `shared_state`).
     fn take_in(&mut self, id: StreamId, bytes: &[u8]) -> Result<Option<StreamMessage>, StreamError> {
         let Some(stream) = self.cx.streams.get_mut(&id) else { return Ok(None) };
         let (followed, is_first) = (stream.followed.take(), stream.bytes_received == 0);
@@ -245,7 +246,7 @@ impl Node {
 
     pub(super) fn stream_ended(&mut self, id: StreamId) {
         let Some(stream) = self.cx.streams.get(&id) else { return };
-        // The side that opened a conversation has a reason to end it, such as a pause.
+        // The side that opened a conversation may end it for its own reasons, such as a pause.
         let is_theirs = stream.purpose == Purpose::Inbound;
         if stream.talk.is_some_and(|talk| talk.is_complete || is_theirs) {
             if let Some(stream) = self.cx.take_stream(id) {
@@ -258,7 +259,7 @@ impl Node {
         }
     }
 
-    /// A whole message: each stream carries one from the other side, so this is its end.
+    /// Handles a complete message. The peer sends only one message per stream, so this ends the stream.
     fn stream_message(&mut self, id: StreamId, stream: &Stream, message: StreamMessage) {
         if matches!(message, StreamMessage::PushPull(_)) {
             self.cx.measure(Measure::RemoteState, stream.bytes_received as f64);
@@ -273,7 +274,7 @@ impl Node {
             (Purpose::Inbound, StreamMessage::PushPull(remote))
                 if self.is_meant_for_another(stream.peer, &remote) =>
             {
-                // An error would be one in the peer's log; of an empty list it learns nothing.
+                // Reply with an empty list, which reveals nothing. An error reply would show up in the peer's log.
                 let mut message = Vec::new();
                 PushPull::encode(false, 0, &[], &[], &mut message);
                 self.cx.write(id, Role::Acceptor, &message);
@@ -281,7 +282,8 @@ impl Node {
             }
             (Purpose::Inbound, StreamMessage::PushPull(remote)) => {
                 if let Err(veto) = self.admit_exchange(&remote, remote.header.join) {
-                    // Differs from Serf: it replies with its state all the same, and the other side takes the join for a success.
+                    // Differs from Serf: it replies with its state anyway, so the peer believes that the join
+                    // succeeded.
                     let mut message = Vec::new();
                     stream::encode_error(veto.reason(), &mut message);
                     self.cx.write(id, Role::Acceptor, &message);
@@ -289,7 +291,7 @@ impl Node {
                     self.exchange_failed(stream.peer, &veto.into());
                     return;
                 }
-                // The reply comes first: it shows our table as it was before the merge, as memberlist does.
+                // Reply first, so that the peer gets the table as it was before the merge, as in memberlist.
                 self.write_state(id, Role::Acceptor, remote.header.join);
                 self.cx.close(id);
                 if let Err(error) = self.merge(stream.peer, &remote, None) {
@@ -332,7 +334,7 @@ impl Node {
                 };
                 self.exchange_over(stream, *op, Err(error));
             }
-            // The peer's state is from before it knew of the move.
+            // Ignore the reply, since the peer's state predates the move.
             (Purpose::HandOver, _) => self.cx.close(id),
             (Purpose::Ping { seq, .. } | Purpose::Look { seq, .. }, answer) => {
                 self.cx.close(id);
@@ -363,13 +365,13 @@ impl Node {
             (Ok(()), _) if joins => {
                 self.cx.dial(stream.peer, Purpose::PushPull { join: true, op }, self.cx.config.tcp_timeout);
             }
-            // A seed in another cell is no fault of the network, so it is not counted as one.
+            // A seed in another cell is not a network failure, so do not count it as one.
             (Err(veto), Some(op)) => self.join_exchange_over(op, stream.peer, Err(veto.into())),
             _ => {}
         }
     }
 
-    /// Handles the answer to a ping over TCP.
+    /// Handles the response to a TCP ping.
     fn tcp_ping_over(&mut self, stream: &Stream, seq: u32, answer: &StreamMessage) {
         if !matches!(answer, StreamMessage::Ack(body) if is_ack_of(seq, body)) {
             self.cx.counters.tcp_pings_failed += 1;
@@ -424,13 +426,14 @@ impl Node {
         Ok(())
     }
 
-    // ---- ends ----
+    // ---- errors and completion ----
 
-    /// The received bytes are invalid or incomplete.
+    /// Handles a stream whose data is invalid or incomplete.
     fn stream_bad(&mut self, id: StreamId, error: StreamError) {
         let Some(stream) = self.cx.take_stream(id) else { return };
         if stream.purpose == Purpose::Inbound {
-            // A peer that opens a stream and closes it without a word only checks the port. That is no error.
+            // A peer that connects and closes without sending anything is only checking the port, which is not an
+            // error.
             let said_nothing = error == StreamError::Ended(0);
             if error.deserves_reply() {
                 let mut message = Vec::new();
@@ -489,28 +492,28 @@ impl Node {
 
     fn outbound_over(&mut self, id: StreamId, stream: &Stream, error: ExchangeError) {
         match &stream.purpose {
-            // A member with another name closes the stream without a reply.
+            // A member with a different name closes the stream without replying.
             Purpose::Ask { target, op, .. } if error == StreamError::Ended(0).into() => {
                 self.exchange_over(stream, *op, Err(ExchangeError::Stranger { name: target.clone() }));
             }
             Purpose::PushPull { op, .. } | Purpose::Ask { op, .. } | Purpose::Survey { op, .. } => {
                 self.exchange_over(stream, *op, Err(error));
             }
-            // A probe's silence is judged at its deadline, a look's not at all.
+            // A probe acts on silence at its deadline, and a check does not act on it here.
             Purpose::Ping { .. } | Purpose::Look { .. } => self.cx.counters.tcp_pings_failed += 1,
-            // Gossip brings it.
+            // Gossip will deliver the move instead.
             Purpose::HandOver => self.cx.counters.streams_failed += 1,
             Purpose::Compare { .. } | Purpose::Talk { .. } => self.talk_over(id, stream, Err(error)),
             Purpose::Inbound => {}
         }
     }
 
-    /// A state exchange of this node has ended.
+    /// Handles the end of a state exchange that this node started.
     fn exchange_over(&mut self, stream: &Stream, op: Option<OpId>, result: Result<(), ExchangeError>) {
         self.cx.measure(Measure::StateExchange, self.cx.now.since(stream.begun).as_secs_f64());
         match (&result, op) {
             (Err(error), None) => self.exchange_failed(stream.peer, error),
-            // A member of a cell tries seeds and former contacts again and again. Their absence is no fault of the network.
+            // A member of a cell constantly retries seeds and former contacts. Their absence is not a network failure.
             (Err(_), Some(_)) if self.cx.config.cell.is_some() && !stream.connected => {}
             (Err(error), Some(_)) => self.count_failed_exchange(error),
             (Ok(()), _) if stream.compares() => self.layers_compared(),
@@ -521,7 +524,8 @@ impl Node {
         if let Some(op) = op {
             self.join_exchange_over(op, stream.peer, result);
         } else if reconnected {
-            // Differs from Serf: it sends no join intent after a reconnect, so that peers may go on holding the member as left.
+            // Differs from Serf: it sends no join intent after a reconnect, so peers may keep listing the member as
+            // left.
             self.serf.send_join_intent(&mut self.cx);
         }
     }
@@ -550,7 +554,7 @@ fn is_about_keys(error: &ExchangeError) -> bool {
     use StreamError::{Encryption, Layer};
     match error {
         ExchangeError::Stream(Layer(Decrypt { .. } | Envelope(_)) | Encryption(_)) => true,
-        // If this node has missed a change of keys, this is its only hint.
+        // If this node missed a key rotation, this is its only hint.
         ExchangeError::Remote(text) => thane_wire::legacy_errors::is_key_mismatch(text),
         _ => false,
     }

@@ -1,4 +1,4 @@
-//! Rounds of gossip, and the contents of their packets.
+//! Gossip rounds and the contents of their packets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use crate::notice::{Level, Subsystem};
 use crate::time::Time;
 use crate::timers::Timer;
 
-/// The schedule of gossip rounds. Without anything to send, no timer is set, so that an idle node need not wake five
-/// times a second. The rounds keep their phase.
+/// The gossip schedule. No timer is set while there is nothing to send, so an idle node does not wake five times a
+/// second. Rounds keep their phase across idle periods.
 #[derive(Debug, Default)]
 pub(in crate::node) struct GossipClock {
-    /// When the next round is due, or was while it slept. `None`: never.
+    /// When the next round is due, which may be in the past while gossip is idle. `None` if gossip is disabled.
     next: Option<Time>,
-    /// Whether a timer is set for it.
+    /// Whether a timer is set for the next round.
     awake: bool,
 }
 
@@ -32,7 +32,7 @@ impl GossipClock {
         self.next = Some(first);
     }
 
-    /// The number of rounds that were skipped before `now`, since there was nothing to send.
+    /// The number of rounds skipped before `now` because there was nothing to send.
     fn slept(&self, now: Time, interval: Duration) -> u32 {
         match self.next {
             Some(next) if !self.awake && next < now => {
@@ -44,12 +44,12 @@ impl GossipClock {
     }
 }
 
-/// The bytes that these messages take in a packet.
+/// The number of bytes that these messages occupy in a packet.
 fn bytes_of(messages: &[Arc<Message>]) -> usize {
     messages.iter().map(|message| PART_BYTES + message.len()).sum()
 }
 
-/// Whether these are the very same messages, in the same order.
+/// Returns whether both slices point to the same messages in the same order.
 fn are_same(some: &[Arc<Message>], others: &[Arc<Message>]) -> bool {
     some.len() == others.len() && some.iter().zip(others).all(|(one, other)| Arc::ptr_eq(one, other))
 }
@@ -59,8 +59,8 @@ impl Dissemination {
         self.clock.next.is_some() && !self.clock.awake
     }
 
-    /// Whether rounds are needed. With a suspect they always are: a late round shows that this node was paused, and
-    /// suspects get the lost time back.
+    /// Returns whether gossip rounds are needed. They always are while there is a suspect, because a late round reveals
+    /// that this node was paused and must extend its suspicions.
     pub(in crate::node) fn gossip_is_wanted(cx: &Context, layers: &Layers) -> bool {
         let is_silent = cx.nothing_to_gossip() && layers.are_silent();
         cx.table.known() > 1 && !is_silent || cx.table.suspect() > 0
@@ -71,7 +71,7 @@ impl Dissemination {
         self.clock.slept(cx.now, cx.config.gossip_interval).into()
     }
 
-    /// The end of every input: schedules the next round if there is something to send.
+    /// Runs at the end of every input, and schedules the next round if there is something to send.
     pub(in crate::node) fn wake_gossip(&mut self, cx: &mut Context, layers: &mut Layers) {
         if !self.gossip_sleeps() || !Self::gossip_is_wanted(cx, layers) {
             return;
@@ -93,7 +93,7 @@ impl Dissemination {
         }
     }
 
-    /// Sends what is queued to a few random members. The recently dead are among them, so that they may refute.
+    /// Sends queued messages to a few random members. Recently dead members are eligible too, so that they can refute.
     /// (memberlist: `state.go`, gossip.)
     pub(in crate::node) fn gossip_round(cx: &mut Context, layers: &mut Layers) {
         cx.counters.gossip_rounds += 1;
@@ -117,11 +117,10 @@ impl Dissemination {
         Self::gossip_to(cx, layers, &receivers);
     }
 
-    /// Sends queued messages to each of these members. As long as the messages are the same, the packet is sealed
-    /// once.
+    /// Sends queued messages to each of these members, reusing the encoded packet while the messages stay the same.
     ///
-    /// A dead member receives only the news of its death, so that it can refute. Differs from Serf: there it receives
-    /// everything. If a member of another cluster has that address now, the two clusters merge.
+    /// A dead member receives only its own death notice, so that it can refute. Differs from Serf: there, it receives
+    /// everything, so two clusters merge if a member of another cluster has taken over the address.
     pub(in crate::node) fn gossip_to(cx: &mut Context, layers: &mut Layers, receivers: &[MemberId]) {
         let mut last: Option<(Vec<Arc<Message>>, Checksum, Vec<u8>)> = None;
         for &id in receivers {
@@ -154,7 +153,7 @@ impl Dissemination {
         }
     }
 
-    /// Looks at the depth of Serf's queues. (Serf: `serf.go`, checkQueueDepth.)
+    /// Checks the depth of Serf's queues. (Serf: `serf.go`, checkQueueDepth.)
     pub(in crate::node) fn queue_tick(cx: &mut Context) {
         cx.timers.set(cx.now + cx.config.queue_check_interval, Timer::QueueTick);
         let max = cx.queue_depth_max();

@@ -1,20 +1,20 @@
-//! Rushes: user events and queries in greater number than rounds of gossip carry.
+//! Rushes: handling more user events and queries than regular gossip rounds can carry.
 //!
-//! Members remember the last [`crate::Config::event_buffer_size`] Lamport times (512 everywhere, as in Serf), and
-//! accept nothing older. So a message must reach everybody before the clock has advanced that far. Three mechanisms
-//! see to it:
+//! Members remember the last [`crate::Config::event_buffer_size`] Lamport times (512 everywhere, as in Serf) and reject
+//! anything older. A message must therefore reach every member before the clock advances that far. Three mechanisms
+//! ensure this:
 //!
-//! - **Rushes.** While more than [`CALM_MAX`] messages wait, packets are sent ten times in a gossip interval, first
-//!   with the messages of this node, then with the oldest ones. Each packet goes to many members at once, and its
-//!   messages are done with. Serf sends the newest first, so the oldest would wait until nobody accepts them.
-//! - **Rate limiting.** In the time that a message takes to reach everybody, all user events of the cluster together
-//!   may advance the clock by half of what is remembered. A member that wants to send more is told to wait, and so is
-//!   one with too many unsent messages.
-//! - **Repair.** A member that takes part in a rush compares its events with those of another one, by a digest.
-//!   Members that do not support digests are asked for their whole state, which has all remembered events, but only
-//!   if a Lamport time has no event.
+//! - **Rushes.** While more than [`CALM_MAX`] messages are queued, packets are sent ten times per gossip interval: this
+//!   node's own messages first, then the oldest. Each packet goes to many members, and its messages then leave the
+//!   queue. Serf sends the newest first, so the oldest would wait until no member accepts them.
+//! - **Rate limiting.** In the time a message takes to reach every member, the cluster's user events may together
+//!   advance the clock by half of the remembered range. A member that tries to send more must wait, as must a member
+//!   with too many unsent messages.
+//! - **Repair.** A member that takes part in a rush compares a digest of its events with another member's. If the peer
+//!   does not support digests, the member requests its full state, which includes all remembered events, but only if
+//!   some Lamport time has no event.
 //!
-//! Differs from Serf: it accepts any number of events from its user, and loses most of them.
+//! Differs from Serf: it accepts any number of events from the application, and loses most of them.
 
 use thane_wire::limits::COMPOUND_PARTS_MAX;
 
@@ -29,29 +29,30 @@ use crate::node::dissemination::Dissemination;
 use crate::time::Time;
 use crate::timers::Timer;
 
-/// Packets that differ, in one rush and for one queue.
+/// Maximum number of distinct packets per rush and queue.
 const PACKETS_MAX: usize = 8;
-/// The most packets of one rush and one queue, to all receivers.
+/// Maximum number of packets sent per rush and queue, across all receivers.
 const SENDS_MAX: usize = 64;
-/// The most members to which this node sends its own messages directly. In larger clusters they pass them on.
+/// Maximum number of members to which this node sends its own messages directly. In larger clusters, those members
+/// forward them.
 const TOLD_BY_US_MAX: usize = 32;
 
-/// When packets were last sent in a hurry.
+/// The rush schedule.
 #[derive(Debug, Default)]
 pub(super) struct Rush {
     last: Option<Time>,
-    /// A timer is set for the next ones.
+    /// Whether a timer is set for the next rush.
     is_set: bool,
 }
 
 impl Dissemination {
-    /// The end of every input: what waits in too great a number is sent soon.
+    /// Runs at the end of every input, and schedules a rush if too many messages are queued.
     pub(in crate::node) fn wake_rush(&mut self, cx: &mut Context) {
         let interval = cx.config.gossip_interval;
         if cx.events.len() > CALM_MAX || cx.queries.len() > CALM_MAX {
             cx.send_rate.crowded = Some(cx.now);
         }
-        // The rest is sent at once too, before the clock runs away from it.
+        // Keep rushing until the queues are empty, so that the clock does not leave the remaining messages behind.
         let is_needed = cx.send_rate.crowded.is_some_and(|needed| cx.now.since(needed) <= interval)
             && !(cx.events.is_empty() && cx.queries.is_empty());
         let is_possible = !interval.is_zero() && cx.held.is_none() && cx.detector_has_company();
@@ -77,7 +78,8 @@ impl Dissemination {
         }
     }
 
-    /// Sends what waited longest to so many members, and is done with it. Gives how many packets that took, `sends_max` at most.
+    /// Sends the oldest messages to `members` members and removes them from the queue. Returns the number of packets
+    /// sent, capped at `sends_max`.
     fn send_oldest(cx: &mut Context, queue: Queue, whose: Whose, members: usize, sends_max: usize) -> usize {
         let own = cx.own;
         let mut sends = 0;

@@ -1,9 +1,9 @@
-//! Waves: news that is passed on at once, not with the next round of gossip.
+//! Waves: forwarding updates immediately instead of waiting for the next gossip round.
 //!
-//! A member that receives news sends it to a few members at once, and to others a moment later. So news crosses a
-//! cluster in the time of some packets. The rounds of gossip bring the rest, and make up for losses. No message is
-//! sent more often than by rounds alone, since both use the same queues. News that arrives within one gap shares the
-//! packets of the next wave.
+//! A member that receives an update sends it to a few members immediately, and to others a moment later. An update
+//! therefore crosses the cluster in a few network delays. Regular gossip rounds reach the remaining members and make up
+//! for lost packets. Waves and rounds share the same queues, so no message is sent more often than with rounds alone.
+//! Updates that arrive between two waves share the packets of the next wave.
 //!
 //! Accusations are excluded, since the accused needs time to refute.
 
@@ -16,14 +16,14 @@ use crate::node::dissemination::Dissemination;
 use crate::time::Time;
 use crate::timers::Timer;
 
-/// Time between two waves, as a part of the gossip interval.
+/// Time between waves, as a fraction of the gossip interval.
 const GAP: f64 = 0.1;
-/// Eighths of a message's transmissions that waves may begin. The others are left to the rounds, which come late enough to make up for a
-/// moment in which nothing arrived.
+/// Share of a message's transmissions that waves may use, in eighths. The rest are left to the regular rounds, which
+/// come late enough to make up for a brief outage.
 const WAVES_SHARE: u32 = 5;
 
 impl Dissemination {
-    /// The end of every input: what it brought goes out, in one wave.
+    /// Runs at the end of every input, and sends the updates that it produced in one wave.
     pub(in crate::node) fn spread_news(cx: &mut Context, layers: &mut Layers) {
         if !cx.spread.is_wanted || cx.spread.is_set {
             return;
@@ -50,7 +50,7 @@ impl Dissemination {
         }
     }
 
-    /// The gap is over: the end of this very input sends the next wave.
+    /// Handles the timer between waves. The next wave goes out at the end of the current input.
     pub(in crate::node) fn spread_delayed(cx: &mut Context) {
         cx.spread.is_set = false;
     }
@@ -70,7 +70,7 @@ impl Dissemination {
         Self::gossip_to(cx, layers, &receivers);
     }
 
-    /// Whether a queued message was sent to too few members so far.
+    /// Returns whether any queued message has been sent to too few members so far.
     fn is_behind(cx: &Context, layers: &Layers) -> bool {
         let limit = retransmit_limit(cx.config.retransmit_mult, cx.table.known());
         let queues = [&cx.statements, &cx.intents, &cx.queries, &cx.events];

@@ -1,4 +1,5 @@
-//! Commands that take time: join, leave, force-leave, new tags. Each is an [`Op`] that ends with [`Output::Done`].
+//! Asynchronous commands: join, leave, force-leave and setting tags. Each is an [`Op`] that completes with
+//! [`Output::Done`].
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -24,10 +25,10 @@ use crate::output::{BroadcastTimeout, CommandError, ExchangeError, JoinFailure, 
 use crate::snapshot::Peer;
 use crate::timers::{Timer, TimerKey};
 
-/// The number of addresses that one join tries at the same time.
+/// Maximum number of addresses that one join tries concurrently.
 const JOIN_PARALLEL_MAX: usize = 8;
 
-/// A command under way.
+/// A command in progress.
 #[derive(Debug)]
 pub(in crate::node) struct Op {
     stage: Stage,
@@ -37,19 +38,19 @@ pub(in crate::node) struct Op {
 /// The stage of a command.
 #[derive(Debug)]
 enum Stage {
-    /// Exchanges with the addresses of a join.
+    /// Exchanging state with the addresses of a join.
     Joining(Joining),
-    /// The leave intent to spread.
+    /// Waiting for the leave intent to spread.
     LeaveIntent,
-    /// The goodbye to spread.
+    /// Waiting for the leave message to spread.
     Goodbye,
-    /// The last moments of a leave, in which probes are still answered.
+    /// The final stage of a leave, in which the node still acknowledges probes.
     Lingering,
-    /// A force-leave's intent to spread.
+    /// Waiting for a force-leave's intent to spread.
     ForceLeave,
-    /// The announcement of new tags to spread.
+    /// Waiting for the announcement of new tags to spread.
     SetTags,
-    /// Waiting for the answers of all members to a query about keys.
+    /// Waiting for all members to respond to a key query.
     Keys,
 }
 
@@ -57,7 +58,7 @@ enum Stage {
 #[derive(Debug)]
 struct Target {
     addr: SocketAddr,
-    /// The expected member. `None` if a user gave the address: then any member may answer.
+    /// The expected member, or `None` if a user supplied the address and any member may respond.
     name: Option<Arc<str>>,
 }
 
@@ -76,15 +77,15 @@ struct Joining {
     past: Past,
 }
 
-/// How a join treats user events from before it.
+/// How a join treats user events that were sent before it.
 #[derive(Debug)]
 enum Past {
     Wanted,
-    /// Events of the joined cluster are skipped.
+    /// The joined cluster's earlier events are skipped.
     Declined {
-        /// Whether this node was in a cluster before. Events from its members are news, not history.
+        /// Whether this node was already in a cluster. Events from that cluster's members are not history.
         has_cluster: bool,
-        /// Members that were met since the join began, and not through a member of the former cluster.
+        /// Members discovered since the join began, other than through a member of the original cluster.
         met: BTreeSet<Arc<str>>,
     },
 }
@@ -106,12 +107,12 @@ impl Node {
         }
     }
 
-    /// Begins a command that ends with the answers of the members about their keys.
+    /// Starts a command that completes when the members have responded to a key query.
     pub(in crate::node) fn new_keys_op(&mut self) -> OpId {
         self.new_op(Stage::Keys)
     }
 
-    /// Takes back a command that could not be begun.
+    /// Removes a command that could not be started.
     pub(in crate::node) fn drop_op(&mut self, id: OpId) {
         self.ops.remove(&id);
     }
@@ -133,7 +134,7 @@ impl Node {
         }
     }
 
-    /// The broadcast that a command waited for has been sent often enough (or was replaced).
+    /// Advances a command whose broadcast has reached its transmit limit or was replaced.
     pub(in crate::node) fn op_broadcast_finished(&mut self, id: OpId) {
         match self.ops.get(&id).map(|op| &op.stage) {
             Some(Stage::LeaveIntent) => self.leave_the_detector(id),
@@ -144,9 +145,9 @@ impl Node {
         }
     }
 
-    /// Ends the wait for broadcasts that no other member is left to receive.
+    /// Stops waiting for broadcasts if no other member is left to receive them.
     ///
-    /// Differs from Serf: there the last member of a cluster that leaves together waits for the whole broadcast
+    /// Differs from Serf: there, when a whole cluster leaves together, the last member waits for the full broadcast
     /// timeout.
     pub(in crate::node) fn release_without_audience(&mut self) {
         if self.ops.is_empty() || self.cx.detector_has_company() {
@@ -159,7 +160,7 @@ impl Node {
         }
     }
 
-    /// A stage ran out of time.
+    /// Advances a command whose current stage has timed out.
     pub(in crate::node) fn op_stage_over(&mut self, id: OpId) {
         let limit = self.cx.config.broadcast_timeout;
         match self.ops.get(&id).map(|op| &op.stage) {
@@ -191,12 +192,13 @@ impl Node {
         self.begin_join(addrs.iter().map(|addr| Target { addr: *addr, name: None }).collect(), replay)
     }
 
-    /// Joins those of these members that are still where they were. What happened meanwhile is delivered.
+    /// Joins those peers that are still at their known addresses, and delivers the events missed in the meantime.
     pub(in crate::node) fn start_rejoin(&mut self, peers: &[Peer]) -> Result<OpId, CommandError> {
         self.begin_join(peers.iter().map(Target::from).collect(), Replay::Old)
     }
 
-    /// The same for the contacts of the own cell. Only a member that has had company wants earlier events.
+    /// Joins the local cell's contacts by name. Earlier events are delivered only if this node already knows other
+    /// members.
     pub(in crate::node) fn start_join_by_name(&mut self, peers: &[Peer]) -> Result<OpId, CommandError> {
         let replay = if self.cx.table.with_status() > 1 { Replay::Old } else { Replay::Ignore };
         self.begin_join(peers.iter().map(Target::from).collect(), replay)
@@ -216,7 +218,7 @@ impl Node {
         Ok(id)
     }
 
-    /// Opens further exchanges of a join, or ends it.
+    /// Opens more exchanges for a join, or completes it.
     fn join_step(&mut self, id: OpId) {
         loop {
             let Some(Op { stage: Stage::Joining(joining), .. }) = self.ops.get_mut(&id) else { return };
@@ -270,18 +272,18 @@ impl Node {
         self.join_step(id);
     }
 
-    /// Whether a peer's events are history that a join under way skips. `part_of`: the command that the exchange
-    /// belongs to.
+    /// Returns whether a peer's events are history that a join in progress should skip. `part_of` is the command that
+    /// started the exchange, if any.
     ///
-    /// A join may go on for long after it has found the cluster, since another address does not answer. Events from
-    /// members that were met so far, in exchanges apart from the join, are news then.
+    /// A join can keep running long after it has found the cluster, because another address does not respond. During
+    /// that time, events in unrelated exchanges with members it has already found are not history.
     ///
-    /// Differs from Serf: there each exchange that is part of a join skips events, even with a member of this node's
-    /// own cluster. The latest event of that member is then never delivered. An exchange that the peer begins does
-    /// not skip them.
+    /// Differs from Serf: there, every exchange that is part of a join skips events, even with a member of this node's
+    /// own cluster, so that member's latest event is never delivered. An exchange that the peer starts does not skip
+    /// them.
     pub(in crate::node) fn declines_history_of(&self, remote: &PushPull, part_of: Option<OpId>) -> bool {
         let own = self.cx.own_name();
-        // An exchange with this node itself brings nothing. A list of seeds may be the same on all machines.
+        // An exchange with this node itself brings nothing. It can happen when all machines have the same seed list.
         let mut names = remote.nodes().flatten().map(|record| *record.name == *own).peekable();
         let is_ourselves = names.peek().is_some() && names.all(|is_own| is_own);
         if is_ourselves || self.is_owed_events() {
@@ -301,9 +303,9 @@ impl Node {
         })
     }
 
-    /// Whether a join under way skips the history of a cluster, and does not know yet where that ends. Gossip may
-    /// overtake the state exchange that shows it. A new event arrives again: from others, or in the exchange that
-    /// follows a join.
+    /// Returns whether a join in progress is skipping a cluster's history but does not yet know where that history
+    /// ends. Gossip can overtake the state exchange that would show it. A new event dropped at this point arrives
+    /// again, from other members or in the exchange that follows the join.
     pub(in crate::node) fn history_may_come(&self) -> bool {
         let waits = |op: &Op| {
             matches!(
@@ -314,13 +316,13 @@ impl Node {
         !self.cx.has_cluster && !self.is_owed_events() && self.ops.values().any(waits)
     }
 
-    /// Whether the peer knows a member that this node knew before it met those in `met`, now or in an earlier life.
-    /// Then the peer belongs to this node's cluster.
+    /// Returns whether the peer belongs to this node's cluster: it lists a member that this node knows, from this run
+    /// or a previous run, and that is not in `met`.
     pub(in crate::node) fn shares_member(&self, remote: &PushPull, met: &BTreeSet<Arc<str>>) -> bool {
         let own = self.cx.own_name();
         remote.nodes().flatten().filter(|record| *record.name != *own).any(|record| {
             let Some(ip) = ip_from_bytes(record.addr) else { return false };
-            // As the table has it, whichever form of an IPv4 address the record bears.
+            // Canonicalize to match the table, whichever form of an IPv4 address the record uses.
             let addr = SocketAddr::new(ip.to_canonical(), self.cx.port_of(record.port));
             let entry = self.cx.table.find(record.name).map(|id| &self.cx.table[id]);
             let is_ours = entry.is_some_and(|entry| {
@@ -328,7 +330,8 @@ impl Node {
                     && entry.addr() == addr
                     && !met.contains(record.name)
             });
-            // A snapshot has the addresses at which members were reached, which need not be those that they announce.
+            // A Serf snapshot stores the addresses at which members were reached, which may differ from the announced
+            // addresses.
             let route = networks::route(&self.cx.config.networks, record.meta.unwrap_or_default());
             is_ours
                 || self.knew_earlier(record.name, addr)
@@ -336,19 +339,19 @@ impl Node {
         })
     }
 
-    /// A member is met for the first time. One that is introduced by a member of this node's cluster belongs to it,
-    /// and not to the cluster that is being joined. So its events are news.
+    /// Records a newly discovered member during a join. If a member of this node's cluster introduced it, it belongs to
+    /// that cluster rather than the one being joined, so its events are not history.
     pub(in crate::node) fn joins_meet(&mut self, name: &str, via: Path) {
         let joins_others = |op: &Op| {
             matches!(op.stage, Stage::Joining(Joining { past: Past::Declined { has_cluster: true, .. }, .. }))
         };
-        // Without a cluster of its own, this node need not tell its members from those of others.
+        // A node that had no cluster does not need to distinguish its members from the joined cluster's.
         if !self.ops.values().any(joins_others) {
             return;
         }
         let (Path::Packet(from) | Path::PushPull(from)) = via else { return };
         let knew_introducer = self.knew_somebody_at(from);
-        // The newcomer is listed by now. It may have come by itself.
+        // The newcomer is already in the table, and may have introduced itself.
         let is_introducer =
             |entry: &Entry| *entry.name != *name && entry.is_live() && entry.reached_at() == from;
         let at_its_address = self.cx.table.iter().filter(|(_, entry)| is_introducer(entry));
@@ -368,8 +371,8 @@ impl Node {
 
     // ---- leave ----
 
-    /// A leave has three stages: intent, goodbye, lingering (Serf `serf.go`, Leave). A stage that runs out of time is
-    /// logged, and the leave goes on.
+    /// Starts a leave, which has three stages: intent, leave message, lingering (Serf `serf.go`, Leave). If a stage
+    /// times out, that is logged and the leave continues.
     pub(in crate::node) fn start_leave(&mut self) -> Result<OpId, CommandError> {
         match self.cx.life {
             LifeState::Alive => {}
@@ -393,7 +396,7 @@ impl Node {
         Ok(id)
     }
 
-    /// Takes the next Lamport time for a leave intent, applies it here, and gives the message.
+    /// Creates a leave intent with the next Lamport time, applies it locally, and returns the encoded message.
     fn own_leave_intent(&mut self, node: &str, prune: bool) -> Vec<u8> {
         let leave = Leave { ltime: self.serf.clock.time(), node, prune };
         self.serf.clock.increment();

@@ -1,4 +1,4 @@
-//! The vote over this node's name: another node claims it, and the members say at which address they know it.
+//! The vote on this node's name. When another node claims it, each member reports the address it has for that name.
 //!
 //! Source: Serf `serf.go` (`resolveNodeConflict`), `internal_query.go` (`handleConflict`).
 
@@ -21,7 +21,7 @@ use crate::query::{QueryEnd, QueryParams};
 
 const CONFLICT_QUERY: &str = "_serf_conflict";
 
-/// A vote under way over who may bear our name.
+/// A vote in progress on which node keeps this name.
 #[derive(Debug)]
 pub(in crate::node) struct Vote {
     responses: usize,
@@ -31,7 +31,7 @@ pub(in crate::node) struct Vote {
 }
 
 impl Vote {
-    /// Takes one member's ballot; an unreadable one does not count.
+    /// Counts one member's ballot, unless it cannot be decoded.
     pub(in crate::node) fn count(&mut self, ballot: &[u8], own_ip: IpAddr, own_port: u16) {
         let Ok(SerfMessage::ConflictResponse(record)) = SerfMessage::decode(ballot) else { return };
         self.responses += 1;
@@ -44,7 +44,7 @@ impl Vote {
 }
 
 impl Node {
-    /// Begins a vote if the detector has met another node with this node's name.
+    /// Starts a vote if the detector has found another node with this node's name.
     pub(in crate::node) fn contest_name(&mut self) {
         let Some((rival, incarnation)) = self.detector.take_rival() else { return };
         self.start_vote(rival, incarnation);
@@ -53,8 +53,7 @@ impl Node {
         }
     }
 
-    /// Another node claims this node's name: asks all members at which address they know it. There is one vote at a
-    /// time.
+    /// Queries all members for the address they have for this node's name. Only one vote runs at a time.
     pub(in crate::node) fn start_vote(&mut self, rival: SocketAddr, rival_incarnation: u32) {
         if !self.cx.config.name_conflict_resolution || self.detector.said_goodbye || self.detector.is_voting()
         {
@@ -71,9 +70,9 @@ impl Node {
         }
     }
 
-    /// The majority keeps the name.
-    /// Differs from Serf: without a single ballot it gives up, and two namesakes alone both stop. Here the one with the higher
-    /// incarnation goes on, of equals the one with the lower address.
+    /// Applies the result of a vote: the node with the majority keeps the name. Differs from Serf: there, a node gives
+    /// up if it gets no ballots, so two nodes with the same name and no other members both stop. Here, the node with
+    /// the higher incarnation survives, with ties going to the lower address.
     pub(in crate::node) fn vote_over(&mut self, vote: &Vote) {
         let own = &self.cx.table[self.cx.own];
         let survives = if vote.responses == 0 {
@@ -99,7 +98,7 @@ impl Node {
 }
 
 impl Serf {
-    /// Answers a query about the holder of a name. This node abstains if the name is its own.
+    /// Responds to a query about the holder of a name. This node abstains if the name is its own.
     pub(in crate::node) fn answer_conflict(&mut self, cx: &mut Context, query: &Query<'_>) {
         let Ok(name) = std::str::from_utf8(query.payload.unwrap_or_default()) else { return };
         if *name == *cx.own_name() {

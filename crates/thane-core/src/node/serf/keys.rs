@@ -1,6 +1,6 @@
-//! Key management over the cluster: asking all members to change their key rings, and doing what others ask.
+//! Cluster-wide key management: requesting keyring changes from all members, and applying other members' requests.
 //!
-//! Source: Serf `keymanager.go`, `internal_query.go` (handleInstallKey and its neighbours).
+//! Source: Serf `keymanager.go`, `internal_query.go` (handleInstallKey and the related handlers).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,52 +17,52 @@ use crate::notice::{Level, Subsystem};
 use crate::output::{CommandError, Outcome, Output};
 use crate::query::{KeyCommand, KeyReport, QueryEnd, QueryParams};
 
-/// Bytes that the shortest key takes in a list, in base64. (Serf: `internal_query.go`, minEncodedKeyLength.)
+/// Minimum size of a base64-encoded key in a list, in bytes. (Serf: `internal_query.go`, minEncodedKeyLength.)
 const KEY_TEXT_BYTES_MIN: usize = 25;
-/// Most key ring changes that wait to be written at one time.
+/// Maximum number of keyring changes waiting to be persisted.
 pub(in crate::node) const PERSISTING_MAX: usize = 64;
 
-/// The report's entry for a member that did not answer a check.
+/// The report's message for a member that did not respond to a check.
 const SILENT: &str = "no answer, so it may be locked out: nothing was changed";
-/// The report's entry for a member whose list of keys was cut.
+/// The report's message for a member whose key list was truncated.
 const NOT_SHOWN: &str =
     "its list of keys is cut short and does not show this one: remove keys that are not used any more";
 
-/// A query to all members about their key rings.
+/// A query to all members about their keyrings.
 #[derive(Debug)]
 pub(in crate::node) struct KeyRound {
     op: OpId,
     command: KeyCommand,
     relay_factor: u8,
-    /// A look at the rings before a key is put to use or removed.
+    /// Whether this round only inspects the keyrings before a key is made primary or removed.
     is_check: bool,
     /// The members that were live when the query was sent.
     asked: BTreeSet<Arc<str>>,
     report: KeyReport,
-    /// The key ring of each member that answered a check.
+    /// The keyring of each member that responded to a check.
     rings: BTreeMap<Arc<str>, Ring>,
 }
 
-/// A member's answer about its key ring.
+/// A member's response about its keyring.
 #[derive(Debug)]
 enum Ring {
-    /// The keys in base64, perhaps not all of them, and the primary one.
+    /// The base64-encoded keys, possibly truncated, and the primary key.
     Told { keys: Vec<String>, primary: String, is_cut: bool },
-    /// Nothing that helps: why not.
+    /// The reason the member could not report its keys.
     Untold(String),
 }
 
-/// A change that is made and waits to be written.
+/// A change that has been applied and is waiting to be persisted.
 #[derive(Debug)]
 pub(in crate::node) struct Persisting {
     reply_to: ReplyTo,
 }
 
-/// Changes that wait to be written, by the token that the driver gives back.
+/// Changes waiting to be persisted, by the token that the driver passes back.
 pub(in crate::node) type PersistingTable = BTreeMap<u64, Persisting>;
 
 impl KeyRound {
-    /// Takes one member's answer.
+    /// Counts one member's response.
     pub(in crate::node) fn count(&mut self, from: &Arc<str>, payload: &[u8]) {
         self.report.responses += 1;
         let Ok(SerfMessage::KeyResponse(response)) = SerfMessage::decode(payload) else {
@@ -83,7 +83,7 @@ impl KeyRound {
         for key in response.keys.iter().flatten() {
             *self.report.keys.entry((*key).to_owned()).or_default() += 1;
         }
-        // Differs from Serf: an empty text, as other commands send it, is no primary key.
+        // Differs from Serf: the empty string that other commands send is not counted as a primary key.
         if !response.primary_key.is_empty() {
             *self.report.primary_keys.entry(response.primary_key.to_owned()).or_default() += 1;
         }
@@ -92,17 +92,17 @@ impl KeyRound {
         }
     }
 
-    /// A report of the members that the change would lock out, or might, since they do not answer. `None` if there
-    /// are none. `live`: the members that are live now.
+    /// Returns a report of the members that the change would lock out, or might lock out because they did not respond.
+    /// Returns `None` if there are none. `live` is the set of currently live members.
     ///
-    /// Differs from Serf: it makes the change, and the others cannot reach these members any more.
+    /// Differs from Serf: it makes the change anyway, leaving those members unreachable.
     fn who_would_be_locked_out(&self, live: BTreeSet<Arc<str>>) -> Option<KeyReport> {
         let complaints: BTreeMap<String, String> = self
             .rings
             .iter()
             .filter_map(|(name, ring)| Some((name.to_string(), ring.complaint(&self.command)?)))
             .collect();
-        // A member that has failed meanwhile counts as silent, since it may be back in a moment.
+        // A member that has failed in the meantime counts as silent, since it may be back at any moment.
         let mut silent = live;
         silent.extend(self.asked.iter().cloned());
         silent.retain(|name| !self.rings.contains_key(name));
@@ -128,7 +128,7 @@ impl Ring {
             return Self::Untold(response.message.to_owned());
         }
         let keys: Vec<String> = response.keys.iter().flatten().map(|key| (*key).to_owned()).collect();
-        // An old Serf does not name its primary key, but has it in front, as all versions do.
+        // Older Serf releases do not name the primary key, but every release lists it first.
         let primary = match response.primary_key {
             "" => keys.first().cloned().unwrap_or_default(),
             primary => primary.to_owned(),
@@ -136,20 +136,20 @@ impl Ring {
         Self::Told { keys, primary, is_cut: response.message.starts_with("truncated") }
     }
 
-    /// The reason why this member forbids the change.
+    /// Returns the reason the change is unsafe for this member, if any.
     fn complaint(&self, command: &KeyCommand) -> Option<String> {
         let (keys, primary, is_cut) = match self {
             Self::Untold(reason) => return Some(reason.clone()),
             Self::Told { keys, primary, is_cut } => (keys, primary, *is_cut),
         };
         match command {
-            // The others could read nothing that it sends.
+            // Other members could no longer decrypt anything this member sends.
             KeyCommand::Remove(key) => {
                 (*primary == key.to_base64()).then(|| KeyError::RemovesPrimary.to_string())
             }
-            // Without the key, the member could not read what the others send.
+            // Without the key, the member could not decrypt what other members send.
             KeyCommand::Use(key) if !keys.contains(&key.to_base64()) => {
-                // The key may be in the part of the list that was cut. A guess must not lock a member out.
+                // The key may be in the truncated part of the list, but a guess must not lock a member out.
                 Some(if is_cut { NOT_SHOWN.to_owned() } else { KeyError::NotInRing.to_string() })
             }
             KeyCommand::Use(_) | KeyCommand::Install(_) | KeyCommand::List => None,
@@ -158,7 +158,7 @@ impl Ring {
 }
 
 impl Node {
-    // ---- asking ----
+    // ---- sending requests ----
 
     pub(in crate::node) fn start_keys(
         &mut self,
@@ -215,7 +215,7 @@ impl Node {
                 None => {
                     let KeyRound { op, command, relay_factor, mut report, .. } = round;
                     if let Err(error) = self.ask_keys(op, &command, relay_factor, false) {
-                        // The members were looked at and not changed: this is no success.
+                        // The check passed but the change was never sent, so report a failure.
                         report = KeyReport { nodes: report.nodes, errors: 1, ..KeyReport::default() };
                         report.messages.insert(self.cx.own_name().to_string(), error.to_string());
                         self.finish(op, Outcome::Keys(report));
@@ -228,10 +228,10 @@ impl Node {
         self.finish(round.op, Outcome::Keys(round.report));
     }
 
-    // ---- answering ----
+    // ---- responding ----
 }
 
-/// The key in a request. The first byte is skipped unseen, as Serf does.
+/// Extracts the key from a request. As in Serf, the first byte is skipped without being checked.
 fn requested_key<'a>(query: &Query<'a>) -> Option<&'a [u8]> {
     match SerfMessage::decode(query.payload?) {
         Ok(SerfMessage::KeyRequest(request)) => Some(request.key),
@@ -239,7 +239,8 @@ fn requested_key<'a>(query: &Query<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// The list of keys, cut until the whole response fits the limit. (Serf: `internal_query.go`, keyListResponseWithCorrectSize.)
+/// Encodes the key list, truncating it until the whole response fits the limit. (Serf: `internal_query.go`,
+/// keyListResponseWithCorrectSize.)
 fn fit_key_list(
     keys: &[String],
     primary: &str,
@@ -284,7 +285,7 @@ fn fit_key_list(
 }
 
 impl Serf {
-    /// Handles a query that changes or lists the key ring.
+    /// Handles a query that changes or lists the keyring.
     pub(in crate::node) fn answer_keys(&mut self, cx: &mut Context, query: &Query<'_>, what: &str) {
         cx.notice(Level::Info, Subsystem::Serf, "key_query", None, || format!("Received {what} query"));
         let is_encrypted = !cx.codec.config().keyring.is_empty();
@@ -309,7 +310,7 @@ impl Serf {
         let ring = cx.codec.keyring_mut();
         match what {
             "install-key" => ring.install(key?),
-            // A key of a wrong length cannot be installed, so it is not there.
+            // A key with an invalid length can never have been installed.
             "use-key" => ring.use_key(&key.map_err(|_length| KeyError::NotInRing)?)?,
             _ => {
                 if let Ok(key) = key {
@@ -317,7 +318,7 @@ impl Serf {
                 }
             }
         }
-        // Without a file, the next start begins with the old keys, as if the member had been down during a rotation.
+        // Without a keyring file, a restart reverts to the old keys, as if the member had been down during a rotation.
         let kept = if cx.config.persist_keyring {
             ""
         } else {
@@ -329,7 +330,7 @@ impl Serf {
         Ok(())
     }
 
-    /// The change is made; the answer waits until it is on disk.
+    /// Persists a change that has been applied. The response is deferred until the keyring is on disk.
     fn persist_keyring(&mut self, cx: &mut Context, query: &Query<'_>) {
         if self.persisting.len() >= PERSISTING_MAX {
             let text = "too many key ring changes wait to be written";
@@ -387,7 +388,7 @@ mod tests {
 
     use super::*;
 
-    /// Recorded from a real Serf with this many copies of one key.
+    /// Recorded from a real Serf agent whose keyring held multiple copies of one key.
     #[test]
     fn lists_of_keys_are_cut_as_recorded() {
         let all: Value =

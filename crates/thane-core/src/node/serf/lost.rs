@@ -1,4 +1,4 @@
-//! Members that failed and were forgotten: a long partition may end, so they are asked now and then whether they are there.
+//! Members that failed and were reaped. They are still pinged occasionally, because even a long partition can heal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,23 +15,24 @@ use crate::snapshot::{LOST_MAX, Peer};
 use crate::time::Time;
 use crate::timers::Timer;
 
-/// A lost member is asked this many times less often than a failed one.
+/// The factor by which a lost member is retried less often than a failed member.
 const LOST_INTERVALS: u32 = 4;
-/// After this time a lost member is asked less often still. It is never given up, since a partition may last.
+/// Time after which a lost member is retried even less often. Retries never stop, since a partition can last
+/// indefinitely.
 const LONG_LOST_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
-/// How much less often a member that has been lost for long is asked.
+/// The additional factor by which retries slow down for a long-lost member.
 const LONG_LOST_RARITY: usize = 16;
-/// Most lost members that one node asks at one time.
+/// Maximum number of lost members that a node pings per tick.
 pub(in crate::node) const LOST_ASKED_AT_ONCE: usize = 8;
 
-/// A member that failed and was forgotten.
+/// A member that failed and was reaped.
 #[derive(Debug)]
 struct Lost {
     addr: SocketAddr,
     since: Time,
 }
 
-/// The members that are looked for.
+/// The lost members that this node is still looking for.
 #[derive(Debug, Default)]
 pub(in crate::node) struct LostMembers {
     members: BTreeMap<Arc<str>, Lost>,
@@ -41,18 +42,18 @@ pub(in crate::node) struct LostMembers {
 }
 
 impl LostMembers {
-    /// The number of lost members, and of those that have been pinged.
+    /// The number of lost members, and the number with an outstanding ping.
     pub(in crate::node) fn held(&self) -> (usize, usize) {
         (self.members.len(), self.asked.len())
     }
 
-    /// Lost members, without those that are listed again.
+    /// The lost members, excluding any that are back in the member list.
     pub(in crate::node) fn iter(&self, cx: &Context) -> impl Iterator<Item = Peer> {
         let lost = self.members.iter().filter(|(name, _)| !cx.is_listed(name));
         lost.map(|(name, lost)| Peer { name: Arc::clone(name), addr: lost.addr })
     }
 
-    /// Goes on looking for a member that failed and is about to be forgotten: its side of a partition may be alive and well.
+    /// Remembers a failed member that is about to be reaped, since it may be healthy on the other side of a partition.
     pub(in crate::node) fn remember(&mut self, cx: &mut Context, name: Arc<str>, addr: SocketAddr) {
         if name.is_empty() {
             return;
@@ -70,7 +71,7 @@ impl LostMembers {
         }
     }
 
-    /// The failed member is erased because its time is over.
+    /// Handles a member that is being reaped because its retention time has expired.
     pub(in crate::node) fn timed_out(&mut self, cx: &mut Context, id: MemberId) {
         let entry = &cx.table[id];
         if entry.status == Some(Status::Failed) {
@@ -79,12 +80,12 @@ impl LostMembers {
         }
     }
 
-    /// The member has left for good.
+    /// Stops looking for a member that has left permanently.
     pub(in crate::node) fn forget(&mut self, cx: &mut Context, name: &str) {
         cx.counters.lost_given_up += u64::from(self.members.remove(name).is_some());
     }
 
-    /// Asks lost members whether they are there; together the members ask each about once an interval, as with those that have failed.
+    /// Pings some lost members. As with failed members, the cluster as a whole pings each about once per interval.
     pub(in crate::node) fn tick(&mut self, cx: &mut Context) {
         self.drop_found(cx);
         self.asked.clear();
@@ -106,8 +107,8 @@ impl LostMembers {
         }
     }
 
-    /// Removes members that are listed again, and those whose address another member has now: machines are replaced,
-    /// and the new one need not be asked for the old.
+    /// Removes members that are back in the list, and members whose address now belongs to another member. The latter
+    /// were replaced, so there is no point in pinging the new machine under the old name.
     fn drop_found(&mut self, cx: &mut Context) {
         let live = cx.table.iter().filter(|(_, entry)| entry.is_live());
         let taken: BTreeSet<SocketAddr> = live.map(|(_, entry)| entry.reached_at()).collect();
@@ -122,7 +123,8 @@ impl LostMembers {
         cx.counters.lost_given_up += (before - found - self.members.len()) as u64;
     }
 
-    /// The ping names the member, since its address may belong to another cluster now, and the two must not merge.
+    /// Pings a lost member by name, since its address may now belong to another cluster that must not merge with this
+    /// one.
     fn ask(&mut self, cx: &mut Context, at: usize) {
         let Some((name, lost)) = self.members.iter().nth(at) else { return };
         let (name, to) = (Arc::clone(name), lost.addr);
@@ -135,8 +137,8 @@ impl LostMembers {
         cx.send(to, Checksum::Omit, &[ping]);
     }
 
-    /// Handles the ack of a lost member: a state exchange with it follows, which reunites the two parts of the
-    /// cluster. Returns whether it was one.
+    /// Handles an ack from a lost member by starting a state exchange, which reunites the two sides of the cluster.
+    /// Returns whether the ack came from a lost member.
     pub(in crate::node) fn answered(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some(name) = self.asked.remove(&seq) else { return false };
         if let Some(lost) = self.members.get(&name) {

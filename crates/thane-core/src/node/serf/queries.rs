@@ -1,4 +1,4 @@
-//! Queries: taking each once, acknowledging and delivering it, and asking some of our own.
+//! Queries: deduplicating, acknowledging and delivering incoming queries, and sending this node's own.
 //!
 //! Source: Serf `serf.go` (`handleQuery`), `query.go` (`respond`), `internal_query.go`.
 
@@ -28,17 +28,17 @@ use crate::node::serf::questions::Questions;
 use crate::notice::{Level, Subsystem};
 use crate::pattern::PatternCache;
 
-/// Prefix of queries that members answer among themselves.
+/// The name prefix of internal queries, which are not delivered to the application.
 const INTERNAL_PREFIX: &str = "_serf_";
 
-/// The queries of the cluster, and those that this node has sent.
+/// The state of incoming queries and of the queries that this node has sent.
 #[derive(Debug)]
 pub(crate) struct Queries {
     clock: LamportClock,
     buffer: QueryBuffer,
     delivered: Delivered,
     asking: Asking,
-    /// The expressions of filters seen last.
+    /// Recently used filter expressions.
     patterns: PatternCache,
     pub(in crate::node) questions: Questions,
 }
@@ -46,19 +46,19 @@ pub(crate) struct Queries {
 /// How to proceed with a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Verdict {
-    /// The core is asked, and is to answer.
+    /// Whether this is an internal query that the core must respond to.
     pub(crate) asks_the_core: bool,
-    /// Gossip it on.
+    /// Whether to gossip the query further.
     pub(crate) goes_on: bool,
 }
 
-/// The name of an internal query, which the node answers itself.
+/// Returns the name of an internal query without its prefix, or `None` for an application query.
 pub(crate) fn asked_of_the_core<'a>(query: &Query<'a>) -> Option<&'a str> {
     query.name.strip_prefix(INTERNAL_PREFIX)
 }
 
 impl Queries {
-    /// With so many Lamport times that are remembered.
+    /// `size` is the number of Lamport times to remember.
     pub(crate) fn new(size: u64) -> Self {
         Self {
             clock: LamportClock::new(),
@@ -79,22 +79,22 @@ impl Queries {
         &mut self.clock
     }
 
-    /// Queries before this time are history.
+    /// Treats queries before this time as history.
     pub(crate) fn ignore_before(&mut self, time: u64) {
         self.buffer.ignore_before(time);
     }
 
-    /// The newest time of which a query was taken, or declined as history.
+    /// The newest time at which a query was accepted or skipped as history.
     pub(crate) fn newest(&self) -> u64 {
         self.buffer.newest()
     }
 
-    /// The number of remembered queries, of this node's own running ones, and of those that wait for the application.
+    /// The number of remembered queries, outgoing queries in progress, and queries awaiting the application's response.
     pub(crate) fn held(&self) -> [usize; 3] {
         [self.buffer.remembered(), self.asking.len(), self.delivered.len()]
     }
 
-    /// A query has come.
+    /// Handles an incoming query.
     pub(crate) fn hear(&mut self, cx: &mut Context, query: &Query<'_>) -> Verdict {
         let before = self.clock.time();
         if self.clock.witness(query.ltime) == Err(LamportJump) {
@@ -137,9 +137,9 @@ impl Queries {
 }
 
 impl Queries {
-    /// Whether all filters of a query admit this member. For this node itself the configured tags count, as in Serf:
-    /// below protocol 3 it announces only one of them. Its networks are not among the configured tags, so for them
-    /// the announced tag counts.
+    /// Returns whether a member matches all of a query's filters. As in Serf, this node is matched against its
+    /// configured tags, because it announces only one of them below protocol 3. The networks tag is not a configured
+    /// tag, so it is read from the announcement.
     fn is_meant(&mut self, cx: &Context, query: &Query<'_>, id: MemberId) -> bool {
         let entry = &cx.table[id];
         let own_tags = (id == cx.own).then_some(&cx.config.tags);
@@ -152,7 +152,7 @@ impl Queries {
         filter::admits(filters, &entry.name, tag, &mut self.patterns)
     }
 
-    /// The live members that a query means, according to their known tags.
+    /// The live members that match a query, according to their known tags.
     fn names_meant(&mut self, cx: &Context, query: &Query<'_>) -> BTreeSet<Arc<str>> {
         let mut meant = BTreeSet::new();
         for (id, entry) in cx.live_members() {
@@ -164,8 +164,8 @@ impl Queries {
     }
 }
 
-/// Whether this query is whole: its filters and a key query's payload begin with a type byte.
-/// Differs from Serf: what is not whole goes no further here.
+/// Returns whether a query is well-formed: its filters, and the payload of a key query, must start with a type byte.
+/// Differs from Serf: a malformed query is not forwarded.
 fn is_whole(query: &Query<'_>) -> bool {
     let needs_payload = matches!(asked_of_the_core(query), Some("install-key" | "use-key" | "remove-key"));
     query.filters.iter().flatten().all(|filter| !filter.is_empty())

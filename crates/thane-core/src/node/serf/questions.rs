@@ -1,4 +1,4 @@
-//! Internal queries: sending them, answering those of others, and relaying answers.
+//! Internal queries: sending them, responding to them, and relaying responses.
 //!
 //! Source: Serf `internal_query.go`, `query.go` (`relayResponse`).
 
@@ -20,10 +20,10 @@ use crate::notice::{Level, Subsystem};
 use crate::output::CommandError;
 use crate::query::{QueryId, QueryParams};
 
-/// The Serf protocol version from which queries exist.
+/// Minimum Serf protocol version that supports queries.
 pub(in crate::node) const QUERY_PROTOCOL_MIN: u8 = 4;
 
-/// Why the node itself asks, with the answers so far.
+/// The purpose of an internal query, with the responses so far.
 #[derive(Debug)]
 pub(in crate::node) enum Matter {
     Vote(Vote),
@@ -39,7 +39,7 @@ pub(in crate::node) struct Questions {
 }
 
 impl Questions {
-    /// A member has answered.
+    /// Records a member's response.
     pub(in crate::node) fn answered(
         &mut self,
         wire: WireId,
@@ -54,21 +54,21 @@ impl Questions {
         }
     }
 
-    /// Whether conclusions are due.
+    /// Returns whether any finished queries are waiting to be evaluated.
     pub(in crate::node) fn are_over(&self) -> bool {
         !self.over.is_empty()
     }
 
-    /// No more answers come.
+    /// Marks a query as finished.
     pub(in crate::node) fn over(&mut self, wire: WireId) {
         self.over.push(wire);
     }
 }
 
 impl Node {
-    // ---- asking ----
+    // ---- sending ----
 
-    /// Asks for the application.
+    /// Sends a query on behalf of the application.
     pub(in crate::node) fn start_query(
         &mut self,
         name: &str,
@@ -85,7 +85,7 @@ impl Node {
         Ok(id)
     }
 
-    /// Asks a question of the node's own.
+    /// Sends an internal query.
     pub(in crate::node) fn ask(
         &mut self,
         question: &Question<'_>,
@@ -101,10 +101,10 @@ impl Node {
         Ok(())
     }
 
-    /// This node is a member like the others, so it receives its own query too.
+    /// Delivers a query to this node, which is a member like any other, and queues it for the rest of the cluster.
     ///
-    /// Differs from Serf: a query that was sent while no other member was there does not wait for one that joins
-    /// after its end.
+    /// Differs from Serf: a query sent while this node is alone is not left queued for a member that joins after it has
+    /// ended.
     fn tell_question(&mut self, message: &[u8], others_hear: bool) {
         if let Ok(SerfMessage::Query(query)) = SerfMessage::decode(message) {
             self.serf.query_arrived(&mut self.cx, &query);
@@ -114,7 +114,7 @@ impl Node {
         }
     }
 
-    /// Draws the conclusions from questions of the node's own that are over.
+    /// Acts on the results of finished internal queries.
     pub(in crate::node) fn end_questions(&mut self) {
         for wire in std::mem::take(&mut self.serf.queries.questions.over) {
             match self.serf.queries.questions.matters.remove(&wire) {
@@ -130,7 +130,7 @@ impl Node {
 }
 
 impl Serf {
-    /// A query came by. True if it should be passed on.
+    /// Handles an incoming query. Returns whether to forward it.
     pub(in crate::node) fn query_arrived(&mut self, cx: &mut Context, query: &Query<'_>) -> bool {
         let verdict = self.queries.hear(cx, query);
         if verdict.asks_the_core {
@@ -157,9 +157,10 @@ impl Serf {
         }
     }
 
-    /// Relays an answer for another member.
+    /// Relays a response for another member.
     ///
-    /// Differs from Serf: it relays anything to anybody. Here it must be an answer, and go to a member.
+    /// Differs from Serf: it relays any message to any address. Here, the message must be a response addressed to a
+    /// member.
     pub(in crate::node) fn relay_arrived(cx: &mut Context, relay: &Relay<'_>) {
         let is_answer = relay.inner.first() == Some(&serf::kind::QUERY_RESPONSE);
         let known = relay.dest.filter(|dest| {

@@ -1,4 +1,4 @@
-//! Finding the cluster again: after a restart, and after a partition that lasted longer than members are remembered.
+//! Finding the cluster again after a restart, or after a partition that lasted longer than members are remembered.
 //!
 //! Source: Serf `serf.go` (handleRejoin). Differs from Serf: it tries each known member once and gives up.
 
@@ -19,41 +19,40 @@ use crate::snapshot::{Marks, Peer, Restored, SeenEvent};
 use crate::time::Time;
 use crate::timers::Timer;
 
-/// The number of members that are tried at the same time.
+/// Number of members that are tried concurrently.
 const TRIED_AT_ONCE: usize = 4;
-/// First and longest pause after all were tried in vain.
+/// Initial and maximum backoff after every member has been tried without success.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(120);
-/// The search for the members of an earlier life.
+/// The search for members known from a previous run.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Rejoin {
-    /// The members of the earlier life, until another member is found. Those that were alive come first.
+    /// The members from the previous run, with those that were alive first. Cleared once another member is found.
     known: Vec<Peer>,
     failed_from: usize,
-    /// The members of the earlier life with their addresses, for the whole of this life. A peer that knows one of
-    /// them belongs to this node's cluster.
+    /// The names and addresses from the previous run, kept for this entire run. A peer that knows one of them belongs
+    /// to this node's cluster.
     earlier: BTreeMap<Arc<str>, SocketAddr>,
     next: usize,
     pause: Duration,
     trying: Option<OpId>,
-    /// Until then, events that this node has missed are not skipped as history.
+    /// Until this time, events that this node missed are not skipped as history.
     missed_until: Time,
     /// The members that are being tried.
     tried: Vec<Peer>,
 }
 
 impl Node {
-    /// Restores the state of an earlier life in a node that has just started. The clocks and the incarnation continue
-    /// from there, known events are not delivered again, and the node looks for the members that it knew until it
-    /// finds one.
+    /// Restores a previous run's state into a newly started node. The clocks and incarnation continue where they left
+    /// off, known events are not delivered again, and the node retries its former members until it reaches one.
     ///
-    /// Times that are absurdly large are ignored, with a notice.
+    /// Implausibly large Lamport times are ignored, with a notice.
     pub fn restore(&mut self, now: Time, restored: Restored) {
         self.advance(now);
         self.restore_marks(restored.marks, restored.seen);
         let own = self.cx.own_name();
         let (mut alive, mut failed) = (restored.alive, restored.failed);
-        // A member at this node's own address was this node itself, under another name.
+        // A member at this node's address was this node under a different name.
         let is_other = |peer: &Peer| peer.name != own && !self.cx.is_own_address(peer.addr);
         alive.retain(is_other);
         failed.retain(is_other);
@@ -75,7 +74,7 @@ impl Node {
         self.settle();
     }
 
-    /// How far this node has come.
+    /// Returns this node's current Lamport times and incarnation.
     pub fn marks(&self) -> Marks {
         Marks {
             member: self.serf.clock.time().saturating_sub(1),
@@ -86,7 +85,7 @@ impl Node {
         }
     }
 
-    /// The state that a snapshot has of this node.
+    /// Returns the state to store in a Serf snapshot.
     pub fn to_restore(&self) -> Restored {
         let peers = |wanted: fn(Status) -> bool| {
             let members = self.cx.table.iter().filter(|(_, entry)| entry.status.is_some_and(wanted));
@@ -95,8 +94,8 @@ impl Node {
                 .collect::<Vec<Peer>>()
         };
         let mut alive = peers(|status| matches!(status, Status::Alive | Status::Leaving));
-        // Members of the earlier life that were not found yet must stay in the next snapshot. (Those that had failed
-        // are among the lost ones.)
+        // Members from the previous run that have not been found yet must stay in the next snapshot. (Those that had
+        // failed are among the lost members.)
         let sought = &self.rejoin.known[..self.rejoin.failed_from.min(self.rejoin.known.len())];
         alive.extend(sought.iter().filter(|peer| !self.cx.is_listed(&peer.name)).cloned());
         Restored {
@@ -108,12 +107,12 @@ impl Node {
         }
     }
 
-    /// Whether the earlier life knew a member of this name, there.
+    /// Returns whether the previous run knew a member with this name at this address.
     pub(in crate::node) fn knew_earlier(&self, name: &str, addr: SocketAddr) -> bool {
         self.rejoin.earlier.get(name) == Some(&addr)
     }
 
-    /// Whether the earlier life knew a member there.
+    /// Returns whether the previous run knew any member at this address.
     pub(in crate::node) fn knew_somebody_at(&self, addr: SocketAddr) -> bool {
         self.rejoin.earlier.values().any(|at| *at == addr)
     }
@@ -127,7 +126,7 @@ impl Node {
                 )
             });
         } else {
-            // The check above is the one that they make.
+            // These cannot fail, since they repeat the check above.
             _ = self.serf.clock.witness(member);
             _ = self.serf.user_events.clock().witness(event);
             _ = self.serf.queries.clock().witness(query);
@@ -135,8 +134,8 @@ impl Node {
             self.serf.queries.ignore_before(query + 1);
         }
         if incarnation >= self.detector.own_incarnation {
-            // The new incarnation exceeds that of every statement about the earlier life, so that no member goes on
-            // treating this node as dead.
+            // The new incarnation overrides every statement about the previous run, so no member keeps treating this
+            // node as dead.
             self.detector.own_incarnation = incarnation;
             let next = incarnation.saturating_add(1);
             self.detector.announce_ourselves(
@@ -153,25 +152,25 @@ impl Node {
         self.cx.rng.shuffle(failed);
     }
 
-    /// Whether events that a join would skip as history are those that this node has missed: it was a member when
-    /// they were sent. Events that it has seen are before the time that `restore` has set.
+    /// Returns whether the events that a join would skip as history were sent while this node was a member, and must
+    /// therefore be delivered. Events that it has already seen fall before the time set by `restore`.
     ///
-    /// Differs from Serf: there a join at the start skips them, if it comes before the rejoin.
+    /// Differs from Serf: there, a join at startup skips them if it happens before the rejoin.
     pub(in crate::node) fn is_owed_events(&self) -> bool {
         self.cx.now < self.rejoin.missed_until
     }
 
-    /// A peer has sent its whole state. Another one may know more, such as an event that is just spreading.
+    /// Notes that a peer has sent its full state. Another peer may still know more, such as an event that is just
+    /// spreading.
     pub(in crate::node) fn caught_up(&mut self) {
         if self.rejoin.missed_until == Time::NEVER {
             self.rejoin.missed_until = self.cx.now + self.cx.config.broadcast_timeout;
         }
     }
 
-    // ---- the members of the earlier life ----
+    // ---- members from the previous run ----
 
-    /// Tries the next few members, or pauses before all of them are tried again. With another live member, the
-    /// cluster is found.
+    /// Tries the next few members, or backs off before starting over. The search ends once another member is live.
     pub(in crate::node) fn rejoin_step(&mut self) {
         if self.cx.life != LifeState::Alive || self.cx.detector_has_company() {
             self.rejoin.known = Vec::new();
@@ -204,7 +203,7 @@ impl Node {
         self.rejoin.next = 0;
         self.shuffle_known();
         self.rejoin.pause = (self.rejoin.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        // Nodes that were started together do not knock together.
+        // Add jitter, so that nodes started together do not retry together.
         let pause = self.rejoin.pause.mul_f64(0.75 + 0.5 * self.cx.rng.unit());
         self.cx.notice(Level::Warn, Subsystem::Serf, "rejoin_failed", None, || {
             format!(
@@ -215,12 +214,12 @@ impl Node {
         self.cx.timers.set(self.cx.now + pause, Timer::RejoinTick);
     }
 
-    /// Whether this join tries members of the earlier life.
+    /// Returns whether this join is retrying members from the previous run.
     pub(in crate::node) fn is_rejoining(&self, op: OpId) -> bool {
         self.rejoin.trying == Some(op)
     }
 
-    /// Handles the end of a join that this search has begun. Returns whether it was one.
+    /// Handles the completion of a join. Returns whether this search started it.
     pub(in crate::node) fn rejoin_over(&mut self, op: OpId, outcome: &Outcome) -> bool {
         if self.rejoin.trying != Some(op) {
             return false;
@@ -228,8 +227,7 @@ impl Node {
         self.rejoin.trying = None;
         let tried = std::mem::take(&mut self.rejoin.tried);
         match outcome {
-            // A former address of another member may have become this node's own. Then the exchange was with this
-            // node itself.
+            // This node may have taken over another member's former address, and exchanged state only with itself.
             Outcome::Join { contacted: 1.., failed } if self.cx.detector_has_company() => {
                 self.rejoin.known = Vec::new();
                 self.cx.search.rejoin.succeed();
@@ -249,9 +247,9 @@ impl Node {
         true
     }
 
-    // ---- members that were forgotten ----
+    // ---- reaped members ----
 
-    /// Members that failed, were forgotten and are still looked for.
+    /// Returns the members that failed and were reaped, but are still being retried.
     pub fn lost_members(&self) -> impl Iterator<Item = Peer> {
         self.serf.lost.iter(&self.cx)
     }

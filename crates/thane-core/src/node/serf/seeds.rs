@@ -1,9 +1,9 @@
 //! Discovery by DNS names, whenever no seed is a live member.
 //!
-//! Failed members are tried at their old addresses all the time. That does not help if the whole cluster has moved
-//! while this node was cut off, or if it never knew another member: then only the configured names lead anywhere.
-//! Knowing some other members does not help either, since they may have lost the seeds together with this node. The
-//! core decides when, and the driver resolves the names. Differs from Serf, which forgets the names once it has
+//! Failed members are constantly retried at their old addresses. That does not help if the whole cluster moved while
+//! this node was cut off, or if this node never knew another member; only the configured names lead anywhere then.
+//! Knowing some other members is not enough either, since they may have lost the seeds along with this node. The core
+//! decides when to search, and the driver resolves the names. Differs from Serf, which forgets the names once it has
 //! joined.
 
 use std::collections::BTreeSet;
@@ -21,19 +21,20 @@ use crate::output::{JoinFailure, OpId, Outcome, Output};
 use crate::time::Time;
 use crate::timers::{Timer, TimerKey};
 
-/// How often a node looks whether a seed is still there. A healthy cluster pays nothing for less, and who is cut off
-/// has waited longer than this until the last of the others was declared failed.
+/// Time between checks that a seed is still alive. The check costs a healthy cluster nothing, and a node that is cut
+/// off takes longer than this to declare the last of its peers failed anyway.
 const COMPANY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The first and the longest pause after an attempt that has found no member.
+/// Initial and maximum backoff after an attempt that found no member.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(120);
-/// Pause after others were found behind an address that no member has as its own, such as that of a load balancer.
+/// Backoff after members were found behind an address that none of them announces, such as a load balancer's.
 const HIDDEN_PAUSE: Duration = Duration::from_secs(600);
-/// The number of members that look for lost seeds in one second. It is enough if one of them finds them.
+/// Number of members per second that search for lost seeds. Only one of them needs to succeed.
 const SEEKERS_A_SECOND: u32 = 8;
-/// How often one member of a cell visits the seeds. They may be in other cells, so their absence means nothing.
+/// Interval at which one member of a cell contacts the seeds. They may be in other cells, so their absence from the
+/// member list means nothing.
 const CELL_PERIOD: Duration = Duration::from_secs(60);
-/// Most addresses that are remembered as those of seeds.
+/// Maximum number of seed addresses remembered.
 const PLACES_MAX: usize = 256;
 
 /// The search for other members by DNS names.
@@ -41,19 +42,19 @@ const PLACES_MAX: usize = 256;
 pub(in crate::node) struct Seeds {
     step: Step,
     pause: Duration,
-    /// When the names are looked up again, if there are others until then.
+    /// When to resolve the names again, provided that other members stay alive until then.
     next: Time,
-    /// This node has been in a cluster, so it wants the events that it missed.
+    /// Whether this node has been in a cluster, and therefore wants the events that it missed.
     has_met_others: bool,
-    /// The addresses of seeds: the last result of the names, or before that, addresses of successful joins.
+    /// The seed addresses from the last lookup or, before the first lookup, from successful joins.
     places: BTreeSet<SocketAddr>,
     /// The seed that was last seen alive.
     seen: Option<MemberId>,
-    /// Other members are alive, but no seed is.
+    /// Whether other members are alive but no seed is.
     is_astray: bool,
-    /// A state exchange of this node has succeeded, including the layers.
+    /// Whether this node has completed a state exchange that included the layers.
     has_compared: bool,
-    /// The failures of the last attempt, if it has found no member.
+    /// The failures of the last attempt, if it found no member.
     failed: Vec<JoinFailure>,
 }
 
@@ -68,16 +69,16 @@ enum Step {
 }
 
 impl Node {
-    /// Sets the number of names that the driver has for discovery. From then on, whenever no seed is known as a live
-    /// member, this node requests their addresses with [`Output::LookUpSeeds`], and joins them. A node that is alone
-    /// does so at once, then with growing pauses. Members that have others, but no seed among them, take turns, so
-    /// that a large cluster does not resolve the names at the same time.
+    /// Sets the number of seed names that the driver can resolve. From then on, whenever no seed is a live member, this
+    /// node requests the seeds' addresses with [`Output::LookUpSeeds`] and joins them. A node that is alone does so
+    /// immediately, then backs off. Members that have peers but no seed take turns, so that a large cluster does not
+    /// resolve the names all at once.
     pub fn seeds_changed(&mut self, now: Time, count: usize) {
         self.advance(now);
         self.cx.has_seeds = count > 0;
         if count > 0 {
             self.cx.search.seeds.begin(self.cx.now + SEARCH_MAX);
-            // New names may stand for others, so this node no longer counts as the only seed.
+            // The new names may resolve to other nodes, so this node no longer counts as the only seed.
             let Self { seeds, cx, .. } = self;
             seeds.places.retain(|addr| !cx.is_own_address(*addr));
         }
@@ -89,20 +90,20 @@ impl Node {
                 self.seeds_step();
             }
             Step::Off => self.seeds_step(),
-            // The present search ends first.
+            // Let the current search finish first.
             Step::LookingUp | Step::Joining(_) => {}
         }
         self.settle();
     }
 
-    /// The driver has looked the seeds up: all addresses it found.
+    /// Reports all addresses that the driver found for the seed names.
     pub fn handle_seeds_looked_up(&mut self, now: Time, addrs: &[SocketAddr]) {
         self.advance(now);
         if matches!(self.seeds.step, Step::LookingUp) {
             if !addrs.is_empty() {
                 self.seeds.places = addrs.iter().copied().take(PLACES_MAX).collect();
             }
-            // The names often stand for all members, this one included.
+            // The names often resolve to all members, including this node.
             let others: Vec<SocketAddr> =
                 addrs.iter().copied().filter(|addr| !self.cx.is_own_address(*addr)).collect();
             if addrs.is_empty() {
@@ -126,8 +127,8 @@ impl Node {
         self.settle();
     }
 
-    /// Whether this node is in a cluster: another member has answered, and the layers, if there are any, have
-    /// exchanged their state too. A node that is the only seed begins the cluster, and waits for no other.
+    /// Returns whether this node is in a cluster: another member has responded, and any layers have exchanged their
+    /// state too. A node that is the only seed bootstraps the cluster, and does not wait for another member.
     pub fn has_joined(&self) -> bool {
         let is_first = !self.seeds.places.is_empty()
             && self.seeds.places.iter().all(|addr| self.cx.is_own_address(*addr));
@@ -136,8 +137,8 @@ impl Node {
             || self.has_met_somebody() && (self.seeds.has_compared || !self.layers_can_compare())
     }
 
-    /// Whether the layers, if there are any, can exchange state with a member that is known. Serf's members have no
-    /// layers, and with a delegate each exchange has to be a full one.
+    /// Returns whether this node has layers that can exchange state with a known member. Serf members have no layers,
+    /// and a delegate forces full exchanges, which do not include the layers.
     fn layers_can_compare(&self) -> bool {
         let is_peer = |(id, entry): (MemberId, &Entry)| {
             id != self.cx.own && entry.is_live() && entry.abilities.has(Capabilities::DIGESTS)
@@ -149,17 +150,17 @@ impl Node {
         self.seeds.has_compared = true;
     }
 
-    /// Whether another member is alive, and one has exchanged state with this node.
+    /// Returns whether another member is alive and this node has completed a state exchange.
     pub fn has_met_somebody(&self) -> bool {
         self.cx.counters.push_pulls > 0 && self.cx.detector_has_company()
     }
 
-    /// The addresses of seeds that did not answer in the last attempt, if none did.
+    /// Returns the seeds that failed in the last attempt, if it reached none of them.
     pub fn seeds_not_reached(&self) -> &[JoinFailure] {
         &self.seeds.failed
     }
 
-    /// A join of the application has succeeded. Until the names are resolved, its address counts as that of a seed.
+    /// Records a successful join by the application. Its address counts as a seed until the names are resolved.
     pub(in crate::node) fn joined_through(&mut self, addr: SocketAddr) {
         if !self.cx.has_seeds && self.seeds.places.len() < PLACES_MAX {
             self.seeds.places.insert(addr);
@@ -183,7 +184,7 @@ impl Node {
         found.is_some() || only_ourselves
     }
 
-    /// Asks for the seeds if none is there, or looks again later.
+    /// Requests a lookup if no seed is alive, or schedules another check.
     pub(in crate::node) fn seeds_step(&mut self) {
         if self.cx.life != LifeState::Alive || !self.cx.has_seeds {
             self.seeds.step = Step::Off;
@@ -223,7 +224,7 @@ impl Node {
             self.seeds.pause = Duration::ZERO;
         }
         self.seeds.step = Step::LookingUp;
-        // Once a spell.
+        // Log at info level only once per outage.
         let level = if self.seeds.pause.is_zero() { Level::Info } else { Level::Debug };
         self.cx.notice(level, Subsystem::Serf, "seeds", None, || {
             let whom = if has_company { "seed" } else { "other member" };
@@ -232,12 +233,12 @@ impl Node {
         self.cx.outputs.push_back(Output::LookUpSeeds);
     }
 
-    /// The time in which all members that may have lost the seeds with this node take their turn.
+    /// The period over which the members that may have lost the seeds along with this node spread their attempts.
     fn seeds_turn(&self) -> Duration {
         Duration::from_secs(1) * self.cx.table.live() as u32 / SEEKERS_A_SECOND
     }
 
-    /// Records the result of a join to seeds, whether this search or the application has begun it.
+    /// Records the result of joining seeds, whether this search or the application started the join.
     pub(in crate::node) fn seeds_tried(&mut self, outcome: &Outcome) {
         let Outcome::Join { contacted, failed } = outcome else { return };
         // A list of seeds often includes this node, which always responds.
@@ -248,7 +249,7 @@ impl Node {
         }
     }
 
-    /// Handles the end of a join that this search has begun. Returns whether it was one.
+    /// Handles the completion of a join. Returns whether this search started it.
     pub(in crate::node) fn seeds_over(&mut self, op: OpId, outcome: &Outcome) -> bool {
         if !matches!(self.seeds.step, Step::Joining(ours) if ours == op) {
             return false;
@@ -281,12 +282,12 @@ impl Node {
     }
 
     fn seeds_pause(&mut self, reason: &str) {
-        // The rest of the attempts is as those before: a node whose seeds are gone for good does not fill its log.
+        // Log repeated failures at debug level, so that a node whose seeds are permanently gone does not fill its log.
         let is_told =
             if self.seeds.is_astray { self.seeds.pause.is_zero() } else { self.seeds.pause < PAUSE_MAX };
         let level = match (is_told, self.seeds.is_astray) {
             (false, _) => Level::Debug,
-            // Seeds may leave, and the rest of the cluster is there.
+            // It is normal for seeds to leave while the rest of the cluster remains.
             (true, true) => Level::Info,
             (true, false) => Level::Warn,
         };
@@ -301,14 +302,15 @@ impl Node {
         });
     }
 
-    /// Waits about this long: nodes that were cut off together do not knock together.
+    /// Waits for roughly this long. The jitter keeps nodes that were cut off together from retrying together.
     fn seeds_wait(&mut self, about: Duration) -> Duration {
         let pause = about.mul_f64(0.75 + 0.5 * self.cx.rng.unit());
         self.seeds_wait_until(self.cx.now + pause);
         pause
     }
 
-    /// Looks in between whether the others are still there: who is alone waits for no turn.
+    /// Waits until `next`, checking periodically that other members remain, since a node that is alone need not wait
+    /// its turn.
     fn seeds_wait_until(&mut self, next: Time) {
         self.seeds.next = next;
         let check = if self.cx.detector_has_company() {
@@ -320,7 +322,7 @@ impl Node {
     }
 }
 
-/// The same for a member of a cell.
+/// Seed discovery for a member of a cell.
 impl Node {
     fn cell_seeds_step(&mut self) {
         let is_turn = self.seeds.pause < CELL_PERIOD
@@ -335,7 +337,7 @@ impl Node {
         }
     }
 
-    /// Joins the seeds that are no live members. Those of other cells refuse, and introduce their fleet.
+    /// Joins the seeds that are not live members. Seeds in other cells reject the join, but introduce their fleet.
     fn visit_seeds(&mut self, mut seeds: Vec<SocketAddr>) {
         seeds.retain(|seed| {
             !self.cx.live_members().any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(seed))

@@ -1,4 +1,4 @@
-//! Serf's view of members: what the detector's changes mean, intents, forgetting, reconnecting.
+//! Serf's view of members: applying the detector's changes, intents, reaping and reconnecting.
 //!
 //! Source: Serf `serf.go` (handleNodeJoin, handleNodeLeave, handleNodeUpdate, handleNodeLeaveIntent, handleNodeJoinIntent,
 //! handlePrune, reap, reconnect).
@@ -26,13 +26,13 @@ use crate::node::serf::Serf;
 use crate::notice::{Level, Subsystem};
 use crate::timers::Timer;
 
-/// The most members that are told in one pass of the reaper that they are leaving.
+/// Maximum number of members notified per reaper pass that they are listed as leaving.
 const ASKED_AT_ONCE_MAX: usize = 64;
 
 impl Node {
     // ---- messages ----
 
-    /// A message of Serf's layer, from gossip or sent directly.
+    /// Handles a Serf message that was gossiped or sent directly.
     pub(in crate::node) fn serf_message(&mut self, payload: &[u8], via: Path) {
         if payload.is_empty() {
             return;
@@ -80,7 +80,7 @@ impl Node {
                 None
             }
         };
-        // Gossiped on byte by byte, so that unknown keys survive.
+        // Forward the original bytes, so that unknown keys survive.
         if let Some(queue) = news {
             self.cx.queue_serf(queue, payload, None);
         }
@@ -88,13 +88,13 @@ impl Node {
 
     // ---- intents ----
 
-    // ---- forgetting ----
+    // ---- reaping ----
 
     // ---- reconnecting ----
 }
 
 impl Serf {
-    /// Handles a leave intent. Returns whether to gossip it on.
+    /// Handles a leave intent. Returns whether to gossip it further.
     pub(in crate::node) fn leave_intent(&mut self, cx: &mut Context, leave: &Leave<'_>, via: Path) -> bool {
         if self.clock.witness(leave.ltime) == Err(LamportJump) {
             cx.refuse_jump(leave.ltime);
@@ -106,9 +106,9 @@ impl Serf {
         };
         let held = cx.table[id].status_ltime;
         if id == cx.own && cx.life == LifeState::Alive {
-            // This node is not leaving, so it refutes, and does not pass the intent on. Differs from Serf: it ignores
-            // a forced leave with the very time of its own join intent, and members that received the leave first
-            // show it as leaving from then on.
+            // This node is not leaving, so it refutes the intent instead of forwarding it. Differs from Serf: it
+            // ignores a force-leave with exactly the time of its own join intent, so members that received the leave
+            // first keep showing it as leaving.
             if leave.ltime >= held && leave.ltime > 0 {
                 self.send_join_intent(cx);
             }
@@ -118,7 +118,7 @@ impl Serf {
             return false;
         }
         cx.counters.intents_accepted += 1;
-        // Always, even if nothing else changes: otherwise the intent would go round for ever.
+        // Update the time even if nothing else changes, or the intent would circulate forever.
         cx.table[id].status_ltime = leave.ltime;
         let cause = Cause::LeaveIntent { ltime: leave.ltime, via };
         match cx.table[id].status {
@@ -134,7 +134,7 @@ impl Serf {
             && cx.table[id].status == Some(Status::Left)
             && let Some(intent) = cx.leave_intent_held(id)
         {
-            // The goodbye or the death notice came first and may still be waiting.
+            // The leave message or death notice arrived first, and may still be queued.
             cx.statements.escort(&cx.table[id].name, intent);
         }
         if leave.prune {
@@ -143,7 +143,7 @@ impl Serf {
         true
     }
 
-    /// Handles a join intent: the member is back, or was never away. Returns whether to gossip it on.
+    /// Handles a join intent, which means that the member is back or never left. Returns whether to gossip it further.
     pub(in crate::node) fn join_intent(
         &mut self,
         cx: &mut Context,
@@ -169,20 +169,19 @@ impl Serf {
                 cx.set_status(id, Some(Status::Alive));
                 cx.record(id, &cause);
             }
-            // The member was marked as failed although it is alive (see `steady`), and then force-left: it refutes.
+            // A live member was marked as failed (see `steady`) and then force-left, and is now refuting that.
             Some(Status::Left) if cx.table[id].is_live() => cx.member_joined(id, cause),
             _ => {}
         }
         true
     }
 
-    /// A peer lists a member as left, with the status time that it has. The true time of the leave is unknown, so one
-    /// past the status time makes it count.
+    /// Handles a member that a peer lists as left with the status time `listed`. The real time of the leave is unknown,
+    /// so it is applied at `listed + 1` to take effect.
     ///
-    /// Differs from Serf: about a member that is live here, a list that is no newer than this node's state is
-    /// ignored. It comes from a peer that does not know yet that the member has returned. And if the member is
-    /// leaving or left here too, nothing needs to count: in Serf its status time grows by one with every exchange,
-    /// and overtakes real intents.
+    /// Differs from Serf: if the member is live here, a list that is no newer than this node's state is ignored, since
+    /// the peer does not yet know that the member has returned. And if the member is already leaving or left here, the
+    /// time is not incremented. In Serf, it grows by one with every exchange and overtakes real intents.
     pub(in crate::node) fn listed_as_left(&mut self, cx: &mut Context, name: &str, listed: u64, via: Path) {
         let mut ltime = listed.saturating_add(1);
         if let Some(id) = Self::serf_knows(cx, name)
@@ -199,10 +198,10 @@ impl Serf {
         self.leave_intent(cx, &Leave { ltime, node: name, prune: false }, via);
     }
 
-    /// A peer has a later status time for this node than the node itself: from an earlier life, or from a leave
-    /// intent that this node has missed, so that the peer may show it as leaving. It refutes with a join intent.
+    /// Refutes with a join intent if a peer has a later status time for this node than the node itself has. That time
+    /// comes from a previous run or from a leave intent that this node missed, so the peer may show it as leaving.
     ///
-    /// Differs from Serf: it adopts the time silently, and then has nothing with which to refute.
+    /// Differs from Serf: it silently adopts the time, and then has no way to refute.
     pub(in crate::node) fn peer_holds_of_us(&mut self, cx: &mut Context, ltime: u64) {
         if ltime > cx.table[cx.own].status_ltime && cx.life == LifeState::Alive {
             self.send_join_intent(cx);
@@ -226,8 +225,8 @@ impl Serf {
         }
     }
 
-    /// Sends a join intent: after a join, and to refute a leave. A node that is in fact leaving sends none, since its
-    /// leave must stay the last word.
+    /// Sends a join intent, after a join or to refute a leave. A node that really is leaving sends none, since it would
+    /// override the leave.
     pub(in crate::node) fn send_join_intent(&mut self, cx: &mut Context) {
         if cx.life != LifeState::Alive {
             return;
@@ -240,9 +239,10 @@ impl Serf {
         cx.queue_serf(Queue::Intents, &message, None);
     }
 
-    /// Force-leave with prune: a member that is still leaving first gets the time to finish.
+    /// Prunes a member after a force-leave. A member that is still leaving gets time to finish first.
     ///
-    /// Differs from Serf: it waits holding its membership lock, and then erases even a member that has refuted meanwhile.
+    /// Differs from Serf: it holds its membership lock while it waits, and then erases the member even if it has
+    /// refuted.
     fn prune(cx: &mut Context, id: MemberId) {
         if cx.table[id].status == Some(Status::Leaving) {
             let wait = cx.config.broadcast_timeout + cx.config.leave_propagate_delay;
@@ -274,7 +274,7 @@ impl Serf {
         cx.table.remove_if_unknown(id);
     }
 
-    /// Forgets members that have been gone for long enough, and old intents.
+    /// Reaps members that have been gone long enough, and expired intents.
     pub(in crate::node) fn reap_tick(&mut self, cx: &mut Context) {
         cx.timers.set(cx.now + cx.config.reap_interval, Timer::ReapTick);
         let lists = [
@@ -299,7 +299,7 @@ impl Serf {
         Self::ask_the_leaving(cx);
     }
 
-    /// How long a member that is gone is remembered: the application may know better.
+    /// Returns how long to remember a departed member. The delegate can override the default.
     fn forget_after(cx: &Context, id: MemberId, default: Duration) -> Duration {
         match &cx.config.delegate {
             Some(delegate) => delegate.forget_after(&cx.table[id].view(), default),
@@ -307,8 +307,9 @@ impl Serf {
         }
     }
 
-    /// Members that have been leaving for longer than any leave takes, and still answer probes, have missed the
-    /// intent about them, which is gossiped only so many times. They are told directly, so that they can refute.
+    /// Sends the leave intent directly to members that have been leaving for longer than any leave takes but still
+    /// acknowledge probes, so that they can refute. They have missed the intent, which is gossiped only a limited
+    /// number of times.
     fn ask_the_leaving(cx: &mut Context) {
         if cx.table.leaving() == 0 {
             return;
@@ -331,10 +332,10 @@ impl Serf {
         }
     }
 
-    /// Now and then, tries to reach one failed member. The whole cluster together tries each about once an interval.
+    /// Occasionally tries to reach one failed member. The cluster as a whole tries each about once per interval.
     ///
-    /// Differs from Serf: the member is asked for its name first. Its address may have gone to a member of some other cluster, and an
-    /// exchange of state would make one of the two.
+    /// Differs from Serf: the member's name is verified first. Its address may now belong to a member of another
+    /// cluster, and a state exchange would merge the two clusters.
     pub(in crate::node) fn reconnect_tick(cx: &mut Context) {
         cx.timers.set(cx.now + cx.config.reconnect_interval, Timer::ReconnectTick);
         let failed = cx.table.failed();
@@ -354,7 +355,7 @@ impl Serf {
             // Another member has the address now, so the failed one is not there.
             return;
         }
-        // A member with two addresses is tried at both in turn.
+        // If the member has two addresses, pick one at random.
         let to = FailureDetector::other_way(cx, failed).filter(|_| cx.rng.below(2) == 0).unwrap_or(to);
         cx.notice(Level::Info, Subsystem::Serf, "reconnect", Some(name.clone()), || {
             format!("trying to reach failed member {name} at {to}")

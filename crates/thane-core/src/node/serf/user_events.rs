@@ -1,4 +1,4 @@
-//! User events: sending them, delivering each once, and asking for those that were missed.
+//! User events: sending them, delivering each once, and fetching missed events.
 //!
 //! Source: Serf `serf.go` (`UserEvent`, handleUserEvent).
 
@@ -32,13 +32,13 @@ use crate::output::{CommandError, Output};
 use crate::snapshot::SeenEvent;
 use crate::timers::Timer;
 
-/// How long a missing event may still be on its way, as a part of the gossip interval.
+/// How long a missing event may still be in flight, as a fraction of the gossip interval.
 const ON_ITS_WAY: f64 = 0.5;
-/// The number of members that are asked for missing events before they are given up.
+/// Maximum number of members queried for missing events before giving up.
 const ASKED_MAX: u32 = 3;
-/// In a lasting hurry, events are compared whenever this part of what members remember has come in.
+/// During a sustained burst, events are compared each time this fraction (1/n) of the remembered range has arrived.
 const COMPARED_SHARE: u64 = 4;
-/// An event joins others only as long as they are in the newest part of what members remember.
+/// An event may share other events' Lamport time only if it is in the newest fraction (1/n) of the remembered range.
 const REMEMBERED_SHARE: u64 = 8;
 
 /// The user events that this member knows.
@@ -51,18 +51,18 @@ pub(crate) struct UserEvents {
     missing: Missing,
 }
 
-/// Lamport times whose events may not all have come.
+/// The range of Lamport times in which events may be missing.
 #[derive(Debug, Default)]
 struct Missing {
-    /// The end of the range that is searched. `None`: no search is running.
+    /// The end of the range being searched, or `None` if no search is running.
     until: Option<u64>,
-    /// Nothing before this time is missed any more.
+    /// The time before which nothing is considered missing.
     from: u64,
     asked: u32,
 }
 
 impl UserEvents {
-    /// With so many Lamport times that are remembered.
+    /// `size` is the number of Lamport times to remember.
     pub(crate) fn new(size: u64) -> Self {
         Self {
             clock: LamportClock::new(),
@@ -86,12 +86,12 @@ impl UserEvents {
         &mut self.clock
     }
 
-    /// Events before this time of a peer's clock are history.
+    /// Treats events before this time on a peer's clock as history.
     pub(crate) fn ignore_before(&mut self, time: u64) {
         self.buffer.ignore_before(time);
     }
 
-    /// Goes on where an earlier life ended.
+    /// Resumes from the state of a previous run.
     pub(crate) fn restore(&mut self, newest: u64, declined: u64, seen: Vec<SeenEvent>) {
         self.buffer.restore(newest, declined, seen);
     }
@@ -116,7 +116,7 @@ impl UserEvents {
         if message.len() > limit {
             return Err(CommandError::EncodedUserEventTooLarge { limit });
         }
-        // Differs from Serf: there such a message waits in the queue for ever.
+        // Differs from Serf: there, such a message stays in the queue forever.
         let room = cx.packet_room().saturating_sub(PART_BYTES + 1);
         if message.len() > room {
             return Err(CommandError::NeverFits { size: message.len(), room });
@@ -135,7 +135,8 @@ impl UserEvents {
         Ok(ltime)
     }
 
-    /// The Lamport time for an event that may be coalesced: that of the events that it is sent together with, if everybody still takes it.
+    /// Returns the Lamport time for an event that can be coalesced. It shares the time of concurrent events with the
+    /// same name, as long as all members still accept that time.
     fn time_among_others(&self, cx: &Context, name: &str) -> u64 {
         let clock = self.clock.time();
         let oldest = clock.saturating_sub(cx.config.event_buffer_size as u64 / REMEMBERED_SHARE);
@@ -176,8 +177,8 @@ impl UserEvents {
         heard
     }
 
-    /// Another member has dropped an event of this node as too old or as a duplicate. If this node's clock was set
-    /// back, the event is sent again with a new time.
+    /// Handles an event that another member returned to this node as too old or a duplicate. If this node's clock was
+    /// rolled back, the event is sent again with a new time.
     fn came_back(&mut self, cx: &mut Context, event: &UserEventMessage<'_>, id: SendId, clock: u64) {
         if !self.sends.came_back(id, event, cx.now) {
             return;
@@ -188,7 +189,7 @@ impl UserEvents {
             return;
         }
         let remembered = cx.config.event_buffer_size as u64;
-        // In a flood of events, late copies are too old although the event has arrived.
+        // During a flood, late copies are rejected as too old even though the event was delivered.
         if clock > event.ltime.saturating_add(remembered) && clock <= before.saturating_add(remembered) {
             return;
         }
@@ -206,12 +207,12 @@ impl UserEvents {
         cx.queue_ours(Queue::Events, &message);
     }
 
-    /// An event has come, from gossip or in an exchange of state. It is delivered unless it has been seen.
+    /// Handles an event from gossip or a state exchange, and delivers it unless it is a duplicate.
     pub(crate) fn hear(&mut self, cx: &mut Context, event: &UserEventMessage<'_>) -> Heard {
         self.take(cx, event, false)
     }
 
-    /// `is_delivered`: the application has already received the event, with another time.
+    /// Processes an event. `is_delivered` means that the application has already received it under a different time.
     fn take(&mut self, cx: &mut Context, event: &UserEventMessage<'_>, is_delivered: bool) -> Heard {
         let UserEventMessage { ltime, name, payload, coalesce } = *event;
         let payload = payload.unwrap_or_default();
@@ -265,7 +266,7 @@ impl UserEvents {
 
     // ---- missing events ----
 
-    /// An event is news. In a hurry it is looked a little later whether others are missing.
+    /// Schedules a search for missing events if a new event arrives during a burst.
     fn look_for_missing(&mut self, cx: &mut Context, ltime: u64) {
         if self.missing.until.is_none() && cx.hurries() {
             self.missing.until = Some(ltime);
@@ -277,7 +278,7 @@ impl UserEvents {
     pub(crate) fn look(&mut self, cx: &mut Context, may_compare: bool) {
         let Some(until) = self.missing.until.take() else { return };
         let remembered = cx.config.event_buffer_size as u64;
-        // The other member may have forgotten the very oldest.
+        // The peer may already have forgotten the oldest events.
         let oldest = self.clock.time().saturating_sub(remembered - remembered / 8);
         let from = self.missing.from.max(oldest);
         let newest = self.buffer.newest();
@@ -298,11 +299,11 @@ impl UserEvents {
         look_soon(cx);
     }
 
-    /// Requests missing events from a member. One that supports digests is asked once in any case. It may have missed
-    /// the same events, so the times before `from` count again. Others are asked only if a time from there on has no
-    /// event at all. Returns whether to look again, since there is such a time.
+    /// Requests missing events from a member. A member that supports digests is always queried once. It may have missed
+    /// the same events, so the times before `from` are compared again too. Other members are queried only if some time
+    /// from `from` onward has no event at all. Returns whether such a gap calls for another search.
     fn ask(&mut self, cx: &mut Context, times: Range<u64>, from: u64, may_compare: bool) -> bool {
-        // Not every Lamport time has an event, so a gap that stays is none.
+        // Not every Lamport time has an event, so a gap that persists is not a real loss.
         if self.missing.asked == ASKED_MAX {
             return false;
         }
@@ -313,12 +314,12 @@ impl UserEvents {
     }
 }
 
-/// A random number for an event, which differs between clones of one memory. `None` in a simulation without entropy.
+/// Returns a random event number that differs between clones of a machine, or `None` in a simulation without entropy.
 fn number_for(cx: &Context, ltime: u64) -> Option<u32> {
     cx.sealing.fresh().map(|fresh| fresh ^ mix(ltime) as u32)
 }
 
-/// Returns an event to its sender. `to` is the hash of its name.
+/// Sends an event back to its sender. `to` is the hash of the sender's name.
 fn send_back(cx: &mut Context, to: u32, message: &[u8]) {
     let is_sender = |id, entry: &Entry| id != cx.own && entry.is_live() && sender(&entry.name) == to;
     let found = cx.table.iter().find(|(id, entry)| is_sender(*id, entry));
@@ -327,14 +328,15 @@ fn send_back(cx: &mut Context, to: u32, message: &[u8]) {
     }
 }
 
-/// Calls [`UserEvents::look`] when what is on its way should have come.
+/// Schedules [`UserEvents::look`] for when events in flight should have arrived.
 fn look_soon(cx: &mut Context) {
     let wait = cx.config.gossip_interval.mul_f64(ON_ITS_WAY);
     cx.timers.set(cx.now + wait, Timer::MissingEvents);
 }
 
-/// Requests the events of these times. Members that support digests are asked if events may be missing, others only
-/// if some certainly are, since they send everything. Returns whether a member was asked.
+/// Requests the events in a range of times. A member that supports digests is queried if events may be missing. Any
+/// other member sends its full state, so it is queried only if events are definitely missing. Returns whether a request
+/// was sent.
 fn compare(
     cx: &mut Context,
     times: Range<u64>,

@@ -1,4 +1,4 @@
-//! Answers to queries of others: the application's, and acknowledgements.
+//! Responses and acks to incoming queries.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,20 +18,20 @@ use crate::output::Output;
 use crate::query::{QueryEvent, QueryToken, RespondError};
 use crate::time::Time;
 
-/// Most delivered queries that may wait for the application's answer at one time; the oldest is given up for a new one.
+/// Maximum number of delivered queries awaiting the application's response. The oldest is evicted first.
 pub(crate) const UNANSWERED_MAX: usize = 1024;
 
-/// The memberlist protocol version from which a member understands relays.
+/// Minimum memberlist protocol version that supports relaying responses.
 const RELAY_PROTOCOL_MIN: u8 = 5;
 
-/// Where an answer goes.
+/// The destination of a response.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplyTo {
     ltime: u64,
     id: u32,
     addr: Option<SocketAddr>,
     pub(crate) name: String,
-    /// The number of copies of the answer that are relayed by other members.
+    /// The number of copies of the response to send through relays.
     pub(crate) relay_factor: u8,
 }
 
@@ -47,7 +47,7 @@ impl ReplyTo {
     }
 }
 
-/// Queries that were delivered and may still be answered.
+/// Delivered queries that can still be responded to.
 #[derive(Debug, Default)]
 pub(super) struct Delivered {
     waiting: BTreeMap<QueryToken, Unanswered>,
@@ -92,7 +92,7 @@ impl Queries {
         })));
     }
 
-    /// The application answers.
+    /// Sends the application's response.
     pub(crate) fn respond(
         &mut self,
         cx: &mut Context,
@@ -117,7 +117,7 @@ impl Queries {
         Ok(())
     }
 
-    /// Sends an answer or an acknowledgement directly to the requester, and the requested copies through relays.
+    /// Sends a response or ack directly to the requester, and the requested number of copies through relays.
     pub(crate) fn reply(&mut self, cx: &mut Context, reply_to: &ReplyTo, flags: u32, payload: Option<&[u8]>) {
         let own = cx.own_name();
         let message = encode(reply_to, &own, flags, payload);
@@ -132,7 +132,7 @@ impl Queries {
         cx.counters.query_responses_sent += 1;
         let Some(to) = reply_to.addr else { return };
         if reply_to.name == *own && to == cx.own_addr() {
-            // This node's own query needs no network.
+            // A reply to this node's own query bypasses the network.
             if let Ok(SerfMessage::QueryResponse(response)) = SerfMessage::decode(&message) {
                 self.response(cx, &response);
             }
@@ -142,7 +142,7 @@ impl Queries {
     }
 }
 
-/// Sends an answer where it is awaited, and as many copies through others as were asked for.
+/// Sends an encoded response to the requester, directly and through the requested number of relays.
 fn send_answer(cx: &mut Context, reply_to: &ReplyTo, to: SocketAddr, message: &[u8]) {
     let way = cx.way_to(&reply_to.name, to);
     cx.send_serf_directly(way, &reply_to.name, message);

@@ -1,4 +1,4 @@
-//! Queries of our own: asking, collecting replies, and knowing when all have answered.
+//! Outgoing queries: sending them, collecting replies, and detecting when all recipients have responded.
 //!
 //! Source: Serf `serf.go` (`Query`, `handleQueryResponse`), `query.go`.
 
@@ -20,16 +20,15 @@ use crate::output::{CommandError, Output};
 use crate::query::{QueryEnd, QueryId, QueryParams, QueryReply};
 use crate::timers::{Timer, TimerKey};
 
-/// The most queries of this node that may run at one time.
+/// Maximum number of concurrent outgoing queries.
 pub(crate) const ASKED_MAX: usize = 1024;
-/// Once a query has been acknowledged or answered by this many, and twice as many as there are members, no more is taken from those
-/// who are no members.
+/// Once a query has this many acks or responses plus two per member, further replies from non-members are dropped.
 const STRANGERS_MAX: usize = 64;
 
-/// Names a query on the wire.
+/// Identifies a query on the wire.
 pub(crate) type WireId = (u64, u32);
 
-/// Queries under way, by their identity on the wire.
+/// Outgoing queries in progress, by wire ID.
 #[derive(Debug, Default)]
 pub(super) struct Asking {
     asked: BTreeMap<WireId, Asked>,
@@ -42,8 +41,8 @@ struct Asked {
     wants_acks: bool,
     acks: BTreeSet<Arc<str>>,
     responses: BTreeSet<Arc<str>>,
-    /// Members that have yet to answer, if the query ends with the last answer. A member that fails or leaves is
-    /// removed. One that joins later may answer, but is not waited for.
+    /// Members that have yet to respond, if the query ends with the last response. A member that fails or leaves is
+    /// removed. A member that joins later may respond, but the query does not wait for it.
     awaited: Option<BTreeSet<Arc<str>>>,
     deadline: TimerKey,
 }
@@ -71,7 +70,7 @@ impl Asking {
 }
 
 impl Queries {
-    /// Begins a query of the application. Returns the message for all members, this one included.
+    /// Starts an application query. Returns the message for all members, including this node.
     pub(crate) fn ask_for_application(
         &mut self,
         cx: &mut Context,
@@ -83,7 +82,7 @@ impl Queries {
         Ok((id, message))
     }
 
-    /// Begins a query. Returns its id on the wire, and the message for all members, this one included.
+    /// Starts a query. Returns its wire ID and the message for all members, including this node.
     pub(crate) fn ask(
         &mut self,
         cx: &mut Context,
@@ -98,7 +97,7 @@ impl Queries {
         let filters = encode_filters(params);
         let (source_node, at) = (cx.own_name(), cx.own_addr());
         let (addr, addr_len) = ip_bytes(at.ip());
-        // Members drop a query with a known number, so the number differs between lives of this node.
+        // Members drop a query whose ID they have seen, so the ID must differ between clones of this node.
         let drawn = cx.rng.u32();
         let wire = (self.clock.time(), cx.sealing.freshen(drawn));
         let query = Query {
@@ -140,7 +139,7 @@ impl Queries {
         Ok((wire, message))
     }
 
-    /// The application no longer wants replies; the query itself cannot be taken back.
+    /// Stops delivering replies to the application. The query itself cannot be recalled.
     pub(crate) fn cancel(&mut self, cx: &mut Context, id: QueryId) {
         let of_it =
             |(wire, asked): (&WireId, &Asked)| (asked.asker == Asker::Application(id)).then_some(*wire);
@@ -150,7 +149,7 @@ impl Queries {
         }
     }
 
-    /// A member has failed or left. Its answers are not awaited any longer, and queries that waited for it alone end.
+    /// Stops waiting for a member that has failed or left, and ends any query that was waiting only for that member.
     pub(crate) fn no_longer_awaited(&mut self, cx: &mut Context, name: &str) {
         let mut over = Vec::new();
         for (wire, asked) in &mut self.asking.asked {
@@ -168,7 +167,7 @@ impl Queries {
 
     // ---- replies ----
 
-    /// An answer or an acknowledgement has come.
+    /// Handles a response or an ack.
     pub(crate) fn response(&mut self, cx: &mut Context, response: &QueryResponse<'_>) {
         let wire = (response.ltime, response.id);
         let Some(asked) = self.asking.asked.get_mut(&wire) else {
@@ -176,7 +175,7 @@ impl Queries {
             return;
         };
         let is_ack = response.flags & RESPONSE_FLAG_ACK != 0;
-        // Members always have room, so that no invented name takes it from them.
+        // Replies from members are always accepted, so that made-up names cannot crowd them out.
         let heard = if is_ack { &asked.acks } else { &asked.responses };
         let limit = STRANGERS_MAX + 2 * cx.table.with_status();
         if heard.len() >= limit && !heard.contains(response.from) && !cx.is_listed(response.from) {
@@ -223,7 +222,7 @@ impl Queries {
         }
     }
 
-    /// All have answered, or the time is up.
+    /// Ends a query because all recipients have responded or its deadline has passed.
     pub(crate) fn over(&mut self, cx: &mut Context, wire: WireId) {
         let Some(asked) = self.asking.asked.remove(&wire) else { return };
         cx.timers.cancel(asked.deadline);
@@ -241,7 +240,7 @@ fn default_timeout(cx: &Context) -> Duration {
     query_timeout(cx.config.gossip_interval, cx.config.query_timeout_mult, cx.table.live())
 }
 
-/// The filter by name first, then one a tag.
+/// Encodes the name filter first, followed by one filter per tag.
 fn encode_filters(params: &QueryParams) -> Vec<Vec<u8>> {
     let mut filters = Vec::new();
     let mut add = |filter: &Filter<'_>| {

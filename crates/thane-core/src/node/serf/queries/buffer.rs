@@ -1,18 +1,18 @@
-//! The queries that came lately: each is taken once.
+//! Deduplication of recent queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most queries that are remembered against repetition, over all Lamport times.
+/// Maximum number of queries remembered for deduplication, across all Lamport times.
 pub(crate) const QUERIES_REMEMBERED_MAX: usize = 1 << 16;
 
-/// Which queries have been seen lately, by Lamport time.
+/// Recently seen queries, by Lamport time.
 #[derive(Debug)]
 pub(crate) struct QueryBuffer {
     slots: BTreeMap<u64, BTreeSet<u32>>,
     size: u64,
     remembered: usize,
     min_time: u64,
-    /// The newest that was taken.
+    /// The Lamport time of the newest accepted query.
     newest: u64,
 }
 
@@ -21,12 +21,12 @@ impl QueryBuffer {
         Self { slots: BTreeMap::new(), size, remembered: 0, min_time: 0, newest: 0 }
     }
 
-    /// Queries before this time are history (of an earlier life, from a snapshot).
+    /// Treats queries before this time as history, such as those that a Serf snapshot recorded in a previous run.
     pub(crate) fn ignore_before(&mut self, time: u64) {
         self.min_time = self.min_time.max(time);
     }
 
-    /// The newest time of which a query was taken, or declined as history.
+    /// The newest time at which a query was accepted or skipped as history.
     pub(crate) fn newest(&self) -> u64 {
         self.newest.max(self.min_time.saturating_sub(1))
     }
@@ -36,7 +36,7 @@ impl QueryBuffer {
         self.remembered
     }
 
-    /// Whether the query is new, given the clock that is already past it. `None`: too old to decide.
+    /// Returns whether the query is new, or `None` if it is too old to check. `clock` must already be past `ltime`.
     pub(crate) fn admit(&mut self, ltime: u64, id: u32, clock: u64) -> Option<bool> {
         let oldest = clock.saturating_sub(self.size).max(self.min_time);
         if ltime < oldest {

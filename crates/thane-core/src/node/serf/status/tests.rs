@@ -1,4 +1,4 @@
-//! Serf's state machine against recorded scenarios of a real Serf, and what a table cannot say.
+//! Tests Serf's state machine against scenarios recorded from a real Serf, plus cases that a table cannot express.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -27,7 +27,7 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// A node as the recorded one was: nothing happens by itself.
+/// Creates a node configured like the recorded one, with no background activity.
 fn recorded_node() -> Node {
     let config = Config {
         protocol: 4,
@@ -46,7 +46,7 @@ fn recorded_node() -> Node {
     node
 }
 
-/// One step after another on one node.
+/// Plays a scenario step by step on one node.
 struct Play {
     node: Node,
     /// The last incarnation used for a made-up member.
@@ -65,11 +65,12 @@ impl Play {
         let name = step["node"].as_str().unwrap_or_default();
         match step["op"].as_str().unwrap() {
             "memberlist_join" => self.member_is_alive(name, step),
-            // There, the hook says nothing about members that are unknown or forgotten.
+            // In the recording, this hook does nothing for unknown or forgotten members.
             "memberlist_update" if self.node.member(name).is_some() => self.member_is_alive(name, step),
             "start" | "memberlist_update" => {}
             "memberlist_leave" => {
-                // The hook does not tell a death notice from a goodbye. Here only the first may be a failure (see `member_gone`).
+                // The hook does not distinguish a death notice from a leave message. Here, only a death notice can be a
+                // failure (see `member_gone`).
                 let dead = Dead { incarnation: self.incarnation, node: name, from: "peer" };
                 self.packet(&Message::Dead(dead));
             }
@@ -125,7 +126,8 @@ impl Play {
         let meta = unhex(step["meta_hex"].as_str().unwrap_or_default());
         let versions = versions(&step["vsn"]);
         let port = step["port"].as_u64().unwrap() as u16;
-        // Serf's hook knows no addresses of old; the detector lets an address change only when the old holder is gone.
+        // Serf's hook ignores earlier addresses, but the detector allows an address change only once the old holder is
+        // gone.
         let moved = self.node.member(name).is_some_and(|member| member.addr != SocketAddr::new(ip, port));
         let incarnation = self.incarnation;
         if moved && let Some(id) = self.node.cx.table.find(name) {
@@ -144,12 +146,13 @@ impl Play {
         }));
     }
 
-    /// A state exchange: as the reply to a join of ours that wants no old events, or one of a peer.
+    /// Merges a state, either as the reply to a local join without replay or as an exchange started by a peer.
     fn merge(&mut self, user_state: &[u8], join: bool) {
         let mut message = Vec::new();
         PushPull::encode(join, 0, &[], user_state, &mut message);
         let stream = if join {
-            // The recorded step is the merge alone: a second address that never answers keeps the join from ending.
+            // The recorded step is only the merge, so add a second address that never responds to keep the join from
+            // completing.
             let peers = [PEER.parse().unwrap(), "127.0.0.201:7946".parse().unwrap()];
             self.node.join(self.node.cx.now, &peers, Replay::Ignore).unwrap();
             self.collect();
@@ -287,9 +290,9 @@ fn versions(list: &Value) -> Vec<u8> {
     list.as_array().unwrap().iter().map(|byte| byte.as_u64().unwrap() as u8).collect()
 }
 
-/// The recorded summary in the words of [`Play::local_state`].
+/// Converts the recorded summary to the format of [`Play::local_state`].
 ///
-/// Differs from Serf: it goes on sending events that are too old for anybody to accept, until their slot is used again.
+/// Differs from Serf: it keeps sending events that are too old for any member to accept, until their slot is reused.
 fn recorded_state(result: &Value) -> Value {
     let oldest = result["EventLTime"].as_u64().unwrap().saturating_sub(512);
     let slots = result["events_non_nil"].as_array().into_iter().flatten();
@@ -320,11 +323,11 @@ fn in_serfs_words(event: &Event) -> Option<Value> {
     Some(json!({ "event": kind, "members": [member] }))
 }
 
-/// What was recorded, in the words of [`Play::seen`].
+/// Converts a recorded step to the format of [`Play::seen`].
 fn recorded(step: &Value) -> Value {
     let mut state = step["state"].clone();
     let fields = state.as_object_mut().unwrap();
-    // Which events are too old shows in what becomes of the next ones.
+    // The minimum times are tested indirectly, by what happens to later events.
     fields.remove("event_min_time");
     fields.remove("query_min_time");
     let mut queued = step["queued_broadcasts"].clone();
@@ -345,12 +348,12 @@ fn recorded(step: &Value) -> Value {
     json!({ "events": events, "queued_broadcasts": queued, "state": state })
 }
 
-/// What ours does instead in the steps in which we differ on purpose.
+/// Adjusts the expected result for steps in which Thane deliberately differs.
 fn deliberate(scenario: &str, at: usize, wanted: &mut Value) -> Instead {
     match (scenario, at) {
-        // There, a member that is alive is erased all the same: see `a_member_that_lives_is_not_pruned`.
+        // Serf erases the member even though it is alive: see `a_member_that_lives_is_not_pruned`.
         ("prune_received", 9..) => Instead::OtherTest,
-        // Ours refuses such a jump.
+        // Thane rejects such a jump.
         ("lamport_extremes", 1..) => {
             *wanted = recorded(&json!({ "state": {
                 "members": { "self": { "status": "alive", "status_ltime": 0 } }, "failed_list": [], "left_list": [],
@@ -358,13 +361,13 @@ fn deliberate(scenario: &str, at: usize, wanted: &mut Value) -> Instead {
             } }));
             Instead::Different
         }
-        // There, an intent about nobody is remembered and passed on.
+        // Serf remembers and forwards an intent with an empty name.
         ("malformed", 8..) => {
             wanted["state"]["recent_intents"] = json!({});
             wanted["queued_broadcasts"]["intent"] = json!([]);
             Instead::Different
         }
-        // There, a leave at the very time of our own join is ignored; here it is answered like any other.
+        // Serf ignores a leave with exactly the time of the node's own join. Thane refutes it like any other.
         ("refute_own_leave", 4) => {
             wanted["queued_broadcasts"]["intent"] = json!(["0182a54c54696d6520a44e6f6465a473656c66"]);
             wanted["state"]["clock"] = json!(33);
@@ -435,7 +438,7 @@ fn a_member_that_lives_is_not_pruned() {
     play.packet(&Message::User(&refutation));
     play.pass(Duration::from_millis(200));
     assert_eq!(play.node.member("a").unwrap().status, Status::Alive);
-    // One that leaves in earnest is gone at the end of the wait.
+    // A member that really is leaving is gone by the end of the wait.
     let mut prune = Vec::new();
     SerfMessage::Leave(Leave { ltime: 11, node: "a", prune: true }).encode(&mut prune);
     play.packet(&Message::User(&prune));

@@ -1,7 +1,7 @@
 //! Recent user events. Each is delivered once, and sent to peers that have missed it.
 //!
-//! Events that the application skips are remembered too. Others may want them, and two members with the same events
-//! see that at once.
+//! Events that the application skips are remembered too, because other members may want them, and so that two members
+//! with the same events have the same digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,10 +13,10 @@ use thane_wire::gossip::digest;
 use crate::digest::mix;
 use crate::snapshot::SeenEvent;
 
-/// Most bytes of names and payloads that are remembered against repetition. Over it, the oldest Lamport times are given up, and
-/// nothing that old is accepted again.
+/// Maximum bytes of names and payloads remembered for deduplication. Beyond this, the oldest Lamport times are evicted,
+/// and events that old are rejected from then on.
 pub(crate) const EVENT_BUFFER_BYTES_MAX: usize = 8 << 20;
-/// The overhead of an event beyond its name and payload, for the limit above.
+/// Per-event overhead that counts toward the limit above, in addition to the name and payload.
 const EVENT_COST: usize = 64;
 
 type NameAndPayload = (Arc<str>, Bytes);
@@ -28,15 +28,15 @@ pub(crate) struct EventBuffer {
     /// The number of Lamport times that are remembered.
     size: u64,
     bytes: usize,
-    /// Events before this time are not wanted.
+    /// Events before this time are not delivered.
     min_time: u64,
-    /// Events before this time are not remembered, because of the limit on bytes.
+    /// Events before this time were evicted because of the byte limit.
     given_up_before: u64,
-    /// The newest that was delivered.
+    /// The Lamport time of the newest delivered event.
     newest: u64,
-    /// Events that were delivered in an earlier life, and have not arrived again.
+    /// Events that were delivered in a previous run and have not arrived again.
     before: BTreeSet<SeenEvent>,
-    /// The number of Lamport times that were forgotten because of the limit on bytes.
+    /// The number of Lamport times evicted because of the byte limit.
     times_given_up: u64,
 }
 
@@ -45,9 +45,9 @@ pub(crate) struct EventBuffer {
 pub(crate) enum Verdict {
     News,
     Duplicate,
-    /// Before what was asked for.
+    /// Older than the earliest time that the application wants.
     Unwanted,
-    /// Too old to detect a duplicate.
+    /// Too old to check for duplicates.
     TooOld,
 }
 
@@ -65,24 +65,24 @@ impl EventBuffer {
         }
     }
 
-    /// Events at or before this time of a peer's clock are history.
+    /// Treats events before this time on a peer's clock as history.
     pub(crate) fn ignore_before(&mut self, time: u64) {
         self.min_time = self.min_time.max(time);
     }
 
-    /// Goes on where an earlier life ended: nothing up to `declined` is wanted, and nothing of what was `seen`.
+    /// Resumes from a previous run. Events up to `declined`, and the events in `seen`, are not delivered again.
     pub(crate) fn restore(&mut self, newest: u64, declined: u64, seen: Vec<SeenEvent>) {
         self.ignore_before(declined + 1);
         self.newest = self.newest.max(newest);
         self.before.extend(seen.into_iter().filter(|event| event.ltime > declined));
     }
 
-    /// Events up to this time are not wanted.
+    /// The time up to which events are not delivered.
     pub(crate) fn declined(&self) -> u64 {
         self.min_time.saturating_sub(1)
     }
 
-    /// Later ones that were delivered, in this life or the last.
+    /// The events after that time that were delivered in this run or the previous run.
     pub(crate) fn seen(&self) -> Vec<SeenEvent> {
         let now = self.slots.iter().flat_map(|(ltime, events)| {
             events.iter().map(|(name, payload)| SeenEvent::of(*ltime, name, payload))
@@ -90,24 +90,24 @@ impl EventBuffer {
         self.before.iter().copied().chain(now).filter(|event| event.ltime >= self.min_time).collect()
     }
 
-    /// The newest time of which an event was delivered, or declined as history.
+    /// The newest time at which an event was delivered or skipped as history.
     pub(crate) fn newest(&self) -> u64 {
         self.newest.max(self.declined())
     }
 
-    /// Whether there is a Lamport time between these two without an event, behind the first that is remembered.
+    /// Returns whether any Lamport time in the range has no event, ignoring times before the first remembered event.
     pub(crate) fn has_gap(&self, from: u64, until: u64) -> bool {
         let first = self.slots.first_key_value().map_or(until, |(ltime, _)| *ltime);
         let from = from.max(self.min_time).max(first);
         from < until && (self.slots.range(from..until).count() as u64) < until - from
     }
 
-    /// From which time on all events are remembered, with our clock there.
+    /// The time from which all events are remembered, given the current clock.
     pub(crate) fn first_remembered(&self, clock: u64) -> u64 {
         self.given_up_before.max(clock.saturating_sub(self.size))
     }
 
-    /// A number for the remembered events of these times, in whatever order they came.
+    /// An order-independent hash of the remembered events in a range of times.
     pub(crate) fn digest(&self, times: &Range<u64>) -> u64 {
         let of_event = |ltime: u64, (name, payload): &NameAndPayload| {
             mix(mix(ltime ^ digest(name.as_bytes())) ^ digest(payload))
@@ -120,12 +120,12 @@ impl EventBuffer {
         events.fold(0, u64::wrapping_add)
     }
 
-    /// The number of Lamport times that were forgotten because of the limit on bytes.
+    /// The number of Lamport times evicted because of the byte limit.
     pub(crate) fn times_given_up(&self) -> u64 {
         self.times_given_up
     }
 
-    /// The number of Lamport times that are remembered, and their bytes.
+    /// The number of remembered Lamport times, and their size in bytes.
     pub(crate) fn held(&self) -> (usize, usize) {
         (self.slots.len(), self.bytes)
     }
@@ -135,7 +135,7 @@ impl EventBuffer {
         self.slots.iter().map(|(ltime, events)| (*ltime, events))
     }
 
-    /// Takes an event, with our clock already past it.
+    /// Adds an event. `clock` must already be past `ltime`.
     pub(crate) fn admit(&mut self, ltime: u64, clock: u64, name: &str, payload: &[u8]) -> Verdict {
         let is_wanted = ltime >= self.min_time;
         let oldest = clock.saturating_sub(self.size);
@@ -162,8 +162,9 @@ impl EventBuffer {
         Verdict::News
     }
 
-    /// Differs from Serf: there a slot stays, and is part of state exchanges, until an event with the same time
-    /// modulo the buffer's size replaces it. By then all of its events are too old to be accepted.
+    /// Evicts events before `oldest`. Differs from Serf: there, a slot remains, and is sent in state exchanges, until
+    /// an event with the same time modulo the buffer size replaces it. By then, all of its events are too old to be
+    /// accepted.
     fn forget_before(&mut self, oldest: u64) {
         while let Some(first) = self.slots.first_entry()
             && *first.key() < oldest
@@ -175,8 +176,8 @@ impl EventBuffer {
         }
     }
 
-    /// Differs from Serf: it remembers any number of events of one Lamport time, of any size. What is given up here must not be delivered a second
-    /// time, so nothing that old is taken from then on.
+    /// Enforces the byte limit. An evicted event must not be delivered twice, so events that old are rejected from then
+    /// on. Differs from Serf: it remembers any number of events per Lamport time, of any size.
     fn keep_to_the_limit(&mut self) {
         while self.bytes > EVENT_BUFFER_BYTES_MAX
             && let Some((ltime, events)) = self.slots.pop_first()

@@ -1,10 +1,9 @@
-//! Recovery of user events that other members drop because the sender's Lamport clock was set back.
+//! Recovery of user events that other members drop because the sender's Lamport clock was rolled back.
 //!
-//! A virtual machine that is restored to a snapshot of its memory reuses Lamport times. Other members drop
-//! its next events, as too old, or as duplicates of earlier ones with the same time, name and payload. So
-//! each event also has a random id, in a key that Serf ignores. A member that drops an event with an unknown
-//! id returns it to the sender, with the time of its own clock. The sender advances its clock, and sends the
-//! event once more.
+//! A virtual machine that is restored from a memory snapshot reuses Lamport times. Other members drop its next events,
+//! either as too old or as duplicates of earlier events with the same time, name and payload. Each event therefore also
+//! has a random ID, in a key that Serf ignores. A member that drops an event with an unknown ID returns it to the
+//! sender, along with its own clock's time. The sender advances its clock and sends the event once more.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,11 +15,11 @@ use thane_wire::serf::UserEvent;
 use crate::digest::mix;
 use crate::time::Time;
 
-/// Event ids that are remembered.
+/// Maximum number of event IDs remembered.
 const REMEMBERED_MAX: usize = 512;
-/// Events that are returned later than this were sent before the machine was suspended.
+/// Maximum age of a returned event. Older events were sent before the machine was suspended.
 const COMES_BACK: Duration = Duration::from_secs(5);
-/// The most bytes that the id adds to an event.
+/// Maximum number of bytes that the ID adds to an event.
 pub(super) const ID_BYTES: usize = 12;
 
 /// Distinguishes events of one sender that have the same time, name and payload.
@@ -28,11 +27,11 @@ pub(super) const ID_BYTES: usize = 12;
 pub(crate) struct SendId {
     /// A hash of the sender's name.
     pub(crate) sender: u32,
-    /// Random, and different after the machine was set back.
+    /// A random number, which differs after the machine is rolled back.
     pub(crate) number: u32,
 }
 
-/// The hash of a name in event ids.
+/// Hashes a name for use in event IDs.
 pub(crate) fn sender(name: &str) -> u32 {
     digest(name.as_bytes()) as u32
 }
@@ -41,12 +40,12 @@ pub(crate) fn sender(name: &str) -> u32 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Extra {
     pub(super) id: Option<SendId>,
-    /// The event is returned by a member that has dropped it, and this is the time of its clock.
+    /// The clock of the member that dropped the event. Set only when the event is being returned.
     pub(super) clock: Option<u64>,
 }
 
 impl Extra {
-    /// Decodes them from a user event, with its type byte.
+    /// Decodes the extra fields from a user event, including its type byte.
     pub(super) fn read(message: &[u8]) -> Self {
         let mut extra = Self::default();
         let names = ["LTime", "Name", "Payload", "CC", "ID", "Clock"];
@@ -66,7 +65,7 @@ impl Extra {
         extra
     }
 
-    /// Appends them to an encoded user event. It is a map with few keys.
+    /// Appends the extra fields to an encoded user event, which is a map small enough for a one-byte header.
     pub(super) fn write(self, message: &mut Vec<u8>) {
         let id = self.id.map(|id| ("ID", u64::from(id.sender) << 32 | u64::from(id.number)));
         for (key, value) in id.into_iter().chain(self.clock.map(|clock| ("Clock", clock))) {
@@ -81,17 +80,17 @@ fn hash_of(event: &UserEvent<'_>) -> u64 {
     mix(mix(event.ltime ^ digest(event.name.as_bytes())) ^ digest(event.payload.unwrap_or_default()))
 }
 
-/// The state of an event id.
+/// The state of an event ID.
 #[derive(Debug, Clone, Copy)]
 struct Known {
     event: u64,
     /// Whether the application has received the event.
     is_delivered: bool,
-    /// When this member sent the event, until it is returned.
+    /// When this member sent the event. Cleared once the event is returned.
     sent: Option<Time>,
 }
 
-/// The ids of recent events.
+/// The IDs of recent events.
 #[derive(Debug, Default)]
 pub(super) struct Sends {
     known: BTreeMap<SendId, Known>,
@@ -110,12 +109,12 @@ impl Sends {
         }
     }
 
-    /// An event that this member sends.
+    /// Records an event that this member sent.
     pub(super) fn sent(&mut self, id: SendId, event: &UserEvent<'_>, now: Time) {
         self.remember(id, Known { event: hash_of(event), is_delivered: true, sent: Some(now) });
     }
 
-    /// An event has arrived, and was delivered or dropped.
+    /// Records an incoming event, whether it was delivered or dropped.
     pub(super) fn heard(&mut self, id: SendId, event: &UserEvent<'_>, is_delivered: bool) {
         let is_delivered = is_delivered || self.is_delivered(id);
         let sent = self.known.get(&id).and_then(|known| known.sent);
@@ -126,20 +125,20 @@ impl Sends {
         self.known.contains_key(&id)
     }
 
-    /// Whether the application has received the event, perhaps with another time.
+    /// Returns whether the application has received the event, possibly under a different time.
     pub(super) fn is_delivered(&self, id: SendId) -> bool {
         self.known.get(&id).is_some_and(|known| known.is_delivered)
     }
 
-    /// Whether the sender has sent another event with the same time, name and payload. That only happens if
-    /// its clock was set back.
+    /// Returns whether the sender has sent another event with the same time, name and payload, which only happens if
+    /// its clock was rolled back.
     pub(super) fn has_twin(&self, id: SendId, event: &UserEvent<'_>) -> bool {
         let hash = hash_of(event);
         let of_sender = SendId { number: 0, ..id }..=SendId { number: u32::MAX, ..id };
         self.known.range(of_sender).any(|(other, known)| *other != id && known.event == hash)
     }
 
-    /// Whether a returned event was sent by this member just now. True once per event.
+    /// Returns whether this member sent the returned event recently. Returns true only once per event.
     pub(super) fn came_back(&mut self, id: SendId, event: &UserEvent<'_>, now: Time) -> bool {
         let known = self.known.get_mut(&id).filter(|known| known.event == hash_of(event));
         let sent = known.and_then(|known| known.sent.take());

@@ -1,10 +1,10 @@
-//! Events of one name that several members send at the same moment.
+//! Events with the same name that several members send at the same moment.
 //!
-//! Receivers that coalesce keep the events of a name that have its newest Lamport time. With Serf, news takes some
-//! hundred milliseconds. So members that send at the same moment use the same time, and receivers keep all of their
-//! events. Here news takes a few milliseconds. Each sender would know the event before, use a later time, and make
-//! the earlier ones vanish. So an event that may be coalesced uses the Lamport time of the events of its name that
-//! others have sent within the time that Serf's gossip takes. A member's own events still replace each other.
+//! For each name, a coalescing receiver keeps only the events with the newest Lamport time. In Serf, gossip takes a few
+//! hundred milliseconds, so members that send at the same moment use the same time and receivers keep all of their
+//! events. In Thane, it takes a few milliseconds. Each sender would see the previous event, pick a later time, and
+//! supersede the earlier events. An event that can be coalesced therefore reuses the Lamport time of same-named events
+//! that other members sent within the time Serf's gossip would take. A member's own events still replace each other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use crate::time::Time;
 
 /// How long Serf's gossip takes to reach most members of a small cluster, in rounds.
 const ROUNDS: u32 = 2;
-/// A row of events, each within that time of the one before, ends after so many rounds at the latest.
+/// Maximum duration of a volley, in rounds, even if each event follows the previous one within that time.
 const ROUNDS_MAX: u32 = 10;
-/// The most names that are remembered. A new one replaces the oldest.
+/// Maximum number of names remembered. The oldest is evicted first.
 const NAMES_MAX: usize = 64;
 
-/// The newest events of each name that was sent lately.
+/// The newest events for each recently used name.
 #[derive(Debug, Default)]
 pub(super) struct Volleys {
     recent: Vec<Volley>,
-    /// The time of this node's last event, of whatever name: its own events keep their order.
+    /// The time of this node's last event of any name, which keeps its own events in order.
     ours: u64,
 }
 
@@ -35,12 +35,12 @@ struct Volley {
 }
 
 impl Volleys {
-    /// This node has sent an event with this time.
+    /// Records that this node sent an event with this time.
     pub(super) fn sent(&mut self, ltime: u64) {
         self.ours = self.ours.max(ltime);
     }
 
-    /// An event that may be coalesced has arrived, or was sent here.
+    /// Records a received or locally sent event that can be coalesced.
     pub(super) fn heard(&mut self, name: &str, ltime: u64, now: Time) {
         if let Some(volley) = self.recent.iter_mut().find(|volley| *volley.name == *name) {
             if ltime > volley.ltime {
@@ -59,7 +59,8 @@ impl Volleys {
         self.recent.push(Volley { name: name.into(), ltime, begun: now, last: now });
     }
 
-    /// The time of the events of this name that others are just sending, unless this node has sent one as new.
+    /// Returns the time of the current volley with this name, unless this node has already sent an event at that time
+    /// or later.
     pub(super) fn to_join(&self, name: &str, now: Time, gossip_interval: Duration) -> Option<u64> {
         let volley = self.recent.iter().find(|volley| *volley.name == *name)?;
         let is_open = now.since(volley.last) <= gossip_interval * ROUNDS
