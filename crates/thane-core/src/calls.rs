@@ -1,7 +1,7 @@
-//! Remote procedure calls between members: a request to a service of another member's application, and its response.
+//! Remote procedure calls between members: a request to a service in another member's application, and its response.
 //!
-//! A layer of the core's own ([`Calls`]). Bodies are opaque bytes. Calls share streams that stay open while they are
-//! in use. So they need no port of their own, and are encrypted like all other traffic.
+//! Calls are a built-in layer ([`Calls`]), and bodies are opaque bytes. Calls share streams that stay open while in
+//! use, so they need no separate port and are encrypted like all other traffic.
 //!
 //! The application sends [commands](Command), and receives requests and responses as [`Told`].
 
@@ -26,103 +26,103 @@ use crate::output::StreamId;
 /// The layer's number.
 pub const NUMBER: u8 = thane_wire::stream::CALLS_LAYER;
 
-/// Largest body of a request or a response.
+/// Maximum size of a request or response body.
 pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
-/// Most calls of this member that wait for a response.
+/// Maximum number of outstanding calls from this member.
 pub const WAITING_MAX: usize = 1024;
-/// Interval of keep-alive checks. A line that was not used since the last one is closed.
+/// Interval between keep-alive checks. A line that has been idle since the last check is closed.
 const LOOK: Duration = Duration::from_secs(3);
-/// A keep-alive ping is a call to a service that does not exist: every member answers that at once.
+/// A keep-alive ping is a call to a service that does not exist, which every member rejects immediately.
 const PING_SERVICE: u8 = 0;
 const PING_ID: u64 = u64::MAX;
-/// Most streams that others may leave open here. Beyond that, each closes after its response.
+/// Maximum number of streams that peers may keep open to this node. Beyond that, each is closed after its response.
 const KEPT_OPEN_MAX: usize = 64;
-/// Thane's own services. A caller that can sign must prove its identity. There is no service 0.
+/// The built-in services, which require a caller that can sign to prove its identity. There is no service 0.
 const OWN_SERVICES: RangeInclusive<u8> = 1..=31;
 
-/// A command of the application.
+/// A command from the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Ask a member.
+    /// Sends a request to a member.
     Call {
         /// The member's name.
         member: String,
-        /// Calls on one line are sent in order over one stream, and do not delay other lines.
+        /// The line to use. Calls on the same line are sent in order over one stream, and do not delay other lines.
         line: u8,
-        /// Which of its services.
+        /// The service to call.
         service: u8,
-        /// Unique for each call; the caller chooses it.
+        /// An ID chosen by the caller, unique for each call.
         id: u64,
-        /// The question.
+        /// The request body.
         body: Bytes,
     },
-    /// Answer a member.
+    /// Sends the response to a request.
     Answer {
-        /// The stream of the request.
+        /// The stream on which the request arrived.
         stream: u64,
-        /// The id of the request.
+        /// The request's ID.
         id: u64,
-        /// Whether there is an answer.
+        /// The status to report to the caller.
         status: Status,
-        /// The answer.
+        /// The response body.
         body: Bytes,
     },
 }
 
-/// How a call has ended.
+/// The final status of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// With an answer.
+    /// The member responded.
     Answered,
-    /// The other member takes no more at the moment.
+    /// The member is not accepting more calls at the moment.
     Busy,
-    /// The other member has no such service.
+    /// The member does not provide the service.
     NoService,
     /// The connection broke. The request may have arrived.
     Broken,
-    /// The other member cannot be reached, and has not received the request.
+    /// The member is unreachable, and did not receive the request.
     Unreached,
 }
 
 /// A message to the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Told {
-    /// A request of another member.
+    /// A request from another member.
     Called {
-        /// Where the answer goes.
+        /// The stream on which to respond.
         stream: u64,
-        /// Names the call there.
+        /// Identifies the call within that stream.
         id: u64,
-        /// Which service is asked.
+        /// The requested service.
         service: u8,
-        /// The name that the caller gives.
+        /// The name that the caller claims.
         by: String,
-        /// The question.
+        /// The request body.
         body: Bytes,
     },
-    /// A call of this member is over.
+    /// An outgoing call has finished.
     Ended {
-        /// Which one.
+        /// The call's ID.
         id: u64,
-        /// How.
+        /// The call's final status.
         status: Status,
-        /// The answer.
+        /// The response body.
         body: Bytes,
     },
 }
 
-/// The calls of one member.
+/// The calls layer of one member.
 #[derive(Debug, Default)]
 pub struct Calls {
-    /// The conversations that this member has begun, by the other one and the line.
+    /// Outgoing streams, by member name and line.
     lines: BTreeMap<(String, u8), StreamId>,
-    /// Calls that wait for an answer, by their conversation.
+    /// Outstanding calls, by stream.
     waiting: BTreeMap<StreamId, BTreeSet<u64>>,
-    /// The conversations that others have begun, and who has shown there that it is the one who calls.
+    /// Incoming streams, each with the caller's name once it has been authenticated.
     heard: BTreeMap<StreamId, Option<String>>,
     /// Lines without a call since the last check.
     quiet: BTreeSet<StreamId>,
-    /// Lines on which calls wait, and the ping of the last look has no answer yet.
+    /// Lines with outstanding calls whose last keep-alive ping has had no response.
     silent: BTreeSet<StreamId>,
     looks: bool,
     reconnects: Attempts,
@@ -131,7 +131,7 @@ pub struct Calls {
 /// A message between members.
 #[derive(Debug, PartialEq, Eq)]
 enum Said {
-    /// Earlier versions read no further than the body.
+    /// Older releases stop reading after the body.
     Call {
         id: u64,
         service: u8,
@@ -154,7 +154,7 @@ wire! {
 }
 
 impl Command {
-    /// Encodes it for [`crate::Node::command_layer`]. The answer has no bytes.
+    /// Encodes the command for [`crate::Node::command_layer`], which returns an empty result.
     pub fn encode(&self) -> Bytes {
         wire::encode(self).into()
     }
@@ -170,7 +170,7 @@ impl Told {
     /// Decodes the contents of [`crate::Output::Told`].
     ///
     /// # Errors
-    /// If they are not from calls.
+    /// Fails if the bytes did not come from the calls layer.
     pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
         wire::decode(told)
     }
@@ -199,7 +199,7 @@ impl Calls {
                     self.waiting.entry(*stream).or_default().insert(id);
                     return Ok(());
                 }
-                // The line is not open yet, or closed again.
+                // The line is not open yet, or has closed.
                 Err(Refused::Over) => {}
                 Err(refused) => return Err(refused),
             }
@@ -213,7 +213,7 @@ impl Calls {
         Ok(())
     }
 
-    /// Whether this member may call that service in this conversation.
+    /// Checks that the caller may use this service on this stream.
     fn check(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -245,7 +245,7 @@ impl Calls {
     }
 }
 
-/// A call that every member answers at once: that it has no such service.
+/// Encodes a keep-alive call, which every member immediately rejects as an unknown service.
 fn ping(by: &str) -> Vec<u8> {
     let [body, proof] = [Bytes::new(), Bytes::new()];
     wire::encode(&Said::Call { id: PING_ID, service: PING_SERVICE, by: by.to_owned(), body, proof })
@@ -264,7 +264,7 @@ impl command::Command for Command {
             }
             Self::Answer { stream, id, status, body } => {
                 let stream = StreamId(stream);
-                // A caller that has closed the stream repeats its request.
+                // A caller that has closed the stream retries its request.
                 _ = cx.answer(stream, &wire::encode(&Said::Answer { id, status, body }));
                 if calls.heard.range(..stream).count() >= KEPT_OPEN_MAX {
                     cx.close(stream);
@@ -298,10 +298,11 @@ impl Layer for Calls {
             cx.close(stream);
             self.over(cx, stream, Status::Broken);
         }
-        // After a partition, TCP may take as long again to go on. So later calls begin another conversation, and this one ends with its deadline.
+        // After a partition heals, TCP backoff may stall the stream for as long again. Later calls therefore use a new
+        // stream, and this one times out.
         let silent = std::mem::take(&mut self.silent);
         self.lines.retain(|_, it| !silent.contains(it));
-        // Where the other side is there, and only takes its time, the answer keeps the conversation open.
+        // If the peer is alive and merely slow, its response to the ping keeps the stream open.
         let ping = ping(&cx.own_name());
         for stream in self.lines.values().copied() {
             let is_waiting = self.waiting.get(&stream).is_some_and(|ids| !ids.is_empty());
@@ -326,7 +327,7 @@ impl Layer for Calls {
                 if let Err(why) = self.check(cx, stream, service, (&by, &proof)) {
                     let refused = Said::Answer { id, status: Status::NoService, body: why.clone().into() };
                     _ = cx.answer(stream, &wire::encode(&refused));
-                    // Only the first call of a conversation has a proof, so the caller has to begin another one. It may
+                    // Only the first call on a stream carries a proof, so the caller must open a new stream. It may
                     // have called before this member knew it.
                     cx.close(stream);
                     self.heard.remove(&stream);

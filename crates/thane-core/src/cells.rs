@@ -1,16 +1,16 @@
-//! Cells: a fleet of clusters that know of each other. Each member has a full view of its own cell, and a
-//! partial view of the rest: one [`Summary`] for each other cell.
+//! Cells: a fleet of clusters that know about each other. Each member has a full view of its own cell and a partial
+//! view of the rest, with one [`Summary`] for each other cell.
 //!
-//! | part | what |
+//! | Part | Purpose |
 //! | --- | --- |
 //! | `directory` | the summaries, which are keys of the [shared store](crate::kv::Kv::shared) |
 //! | `roster` | the members that represent a cell: its contacts, and the writer of its summary |
-//! | `placement` | finding or founding the own cell, healing it, and keeping its summary current |
+//! | `placement` | finding or creating the local cell, healing it, and keeping its summary current |
 //! | `federation` | anti-entropy of the shared store between cells |
 //! | `outbound`, `inbound` | calls to and from other cells, executed at most once |
 //! | `mass_failure` | catching up on user events after much of a cell has failed |
 //!
-//! Cells talk over streams alone. The node itself keeps them apart, in `node/cell_guard.rs`.
+//! Cells communicate only over streams. The node itself keeps them apart, in `node/cell_guard.rs`.
 
 mod directory;
 mod federation;
@@ -44,9 +44,10 @@ use crate::output::StreamId;
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = crate::cell::LAYER;
-/// Largest body of a request or an answer: 1 MiB, and room for what surrounds it.
+/// Maximum size of a request or response body: 1 MiB, plus space for framing.
 pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
-/// Streams of this layer in both directions. The rest of the usual 1,024 file descriptors is left to the own cell.
+/// Maximum number of this layer's streams, in both directions. The rest of the usual 1,024 file descriptors are left
+/// for the local cell.
 pub const STREAMS_MAX: usize = 640;
 
 mod timer {
@@ -57,7 +58,7 @@ mod timer {
     pub(super) const MASS_FAILURE: u64 = 4;
 }
 
-/// The layer of a member that has a cell.
+/// The layer that runs on every member of a cell.
 #[derive(Debug)]
 pub(crate) struct Cells {
     own: Cell,
@@ -100,7 +101,7 @@ fn set_timer(cx: &mut LayerContext<'_>, timer: u64, after: Duration) {
     _ = cx.set_timer(timer, after);
 }
 
-/// From half of a span to one and a half.
+/// Returns a random duration between 0.5 and 1.5 times `span`.
 fn jitter(cx: &mut LayerContext<'_>, span: Duration) -> Duration {
     span.mul_f64(0.5 + f64::from(cx.random()) / f64::from(u32::MAX))
 }
@@ -143,7 +144,7 @@ impl Layer for Cells {
     }
 
     fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
-        // `None`: the stream is closed.
+        // `None` means that the stream is closed.
         let message = match what {
             Talk::Said(said) => wire::decode::<Message>(said)
                 .inspect_err(|error| {

@@ -1,9 +1,8 @@
-//! Coalescing: events are delayed for a while, and many of them become one, as in Serf's agent before it runs
-//! handlers.
+//! Coalescing: briefly delaying events in order to merge them, as Serf's agent does before it runs handlers.
 //!
-//! There are two stages, each with its own [`Periods`]: one for membership, one for user events whose sender allows
-//! it. All other events pass at once, and so may overtake delayed ones. Like [`crate::Node`], the coalescer reads no
-//! clock and owns no timer.
+//! There are two stages, each with its own [`Periods`]: one for membership events, and one for user events whose sender
+//! allows coalescing. All other events pass through immediately, so they may overtake delayed events. Like
+//! [`crate::Node`], the coalescer reads no clock and owns no timer.
 //!
 //! Source: Serf `coalesce.go`, `coalesce_member.go`, `coalesce_user.go`.
 
@@ -24,9 +23,9 @@ use crate::time::Time;
 /// The delays of one stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Periods {
-    /// The longest delay, from the first delayed event.
+    /// Maximum delay, measured from the first delayed event.
     pub coalesce: Duration,
-    /// The stage ends early if no further event arrives for this long.
+    /// The delay ends early if no further event arrives for this long.
     pub quiescent: Duration,
 }
 
@@ -35,17 +34,17 @@ impl Periods {
     pub const AGENT: Self = Self { coalesce: Duration::from_secs(3), quiescent: Duration::from_secs(1) };
 }
 
-/// The periods of both stages. Without periods, or with one of them zero, a stage delays nothing.
+/// The periods of both stages. A stage delays nothing if it has no periods or either period is zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CoalesceConfig {
-    /// For members that join, leave, fail, change or are forgotten.
+    /// The periods for members that join, leave, fail, change or are reaped.
     pub members: Option<Periods>,
-    /// For user events whose sender allows it.
+    /// The periods for user events whose sender allows coalescing.
     pub user: Option<Periods>,
 }
 
-/// The kind of a membership event. Events are delivered in this order. But a member whose name or address a joining
-/// one takes over is first reported as gone.
+/// The kind of a membership event. Events are delivered in this order, except that a member whose name or address is
+/// taken over by a joining member is reported as gone first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberEventKind {
     /// [`Event::Joined`]
@@ -60,16 +59,16 @@ pub enum MemberEventKind {
     Reap,
 }
 
-/// An event as the coalescer sorts it.
+/// An event, classified for the coalescer.
 ///
 /// The coalescer accepts any type that converts into this, and returns events that it does not delay unchanged.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Coalescable<E> {
-    /// For the stage of members.
+    /// An event for the membership stage.
     Member(MemberEventKind, Change),
-    /// For the stage of user events, if its sender allows it.
+    /// A user event, which is delayed if its sender allows coalescing.
     User(UserEvent),
-    /// Passes at once.
+    /// An event that passes through immediately.
     Other(E),
 }
 
@@ -90,20 +89,20 @@ impl From<Event> for Coalescable<Event> {
 /// An output of the coalescer.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CoalescedEvent<E = Event> {
-    /// The same happened to these members. At most one for each name, by name.
+    /// The same kind of event for one or more members, with at most one change per member, ordered by name.
     Members {
-        /// The kind.
+        /// The kind of event.
         kind: MemberEventKind,
         /// The members with their causes; never empty.
         changes: Vec<Change>,
     },
     /// A user event.
     User(UserEvent),
-    /// An event of another kind, as it came.
+    /// Any other event, unchanged.
     Pass(E),
 }
 
-/// Both stages, one behind the other.
+/// The two coalescing stages combined.
 ///
 /// ```
 /// use std::time::Duration;
@@ -130,7 +129,7 @@ pub struct Coalescer<E = Event> {
 }
 
 impl<E> Coalescer<E> {
-    /// A coalescer without delayed events.
+    /// Creates an empty coalescer.
     pub fn new(config: CoalesceConfig) -> Self {
         Self {
             members: Window::new(config.members).map(|window| (window, MemberStage::default())),
@@ -139,7 +138,7 @@ impl<E> Coalescer<E> {
         }
     }
 
-    /// Takes an event. Take what is ready with [`Coalescer::poll`] afterwards.
+    /// Adds an event. Call [`Coalescer::poll`] afterward to get the events that are ready.
     pub fn push(&mut self, now: Time, event: impl Into<Coalescable<E>>) {
         self.flush_due(now);
         match event.into() {
@@ -165,21 +164,21 @@ impl<E> Coalescer<E> {
         }
     }
 
-    /// The next event that is due. Poll until there is none.
+    /// Returns the next event that is due. Call it until it returns `None`.
     pub fn poll(&mut self, now: Time) -> Option<CoalescedEvent<E>> {
         self.flush_due(now);
         self.ready.pop_front()
     }
 
-    /// The time at which [`Coalescer::poll`] has its next event, if no further ones arrive; [`Time::NEVER`] if none
-    /// is delayed. Events that are due already do not count.
+    /// Returns when [`Coalescer::poll`] will next have an event if no more arrive, or [`Time::NEVER`] if nothing is
+    /// delayed. Events that are already due do not count.
     pub fn poll_timeout(&self) -> Time {
         let members = self.members.as_ref().map_or(Time::NEVER, |(window, _)| window.due);
         let user = self.user.as_ref().map_or(Time::NEVER, |(window, _)| window.due);
         members.min(user)
     }
 
-    /// Makes all delayed events due, so that none is lost at the end.
+    /// Makes all delayed events due, so that none is lost at shutdown.
     pub fn flush(&mut self) {
         self.flush_due(Time::NEVER);
     }
@@ -189,8 +188,8 @@ impl<E> Coalescer<E> {
         self.flush_members_due(Time::NEVER);
     }
 
-    /// Events were missed, and this is the present list of members. Differences from the delivered events are delayed
-    /// as if they had just happened. Delayed membership events from before are outdated, and dropped.
+    /// Resynchronizes with the current member list after events were missed. Differences from the delivered events are
+    /// delayed as if they had just happened. Membership events that were already delayed are dropped as outdated.
     pub fn catch_up(&mut self, now: Time, members: &[Member]) {
         if let Some((window, stage)) = &mut self.members {
             window.hold(now);
@@ -216,20 +215,20 @@ impl<E> Coalescer<E> {
     }
 }
 
-/// Whether a stage takes more events.
+/// Whether a stage can accept more events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Room {
     Some,
     Full,
 }
 
-/// The delay of one stage, from its first event on.
+/// One stage's delay window, which starts with its first event.
 #[derive(Debug)]
 struct Window {
     periods: Periods,
-    /// The latest end; `None` while no event is delayed.
+    /// The latest time at which the window can end, or `None` while no event is delayed.
     latest: Option<Time>,
-    /// When it ends as things are.
+    /// When the window ends if no more events arrive.
     due: Time,
 }
 
@@ -249,7 +248,7 @@ impl Window {
         self.due = now;
     }
 
-    /// Whether it is over by now. If so, the next one begins with the next event.
+    /// Returns whether the window has ended. If so, the next event starts a new window.
     fn ends(&mut self, now: Time) -> bool {
         let ends = self.latest.is_some() && now >= self.due;
         if ends {

@@ -1,9 +1,11 @@
 //! Consistent keys: a linearizable key-value store with sessions and locks, as a replicated state machine.
 //!
-//! The voters of a total order apply the same [commands](Command) in the same order, so all replicas have the same contents. There is no clock and
-//! no randomness. Sessions and lock delays end by commands: the leader measures how long they have lasted.
+//! The voters apply the same [commands](Command) in the same total order, so all replicas have the same contents. The
+//! state machine has no clock and no randomness. Sessions and lock delays are ended by commands, which the leader
+//! submits when their time is up.
 //!
-//! Each command has a revision, which only rises. The revision at which a session has taken a lock is its fencing token.
+//! Each command has a revision, and revisions only increase. The revision at which a session acquired a lock is its
+//! fencing token.
 //!
 //! This module belongs with the layers, but does not implement [`Layer`](crate::layer::Layer): its input is the Raft log rather than gossip,
 //! so nothing else in the core uses it. It lives here because both voters and ordinary members run it, and it must be deterministic.
@@ -73,22 +75,22 @@ pub struct ConsistentStore {
     epochs: Epochs,
     pairs: BTreeMap<Arc<str>, Pair>,
     sessions: BTreeMap<SessionId, Session>,
-    /// Locks whose holder was lost, and which nobody may take yet.
+    /// Locks whose holder was lost, and which cannot be acquired yet.
     delays: BTreeMap<Arc<str>, LockDelay>,
-    /// All keys that a session holds as locks.
+    /// The keys that each session holds as locks.
     locks: BTreeSet<(SessionId, Arc<str>)>,
     /// The size of all keys and values, with their overhead.
     bytes: usize,
 }
 
-/// What a command has done.
+/// The effects of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The result, for whoever has sent the command.
+    /// The result to return to the submitter.
     pub outcome: Outcome,
-    /// The keys that have changed or are gone.
+    /// The keys that were changed or deleted.
     pub changed: Vec<Arc<str>>,
-    /// Whether a session has begun or ended.
+    /// Whether a session was opened or ended.
     pub has_new_sessions: bool,
 }
 
@@ -103,8 +105,8 @@ impl Applied {
 }
 
 impl ConsistentStore {
-    /// Applies a command. Its revision must be higher than that of the command before. `time` is that of the total order, in milliseconds since 1970,
-    /// and only informs people.
+    /// Applies a command. `revision` must be higher than the previous command's. `time` is the command's timestamp in
+    /// the total order, in milliseconds since the Unix epoch, and is only informational.
     pub fn apply(&mut self, revision: u64, time: u64, command: &Command) -> Applied {
         debug_assert!(revision > self.revision, "revision {revision} comes after {}", self.revision);
         let before = std::mem::replace(&mut self.revision, revision);
@@ -138,7 +140,8 @@ impl ConsistentStore {
         }
     }
 
-    /// As [`ConsistentStore::apply`], for an encoded command. One that this version does not know is refused.
+    /// Like [`ConsistentStore::apply`], but for an encoded command. A command that this release does not know is
+    /// rejected.
     pub fn apply_encoded(&mut self, revision: u64, time: u64, command: &Bytes) -> Applied {
         match Command::decode(command) {
             Ok(command) => self.apply(revision, time, &command),
@@ -149,18 +152,18 @@ impl ConsistentStore {
         }
     }
 
-    /// The revision of the last command; 0 if there was none.
+    /// Returns the revision of the last command, or 0 if there has been none.
     pub const fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The place of this replica in the history of all commands.
+    /// Returns this replica's position in the command history.
     pub fn position(&self) -> Position {
         Position { epoch: self.epochs.last(), revision: self.revision }
     }
 
-    /// Whether a replica with this position has only seen commands that this one has seen too. It has not if the voters were recovered from a backup, or from the
-    /// loss of a majority.
+    /// Returns whether this replica has seen every command that a replica at `position` has seen. That can be false
+    /// after the voters were recovered from a backup or from the loss of a majority.
     pub fn includes(&self, position: Position) -> bool {
         self.epochs.includes(position, self.revision)
     }
@@ -172,12 +175,12 @@ impl ConsistentStore {
             || self.revision < limits::LONG_REVISION_MIN && revision >= limits::LONG_REVISION_MIN
     }
 
-    /// The value of a key, and who holds it as a lock.
+    /// Returns a key's value and lock holder.
     pub fn get(&self, key: &str) -> Option<&Pair> {
         self.pairs.get(key)
     }
 
-    /// All pairs whose key has this prefix, in the order of their keys, from behind the key `after`.
+    /// Returns the pairs whose key has this prefix, in key order, starting after the key `after`.
     pub fn list(&self, prefix: &str, after: Option<&str>) -> impl Iterator<Item = &Pair> {
         let begin = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
@@ -192,17 +195,17 @@ impl ConsistentStore {
         self.sessions.iter().map(|(id, session)| (*id, session))
     }
 
-    /// A session, while it lasts.
+    /// Returns a session, unless it has ended.
     pub fn session(&self, id: SessionId) -> Option<&Session> {
         self.sessions.get(&id)
     }
 
-    /// Locks that nobody may take yet, since their holder was lost.
+    /// Returns the locks that cannot be acquired yet because their holder was lost.
     pub fn delays(&self) -> impl Iterator<Item = (&Arc<str>, &LockDelay)> {
         self.delays.iter()
     }
 
-    /// Whether nobody may take this lock yet.
+    /// Returns whether a lock delay prevents this lock from being acquired.
     pub fn is_delayed(&self, key: &str) -> bool {
         self.delays.contains_key(key)
     }
@@ -222,7 +225,7 @@ impl ConsistentStore {
         self.bytes
     }
 
-    /// Puts a pair in place of the former one, and returns that.
+    /// Replaces or removes a pair, and returns the previous pair.
     fn replace(&mut self, key: &Arc<str>, pair: Option<Pair>) -> Option<Pair> {
         let holder = |pair: &Option<Pair>| pair.as_ref().and_then(|it| it.holder).map(|it| it.session);
         let taken = holder(&pair);

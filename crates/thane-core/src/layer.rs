@@ -1,13 +1,17 @@
-//! Layers: replicated state machines and other protocols that ride on membership.
+//! Layers: replicated state machines and other protocols that run on top of membership.
 //!
-//! A layer knows members and messages, never packets, sockets or clocks. The node calls it for each of its messages, timers and member changes, and passes a
-//! [`LayerContext`] with all that the layer may ask of the node. [`limits`] bounds what a layer costs.
+//! A layer deals with members and messages, never with packets, sockets or clocks. The node calls it for each of its
+//! messages and timers and for each membership change, passing a [`LayerContext`] through which the layer can use the
+//! node. [`limits`] bounds the resources that a layer can use.
 //!
-//! * [Gossip](LayerContext::spread) reaches every member that has the same layer, as user events do. The other members never see a byte of it.
-//! * [Anti-entropy](Layer::exchange) brings the rest: members exchange state all the time, and a layer takes part in that.
-//! * A layer is as deterministic as the node itself, because time and randomness come from the context. So it can be simulated, recorded and replayed.
+//! * [Gossip](LayerContext::spread) reaches every member that runs the same layer, much like user events. Other members
+//!   never receive any of it.
+//! * [Anti-entropy](Layer::exchange) delivers whatever gossip missed. Members exchange state continually, and a layer
+//!   can take part in those exchanges.
+//! * A layer is as deterministic as the node itself, because time and randomness come from the context. It can
+//!   therefore be simulated, recorded and replayed.
 //!
-//! The example `layer` in this crate is a whole one: members vote on a colour.
+//! The `layer` example in this crate is a complete layer in which members vote on a color.
 //!
 //! ```
 //! use std::net::SocketAddr;
@@ -54,42 +58,44 @@ use crate::output::StreamId;
 #[deprecated(note = "renamed to `LayerContext`")]
 pub type Door<'a> = LayerContext<'a>;
 
-/// The numbers of applications' layers. Lower ones are Thane's own.
+/// The layer numbers available to applications. Lower numbers are reserved for Thane.
 pub const APPLICATIONS: RangeInclusive<u8> = 32..=63;
 
 /// The result of handling a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Heard {
-    /// News: the node gossips it on to all members.
+    /// A new message, which the node gossips to all members.
     News,
-    /// A duplicate. The node does not pass it on.
+    /// A duplicate, which the node does not forward.
     Again,
-    /// For this member alone. The node does not pass it on.
+    /// A message for this member only, which the node does not forward.
     ForUsAlone,
-    /// Malformed: counted, logged now and then, and not passed on.
+    /// A malformed message, which the node counts and logs with a rate limit, but does not forward.
     Malformed,
 }
 
-/// An event of a stream between the layers of two members.
+/// An event on a stream between the layers of two members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Talk<'a> {
-    /// A message of the other member. The first one of a stream that it opened comes in the same way.
+    /// A message from the peer, including the first message on a stream that the peer opened.
     Said(&'a Bytes),
-    /// The stream is closed: by the other side, by an error, or after a time without messages.
+    /// The stream was closed by the peer, by an error or by an idle timeout.
     Over,
-    /// The other member cannot be reached, and has not received the first message.
+    /// The peer is unreachable, and did not receive the first message.
     Unreached,
 }
 
-/// A state machine that rides on membership. Only [`Layer::number`] is required.
+/// A state machine that runs on top of membership. Only [`Layer::number`] is required.
 ///
-/// Every method runs within one input of the node, so none may block or take long.
+/// Every method runs while the node is handling an input, so it must not block or take long.
 pub trait Layer: Any + fmt::Debug + Send + Sync {
-    /// Identifies the layer's messages: one of [`APPLICATIONS`], the same on all members, for ever.
+    /// Returns the number that identifies the layer's messages. It must be in [`APPLICATIONS`], be the same on all
+    /// members, and never change.
     fn number(&self) -> u8;
 
-    /// A message has arrived. `from` is the member that sent this copy, not necessarily its author, so gossip must name its author itself.
-    /// Duplicates arrive too: their number shows how far a message has spread.
+    /// Handles an incoming message. `from` is the member that sent this copy, which is not necessarily the author, so a
+    /// gossiped message must name its own author. Duplicates are passed in too, since their number shows how far a
+    /// message has spread.
     fn hear(&mut self, _cx: &mut LayerContext<'_>, _from: SocketAddr, _message: &[u8]) -> Heard {
         Heard::Malformed
     }
@@ -99,42 +105,44 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
         false
     }
 
-    /// A packet goes to this member, which has the same layer, and has `room` bytes left: the layer may add a message.
+    /// Lets the layer add a message to an outgoing packet that has `room` bytes left. The recipient runs the same
+    /// layer.
     fn say(&mut self, _cx: &mut LayerContext<'_>, _to: &Member, _room: usize) -> Option<Vec<u8>> {
         None
     }
 
-    /// Anti-entropy with a member that has the same layer. The member that begins is called with `None`, and returns a digest of its state.
-    /// From then on each side is called with the other one's message, until one returns `None`.
+    /// Runs anti-entropy with a member that has the same layer. The initiating side is called with `None`, and returns
+    /// a digest of its state. After that, each side is called with the other side's message until one returns `None`.
     fn exchange(&mut self, _cx: &mut LayerContext<'_>, _heard: Option<&[u8]>) -> Option<Vec<u8>> {
         None
     }
 
-    /// A [timer](LayerContext::set_timer) has fired.
+    /// Handles a [timer](LayerContext::set_timer) that has fired.
     fn timer(&mut self, _cx: &mut LayerContext<'_>, _timer: u64) {}
 
-    /// Handles a command of the application: [`crate::Node::command_layer`].
+    /// Handles an application command sent with [`crate::Node::command_layer`].
     ///
     /// # Errors
-    /// With a sentence for users that says what to do.
+    /// Returns a user-facing message that explains what to do.
     fn command(&mut self, _cx: &mut LayerContext<'_>, _command: &[u8]) -> Result<Bytes, String> {
         Err("this layer takes no commands".into())
     }
 
-    /// A record is on the disk, or could not be written: see [`LayerContext::keep`]. If it is, messages that depend on it may be sent.
+    /// Handles the result of [`LayerContext::keep`]. If the record was persisted, messages that depend on it can now be
+    /// sent.
     fn kept(&mut self, _cx: &mut LayerContext<'_>, _record: u64, _result: Result<(), String>) {}
 
-    /// A member joined, changed, left, failed or was forgotten.
+    /// Handles a member that joined, changed, left, failed or was reaped.
     fn member_changed(&mut self, _cx: &mut LayerContext<'_>, _event: &Event) {}
 
-    /// An event of a stream between this member and another one: see [`LayerContext::open`].
+    /// Handles an event on a stream to or from another member. See [`LayerContext::open`].
     fn talk(&mut self, _cx: &mut LayerContext<'_>, _stream: StreamId, _what: Talk<'_>) {}
 
-    /// A join has led to a member of another cell of the fleet.
+    /// Called when a join has led to a member of another cell in the fleet.
     #[doc(hidden)]
     fn other_cell_met(&mut self, _cx: &mut LayerContext<'_>, _addr: SocketAddr) {}
 
-    /// The first search for the cluster has begun, advanced or ended.
+    /// Called when the initial search for the cluster starts, makes progress or finishes.
     #[doc(hidden)]
     fn search_changed(&mut self, _cx: &mut LayerContext<'_>) {}
 }

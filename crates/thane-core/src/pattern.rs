@@ -1,8 +1,9 @@
-//! Regular expressions as Serf's users know them: the syntax and meaning of Go's `regexp` package (RE2), run by the `regex` crate.
+//! Regular expressions as Serf users know them: the syntax and semantics of Go's `regexp` package (RE2), executed by
+//! the `regex` crate.
 //!
-//! The two agree in most things, and where they do not, a query would be answered by other members than the sender means. An
-//! expression is therefore read by Go's rules (`translate`) and written anew in those parts of the crate's syntax that mean the
-//! same. Both match in linear time, whatever the expression.
+//! The two dialects mostly agree, but where they differ, a query would reach different members than its sender
+//! intended. An expression is therefore parsed by Go's rules (`translate`) and rewritten in an equivalent subset of the
+//! crate's syntax. Both engines match in linear time for any expression.
 
 mod class;
 mod cursor;
@@ -19,17 +20,17 @@ use regex::{Regex, RegexBuilder};
 
 use translate::{NESTING_MAX, translate};
 
-/// Longest expression, in bytes. One inside a query is shorter by far.
+/// Maximum length of an expression, in bytes. Expressions in queries are much shorter.
 const EXPRESSION_BYTES_MAX: usize = 8 << 10;
-/// Memory that a compiled expression may take, in bytes. Nested repetitions would otherwise take any amount.
+/// Maximum memory for a compiled expression, in bytes. Nested repetitions could otherwise use any amount.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
-/// Memory that a compiled expression in the [`PatternCache`] may take, in bytes.
+/// Maximum memory for a compiled expression in the [`PatternCache`], in bytes.
 const CACHED_BYTES_MAX: usize = 64 << 10;
-/// Memory that the search may use to remember what it has worked out, in bytes.
+/// Maximum memory for the lazy DFA's cache, in bytes.
 const SEARCH_BYTES_MAX: usize = 128 << 10;
-/// Nesting that the crate must allow: a group may be repeated, in a sequence, in an alternation, in a group.
+/// The nesting limit to set in the crate. Each group can add four levels: repetition, sequence, alternation and group.
 const CRATE_NESTING_MAX: u32 = 4 * NESTING_MAX as u32 + 8;
-/// Most expressions in a [`PatternCache`].
+/// Maximum number of expressions in a [`PatternCache`].
 const CACHE_ENTRIES_MAX: usize = 64;
 
 /// A compiled regular expression, in the syntax of Go's `regexp` package.
@@ -50,26 +51,28 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// Compiles an expression that may match anywhere in a text.
+    /// Compiles an expression that may match anywhere in a string.
     ///
     /// # Errors
-    /// If the expression is not valid in Go (the error says where, and what to do), longer than 8 KiB, nested deeper
-    /// than 40 groups, or larger than 1 MiB once compiled.
+    /// Fails if the expression is not valid in Go, is longer than 8 KiB, nests more than 40 groups, or compiles to more
+    /// than 1 MiB. A syntax error gives the position and a suggested fix.
     pub fn new(expression: &str) -> Result<Self, PatternError> {
         Self::compile(expression, COMPILED_BYTES_MAX)
     }
 
-    /// Compiles an expression anchored as Serf anchors those of `members-filtered`: `^` before it and `$` behind it, as text. An
-    /// alternation at the top level is therefore anchored at its ends only. (Serf: `ipc.go`, handleMembersFiltered.)
+    /// Compiles an expression anchored the way Serf anchors `members-filtered` expressions: by prepending `^` and
+    /// appending `$` as text. A top-level alternation is therefore anchored only at its outer ends. (Serf: `ipc.go`,
+    /// handleMembersFiltered.)
     ///
     /// # Errors
-    /// As [`Pattern::new`].
+    /// Same as [`Pattern::new`].
     pub fn anchored(expression: &str) -> Result<Self, PatternError> {
         Self::new(&format!("^{expression}$"))
             .map_err(|error| PatternError { character: error.character.map(|at| (at - 1).max(1)), ..error })
     }
 
-    /// Whether the expression matches somewhere in the text. Each byte that is not UTF-8 counts as one U+FFFD, as in Go.
+    /// Returns whether the expression matches anywhere in the text. As in Go, each byte of invalid UTF-8 counts as one
+    /// U+FFFD.
     pub fn is_match(&self, text: &[u8]) -> bool {
         self.regex.is_match(&repair(text))
     }
@@ -97,7 +100,7 @@ impl Pattern {
     }
 }
 
-/// The text with one U+FFFD for each byte that is not UTF-8. (`String::from_utf8_lossy` takes several bytes together.)
+/// Replaces each byte of invalid UTF-8 with U+FFFD. (`String::from_utf8_lossy` may replace several bytes with one.)
 fn repair(text: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(text) {
         return Cow::Borrowed(text);
@@ -110,24 +113,24 @@ fn repair(text: &[u8]) -> Cow<'_, str> {
     Cow::Owned(repaired)
 }
 
-/// Why an expression was refused: where, what is wrong, and what to do.
+/// An invalid expression, with the position, the problem and a suggested fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PatternError {
-    /// Counted from 1; none for what concerns the whole expression.
+    /// The position, counted from 1, or `None` if the error concerns the whole expression.
     character: Option<usize>,
     spot: String,
     what: &'static str,
 }
 
 impl PatternError {
-    /// Most characters of the expression that an error quotes.
+    /// Maximum number of characters of the expression quoted in an error.
     const SPOT_CHARACTERS_MAX: usize = 32;
 
     fn whole(what: &'static str) -> Self {
         Self { character: None, spot: String::new(), what }
     }
 
-    /// About `source`, from where `before` is left of it to where `after` is.
+    /// Creates an error for the span of `source` between its suffixes `before` and `after`.
     fn between(source: &str, before: &str, after: &str, what: &'static str) -> Self {
         let start = source.len() - before.len();
         let spot = &source[start..source.len() - after.len()];
@@ -138,7 +141,8 @@ impl PatternError {
         }
     }
 
-    /// Which character of the expression, counted from 1, is wrong. `None`: the expression as a whole is too large.
+    /// Returns the position of the offending character, counted from 1, or `None` if the expression as a whole is too
+    /// large.
     pub fn character(&self) -> Option<usize> {
         self.character
     }
@@ -155,10 +159,10 @@ impl fmt::Display for PatternError {
 
 impl std::error::Error for PatternError {}
 
-/// The expressions used last, compiled. Queries of one kind tend to come again.
+/// An LRU cache of compiled expressions, since the same queries tend to recur.
 #[derive(Debug, Default)]
 pub(crate) struct PatternCache {
-    /// The one used last at the end.
+    /// Ordered from least to most recently used.
     entries: Vec<(Box<str>, Pattern)>,
 }
 
@@ -166,11 +170,11 @@ impl PatternCache {
     /// Whether the expression is valid and matches somewhere in the text.
     pub(crate) fn is_match(&mut self, expression: &str, text: &[u8]) -> bool {
         if let Some(index) = self.entries.iter().position(|(known, _)| **known == *expression) {
-            // The newest is at the end, so what is at the front is dropped first.
+            // Move the entry to the end, since eviction starts at the front.
             self.entries[index..].rotate_left(1);
             return self.entries.last().is_some_and(|(_, pattern)| pattern.is_match(text));
         }
-        // Large expressions are compiled each time, so that the cache stays small whatever comes in.
+        // Large expressions are recompiled each time, so that no input can bloat the cache.
         let Ok(pattern) = Pattern::compile(expression, CACHED_BYTES_MAX) else {
             return Pattern::new(expression).is_ok_and(|pattern| pattern.is_match(text));
         };

@@ -1,10 +1,11 @@
-//! Recordings: everything that a node was told in one life, so that its decisions can be made again, and looked into.
+//! Recordings of every input to a node during one run, so that its decisions can be replayed and inspected.
 //!
-//! A recording holds the settings, the seed, and every [`Input`] with its time: all that decides what a [`crate::Node`] does. After each
-//! input that made the node do something it also holds a hash of what was done, so that [`Replay`] can say that the decisions are the
-//! same, or where they first differ. And it holds what happened, with the reasons: a [`Story`] tells that whatever this version would decide.
+//! A recording holds everything that determines what a [`crate::Node`] does: the settings, the seed, and every
+//! [`Input`] with its time. After each input that produced outputs, it also holds a hash of those outputs, so that
+//! [`Replay`] can confirm that the decisions are the same or report where they first differ. Finally, it holds the
+//! outcomes and their causes, which a [`Story`] can show even if this release would decide differently.
 //!
-//! This module knows the bytes; who records brings the file, and who replays reads it. The format is described in
+//! This module only encodes and decodes bytes; the caller writes and reads the file. The format is described in
 //! `docs/reference/recording-format.md`.
 //!
 //! ```
@@ -57,45 +58,45 @@ use crate::rng::Seed;
 /// The first bytes of every recording. The number is the version of the format.
 pub const MAGIC: &[u8; 10] = b"THANEREC\x02\x00";
 
-/// How a life began.
+/// The initial state of a recorded run.
 #[derive(Debug, Clone)]
 pub struct Header {
-    /// Version of the program that recorded. Another one may decide otherwise.
+    /// The release that made the recording. A different release may make different decisions.
     pub version: String,
-    /// [`crate::Time::ZERO`] on the wall clock, in nanoseconds since 1970.
+    /// The wall-clock time of [`crate::Time::ZERO`], in nanoseconds since the Unix epoch.
     pub started_unix_ns: u64,
-    /// The seed of its random numbers. It reveals all nonces of that life.
+    /// The node's random seed. It reveals all nonces of the run.
     pub seed: Seed,
-    /// Its settings, with the key ring. A delegate cannot be recorded, so there is none.
+    /// The node's settings, including the keyring. A delegate cannot be recorded, so it is omitted.
     pub config: Config,
 }
 
 impl Header {
-    /// Of a life that begins now, run by this version.
+    /// Creates the header for a run that starts now under this release.
     pub fn new(config: Config, seed: Seed, started_unix_ns: u64) -> Self {
         Self { version: env!("CARGO_PKG_VERSION").to_owned(), started_unix_ns, seed, config }
     }
 }
 
-/// Why a recording ends where it does.
+/// The reason a recording ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// The node stopped.
     Stopped,
-    /// The file has reached the size that it may have.
+    /// The file reached its size limit.
     SizeLimit,
-    /// The disk was too slow: what came next could not be kept.
+    /// The disk was too slow to keep up with the recording.
     Behind,
 }
 
-/// The reason why a recording cannot be read.
+/// The reason a recording cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RecordingError {
     /// The file does not begin like a recording.
     #[error("this is not a recording: it does not begin with THANEREC")]
     NotARecording,
-    /// Of another format.
+    /// The recording has an unsupported format version.
     #[error(
         "the recording has format {0}, and this version of Thane reads formats 1 and 2; use the version that recorded it"
     )]
@@ -103,26 +104,26 @@ pub enum RecordingError {
     /// The recording ends before the node's start.
     #[error("the recording is empty: nothing was written after its first bytes")]
     Empty,
-    /// A checksum does not fit: something was changed, removed or damaged.
+    /// A checksum does not match: data was changed, removed or corrupted.
     #[error(
         "the recording is damaged at byte {at}: the checksum of entry {entry} does not fit; what comes before it is good"
     )]
     Damaged {
-        /// Where in the file.
+        /// The byte offset in the file.
         at: usize,
-        /// Which entry, from 0.
+        /// The entry's index, counted from 0.
         entry: u64,
     },
-    /// The checksum fits and the content makes no sense: written by a newer version, or made up.
+    /// The checksum matches but the entry cannot be decoded. It was written by a newer release, or forged.
     #[error(
         "entry {entry} of the recording, at byte {at}, is not understood: {what}; was it recorded by a newer version of Thane?"
     )]
     Malformed {
-        /// Where in the file.
+        /// The byte offset in the file.
         at: usize,
-        /// Which entry, from 0.
+        /// The entry's index, counted from 0.
         entry: u64,
-        /// The part that is not understood.
+        /// A description of what could not be decoded.
         what: String,
     },
 }

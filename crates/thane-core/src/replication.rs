@@ -1,7 +1,7 @@
-//! The common parts of layers with replicated state: topics, the key-value store, and the directory of services.
+//! Code shared by the layers with replicated state: topics, the key-value store and the service catalog.
 //!
-//! News spreads by gossip ([`Rumors`]), anti-entropy repairs what gossip missed ([`AntiEntropySchedule`]), and changes are written to the
-//! disk ([`Journal`]). What is compared and merged is up to each layer.
+//! Updates spread by gossip ([`Rumors`]), anti-entropy repairs what gossip missed ([`AntiEntropySchedule`]), and
+//! changes are written to disk ([`Journal`]). Each layer decides what to compare and how to merge it.
 
 mod commits;
 mod freshness;
@@ -22,6 +22,6 @@ pub(crate) mod timer {
     pub(crate) const ROUND: u64 = 0;
     pub(crate) const COMPARE: u64 = 1;
     pub(crate) const DISK: u64 = 2;
-    /// The first number for timers of the layer's own.
+    /// The first number available for layer-specific timers.
     pub(crate) const OWN: u64 = 3;
 }

@@ -1,9 +1,9 @@
-//! Serf's member snapshot: the log with which a restarted node finds its cluster again, and skips the events
-//! and queries that it has seen.
+//! The Serf snapshot: a log that lets a restarted node find its cluster again, and skip the events and queries that it
+//! has already seen.
 //!
-//! This module only produces the text. The node emits a [`Record`] for each change. A [`SnapshotLog`] turns
-//! records into lines of Serf's format, tells when the file should be compacted, and gives the compacted
-//! text. Its owner writes the file:
+//! This module only produces the text. The node emits a [`Record`] for each change. A [`SnapshotLog`] turns records
+//! into lines in Serf's format, indicates when the file should be compacted, and produces the compacted text. The
+//! caller writes the file:
 //!
 //! ```
 //! use thane_core::snapshot::{Marks, Record, SnapshotLog};
@@ -20,10 +20,10 @@
 //! Thane adds comments that Serf ignores:
 //!
 //! * `# failed: NAME ADDRESS`: a failed member that may come back.
-//! * `# lost: NAME ADDRESS`: a failed member that was forgotten.
-//! * `# incarnation: N`: the node's own.
+//! * `# lost: NAME ADDRESS`: a failed member that was reaped.
+//! * `# incarnation: N`: the node's own incarnation.
 //! * `# seen: TIME DIGEST`: a delivered user event.
-//! * `# declined: TIME`: up to here all events were delivered or skipped.
+//! * `# declined: TIME`: all events up to this time were delivered or skipped.
 //!
 //! Source: Serf `snapshot.go`.
 
@@ -44,30 +44,28 @@ use crate::event::{Cause, Change, Event};
 use crate::lamport::LAMPORT_JUMP_MAX;
 use crate::member::Status;
 
-/// Files shorter than this are never compacted, in bytes. (Serf: `snapshot.go`,
-/// `snapshotCompactionThreshold`.)
+/// Minimum file size for compaction, in bytes. (Serf: `snapshot.go`, `snapshotCompactionThreshold`.)
 const COMPACTION_BYTES_MIN: u64 = 128 * 1024;
-/// A file is compacted when it has more bytes per member than this. (Serf: `snapshot.go`,
-/// `snapshotBytesPerNode`, twice.)
+/// Maximum file size per member before compaction, in bytes. (Serf: `snapshot.go`, twice `snapshotBytesPerNode`.)
 const BYTES_PER_MEMBER_MAX: u64 = 2 * 128;
-/// Bytes of lines that may wait to be appended. Beyond it they are dropped, and the file is compacted
+/// Maximum size of the lines waiting to be appended, in bytes. Beyond it they are dropped, and the file is compacted
 /// instead.
 const WAITING_BYTES_MAX: usize = 256 * 1024;
-/// The largest incarnation that is accepted from a file. A damaged one must not use up all incarnations.
+/// Maximum incarnation accepted from a file, so that a corrupt file cannot exhaust the incarnations.
 const INCARNATION_MAX: u32 = 1 << 31;
 
-/// Most members that were forgotten as failed and are still looked for; the one lost first makes room for another.
+/// Maximum number of failed and reaped members that are still retried. The earliest lost is evicted first.
 pub(crate) const LOST_MAX: usize = 1024;
 
-/// The clocks of a node, and its incarnation.
+/// A node's Lamport clocks and incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Marks {
     /// The latest time of the member clock.
     pub member: u64,
     /// The latest time of a user event that was delivered or skipped.
     pub event: u64,
-    /// All user events up to this time were delivered or skipped. Of later ones [`Restored::seen`] has those
-    /// that were delivered.
+    /// All user events up to this time were delivered or skipped. Later events that were delivered are in
+    /// [`Restored::seen`].
     pub declined: u64,
     /// The latest time of a query that was delivered or skipped.
     pub query: u64,
@@ -75,25 +73,25 @@ pub struct Marks {
     pub incarnation: u32,
 }
 
-/// A member that an earlier process knew.
+/// A member known from a previous run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its name; empty in files of old versions.
+    /// The member's name. Empty in files from old releases.
     pub name: Arc<str>,
-    /// Its last known address.
+    /// The member's last known address.
     pub addr: SocketAddr,
 }
 
-/// The state that a restarted node gets from the snapshot, see [`crate::Node::restore`].
+/// The state that a restarted node reads from its snapshot. See [`crate::Node::restore`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Restored {
     /// Clocks and incarnation.
     pub marks: Marks,
     /// Members that were alive.
     pub alive: Vec<Peer>,
-    /// Members that had failed, and were not forgotten.
+    /// Members that had failed but were not yet reaped.
     pub failed: Vec<Peer>,
-    /// Members that had failed and were forgotten, but are still searched for.
+    /// Members that had failed and were reaped, but are still being retried.
     pub lost: Vec<Peer>,
     /// Delivered user events later than [`Marks::declined`].
     pub seen: Vec<SeenEvent>,
@@ -106,28 +104,28 @@ pub enum Record {
     Alive(Peer),
     /// A member failed.
     Failed(Peer),
-    /// A failed member was forgotten.
+    /// A failed member was reaped.
     Lost(Peer),
-    /// A member has left, or was forgotten for another reason.
+    /// A member left, or was removed for another reason.
     Gone(Arc<str>),
     /// A user event was delivered.
     Seen(SeenEvent),
     /// The clocks have advanced.
     Marks(Marks),
-    /// The node leaves. Only clocks are recorded from here on.
+    /// The node is leaving. Only clocks are recorded from here on.
     Leave,
     /// The complete state, after records were lost. Members that are not listed are gone.
     Everything(Restored),
 }
 
 impl Record {
-    /// The record of an event, if it has one.
+    /// Returns the record for an event, if it needs one.
     pub fn of(event: &Event) -> Option<Self> {
         // The address at which this node reaches the member, which is what it needs after a restart.
         let peer =
             |member: &crate::Member| Peer { name: Arc::clone(&member.name), addr: member.reached_at() };
         match event {
-            // Differs from Serf: there a new address is only seen when the member joins again.
+            // Differs from Serf: there, a new address is recorded only when the member rejoins.
             Event::Joined(change) | Event::Updated(change) => Some(Self::Alive(peer(&change.member))),
             Event::Failed(change) => Some(Self::Failed(peer(&change.member))),
             Event::Reaped(Change { member, cause: Cause::TimedOut { .. } })
@@ -142,10 +140,10 @@ impl Record {
     }
 }
 
-/// The contents of a file.
+/// The result of parsing a snapshot file.
 #[derive(Debug)]
 pub struct Found {
-    /// The log, continued from the end of the file.
+    /// The log, ready to continue from the end of the file.
     pub log: SnapshotLog,
     /// The length of the file up to its last newline, in bytes. An incomplete line may follow.
     pub whole_bytes: usize,
@@ -153,29 +151,29 @@ pub struct Found {
     pub skipped: Vec<SkippedLine>,
     /// The number of malformed lines.
     pub skipped_count: usize,
-    /// Whether the node had left, but should rejoin all the same.
+    /// Whether the node had left but should rejoin anyway.
     pub ignored_leave: bool,
-    /// Clocks or an incarnation that are too large to be true. They are ignored.
+    /// Implausibly large clocks or incarnations that were ignored.
     pub absurd: Vec<String>,
 }
 
-/// The log of a member snapshot.
+/// The in-memory state of a Serf snapshot.
 #[derive(Debug, Default)]
 pub struct SnapshotLog {
     rejoin_after_leave: bool,
-    /// Addresses by name. Those of a file are kept as they were found.
+    /// Addresses by name. Addresses read from a file are kept verbatim.
     alive: BTreeMap<String, String>,
     failed: BTreeMap<String, String>,
     /// At most [`LOST_MAX`].
     lost: BTreeMap<String, String>,
     seen: Seen,
     marks: Marks,
-    /// The state that the file has, with the pending lines.
+    /// The marks in the file, including the pending lines.
     written: Marks,
     left: bool,
     /// Lines that are not in the file yet.
     waiting: Vec<u8>,
-    /// Pending lines were dropped, so the file must be compacted.
+    /// Whether pending lines were dropped, so that the file must be compacted.
     must_compact: bool,
     file_bytes: u64,
     unwritable: u64,
@@ -225,10 +223,10 @@ impl SnapshotLog {
         }
     }
 
-    /// Reads Thane's comments, and the lines that overrule them. Returns whether a leave was ignored.
+    /// Reads Thane's comments and the lines that override them. Returns whether a leave was ignored.
     fn read_remarks(&mut self, file: &[u8]) -> bool {
         let mut ignored_leave = false;
-        // After a leave, everything that this life received is history.
+        // After a leave, everything that the run received is history.
         let mut is_over = false;
         for line in snapshot::lines(file) {
             match Line::parse(line) {
@@ -241,7 +239,7 @@ impl SnapshotLog {
                 }
                 Ok(Line::EventClock(ltime)) if ltime <= LAMPORT_JUMP_MAX => {
                     self.marks.event = ltime;
-                    // Up to this line, the seen events do not count. Later lines may be Thane's again.
+                    // The events seen up to this line no longer count. Later lines may be Thane's again.
                     (_, self.marks.declined) = self.dealt_with();
                 }
                 Ok(Line::Leave) if self.rejoin_after_leave => ignored_leave = true,
@@ -293,16 +291,16 @@ impl SnapshotLog {
         }
     }
 
-    /// The newest time of an event that was delivered or skipped, and the time up to which all were. If the clock is
-    /// past every recorded event, another program has written it (Serf records no events), or the node had left. Then
-    /// no event up to it is wanted again.
+    /// Returns the newest time at which an event was delivered or skipped, and the time up to which all events were. If
+    /// the clock is past every recorded event, either another implementation wrote it (Serf records no events) or the
+    /// node had left. In that case, no event up to the clock is delivered again.
     fn dealt_with(&self) -> (u64, u64) {
         let told = self.marks.declined.max(self.seen.newest().unwrap_or(0));
         let declined = if self.marks.event > told { self.marks.event } else { self.marks.declined };
         (self.marks.event.max(told), declined)
     }
 
-    /// The state that the node of this name restores. Members with an unreadable address are left out.
+    /// Returns the state to restore into the named node. Members whose address cannot be parsed are omitted.
     pub fn restored(&self, own_name: &str) -> Restored {
         let peers = |of: &BTreeMap<String, String>| -> Vec<Peer> {
             let others = of.iter().filter(|(name, _)| *name != own_name);
@@ -322,15 +320,15 @@ impl SnapshotLog {
         }
     }
 
-    /// Takes something to be written.
+    /// Adds a record to be written.
     pub fn record(&mut self, record: Record) {
         match record {
             Record::Marks(marks) => self.mark(marks),
             Record::Leave => self.leave(),
             Record::Everything(state) => self.replace(&state),
-            // Events are delivered until the end. Differs from Serf: it does not note them.
+            // Events are delivered until shutdown. Differs from Serf: it does not record them.
             Record::Seen(event) if self.left && self.rejoin_after_leave => self.saw(event),
-            // Changes of other members during a leave do not matter any more. (Serf: snapshot.go, Leave.)
+            // Changes to other members no longer matter during a leave. (Serf: snapshot.go, Leave.)
             _ if self.left => {}
             Record::Alive(peer) => self.alive(&peer),
             Record::Failed(peer) => self.failed(&peer),
@@ -382,7 +380,7 @@ impl SnapshotLog {
         }
     }
 
-    /// Whichever has to make room is in the file until it is compacted.
+    /// Adds a lost member. An evicted member stays in the file until the next compaction.
     fn insert_lost(&mut self, name: &str, addr: &str) {
         if self.lost.len() >= LOST_MAX && !self.lost.contains_key(name) {
             self.lost.pop_first();
@@ -410,12 +408,12 @@ impl SnapshotLog {
             self.seen.clear();
         }
         self.write(Line::Leave);
-        // Differs from Serf, where a node that has left and returns may accept old user events again: a reader of the
-        // leave forgets the clocks before it, so they are written again after it.
+        // Reading a leave discards the clocks before it, so write them again after it. Differs from Serf, where a node
+        // that leaves and returns may accept old user events again.
         self.written = Marks { incarnation: self.written.incarnation, ..Marks::default() };
     }
 
-    /// Writes the difference to what is known.
+    /// Records the differences between `state` and the known state.
     fn replace(&mut self, state: &Restored) {
         self.mark(state.marks);
         if self.left {
@@ -446,7 +444,7 @@ impl SnapshotLog {
         }
     }
 
-    /// False if the line could not be written. That is counted.
+    /// Queues a line. Returns false, and counts the failure, if it cannot be encoded.
     fn write(&mut self, line: Line<'_>) -> bool {
         let written = line.encode(&mut self.waiting);
         self.unwritable += u64::from(written.is_err());
@@ -457,13 +455,12 @@ impl SnapshotLog {
         written.is_ok()
     }
 
-    /// The lines that the file lacks. After appending them, call [`SnapshotLog::appended`]. If appending has failed,
-    /// this returns them again, with the later ones.
+    /// Returns the lines that are not yet in the file. After appending them, call [`SnapshotLog::appended`]. If the
+    /// append fails, the next call returns them again, along with any later lines.
     pub fn to_append(&mut self) -> &[u8] {
         let (new, old) = (self.marks, self.written);
-        // This line comes before the clock, so that a file that breaks off in between does not look like another
-        // program's. It is written even without an event to record, since the file may have some that were forgotten
-        // since.
+        // This line precedes the clock, so that a file truncated between the two does not look as if Serf wrote it. It
+        // is written even with no event to record, since the file may contain events that have since been evicted.
         if new.declined > old.declined && (self.seen.take_given_up() || !self.seen.is_empty()) {
             self.write(Line::Comment(&declined_remark(new.declined)));
         }
@@ -485,7 +482,7 @@ impl SnapshotLog {
         &self.waiting
     }
 
-    /// All pending lines were appended.
+    /// Reports that all pending lines were appended.
     pub fn appended(&mut self) {
         self.file_bytes += self.waiting.len() as u64;
         self.waiting = Vec::new();
@@ -515,7 +512,7 @@ impl SnapshotLog {
         self.file_bytes > COMPACTION_BYTES_MIN.max(BYTES_PER_MEMBER_MAX * members as u64)
     }
 
-    /// The compacted text of the present file and all pending lines. After replacing the file, call
+    /// Returns the compacted text of the current file and all pending lines. After replacing the file, call
     /// [`SnapshotLog::replaced`].
     pub fn compacted(&self) -> Vec<u8> {
         let mut text = Vec::new();
@@ -549,8 +546,8 @@ impl SnapshotLog {
         text
     }
 
-    /// The file now contains [`SnapshotLog::compacted`], with this length in bytes, and nothing was recorded in
-    /// between.
+    /// Reports that the file now contains [`SnapshotLog::compacted`], which is `bytes` long. Nothing may be recorded
+    /// between the two calls.
     pub fn replaced(&mut self, bytes: u64) {
         self.file_bytes = bytes;
         self.waiting = Vec::new();

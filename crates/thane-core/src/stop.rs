@@ -1,8 +1,9 @@
-//! Stopping rules of rumor mongering: when a member no longer passes a message on. One rule a file.
+//! Stopping rules for rumor mongering, which decide when a member stops forwarding a message.
 //!
-//! Before each round of gossip a member asks the topic's rule what to do with a message. No rule reaches every member by itself, so anti-entropy follows.
+//! Before each gossip round, a member consults the topic's rule for each message. No rule guarantees that every member
+//! is reached, so anti-entropy follows.
 //!
-//! A new rule is a file here, and a line in [`RULES`].
+//! To add a rule, create a file in this module and list the rule in [`RULES`].
 
 mod anti_entropy;
 mod decay;
@@ -11,7 +12,7 @@ mod push_offer;
 mod push_pull;
 mod saturation;
 
-/// Fan-out: members that one round reaches.
+/// Fan-out: the number of members that one round reaches.
 const TARGETS: u32 = 3;
 
 /// All rules.
@@ -24,41 +25,42 @@ pub const RULES: [&'static dyn Rule; 6] = [
     &anti_entropy::AntiEntropy,
 ];
 
-/// The rule that topics name so.
+/// Returns the rule with this name.
 pub fn named(name: &str) -> Option<&'static dyn Rule> {
     RULES.into_iter().find(|rule: &&dyn Rule| rule.name() == name)
 }
 
-/// What a member has done for a message, and what it has heard of it.
+/// How often a member has sent and received a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// Rounds in which this member sent or offered it.
+    /// The number of rounds in which this member sent or offered the message.
     pub rounds: u32,
-    /// Members to whom it was sent, or offered.
+    /// The number of members to which it was sent or offered.
     pub sent: u32,
-    /// Copies that arrived after the first.
+    /// The number of duplicates received.
     pub heard_again: u32,
-    /// Hops from its publisher to this member; 0 at the publisher.
+    /// The number of hops from the publisher to this member, which is 0 at the publisher.
     pub hops: u32,
 }
 
-/// What a member does in a round.
+/// A member's action for a message in one round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Turn {
-    /// Push: send the message to so many members.
+    /// Push the message to this many members.
     Send(u32),
-    /// Offer the message to so many members, which pull it if they lack it.
+    /// Offer the message to this many members, which pull it if they do not have it.
     Offer(u32),
-    /// Stop for good.
+    /// Stop spreading the message.
     End,
 }
 
-/// Decides when gossip of a message ends.
+/// Decides when to stop gossiping a message.
 pub trait Rule: std::fmt::Debug + Send + Sync {
-    /// As topics name it.
+    /// Returns the name by which topics select this rule.
     fn name(&self) -> &'static str;
 
-    /// What to do in the next round, in a cluster of so many members. `chance` is drawn from 0 to 1 for this question.
+    /// Returns the action for the next round, in a cluster of the given size. `chance` is a fresh random number from 0
+    /// to 1.
     fn turn(&self, progress: Progress, members: usize, chance: f64) -> Turn;
 }
 

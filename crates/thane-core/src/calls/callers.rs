@@ -1,4 +1,4 @@
-//! Authentication of callers: a member proves its identity with a signature. Topics have the keys.
+//! Caller authentication: a member proves its identity with a signature. The topics layer holds the keys.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use crate::topics;
 use crate::topics::authority::{Caller, Reply, Request};
 use crate::topics::command::{TopicAnswer, TopicCommand};
 
-/// A signature that proves this member's identity to another one; empty if there is none.
+/// Returns a signature that proves this member's identity to `member`, or empty bytes if none is available.
 pub(super) fn prove_to(cx: &mut LayerContext<'_>, member: &str) -> Bytes {
     match ask_topics(cx, Request::Prove(member.to_owned())) {
         Some(Reply::Proof(proof)) => proof,
@@ -23,7 +23,7 @@ pub(super) fn prove_to(cx: &mut LayerContext<'_>, member: &str) -> Bytes {
 /// Checks the caller's signature on a stream.
 ///
 /// # Errors
-/// With a reason that is sent to the caller.
+/// Returns the reason for the rejection, which is sent to the caller.
 pub(super) fn check_caller(
     cx: &mut LayerContext<'_>,
     stream: StreamId,
@@ -38,14 +38,14 @@ pub(super) fn check_caller(
         return Err(format!("{by:?} is the name of the member that was called"));
     }
     if proof.is_empty() {
-        // Members of versions without proofs are believed.
+        // Trust members whose release does not support proofs.
         let can_prove = cx.cx.table[id].abilities.has(Capabilities::SIGNED_CALLS);
         return if can_prove { Err(format!("{own} got no proof that {by} calls")) } else { Ok(()) };
     }
     let check = Request::Check { by: by.to_owned(), proof: Bytes::copy_from_slice(proof) };
     match ask_topics(cx, check) {
         Some(Reply::Caller(Caller::Proven)) => Ok(()),
-        // A member that was set up anew has another key. It is not the one that calls if another member has the caller's address.
+        // A member that was reinstalled has a new key. Accept it unless the call comes from another member's address.
         Some(Reply::Caller(Caller::Doubted)) if !is_elsewhere(cx, stream, id) => Ok(()),
         Some(Reply::Caller(Caller::Doubted)) => Err(format!(
             "{own} does not trust the key of {by}, and is called from the address of another member; if {by} was set up anew, run 'thane topics trust {by}' there"
@@ -54,7 +54,7 @@ pub(super) fn check_caller(
     }
 }
 
-/// Asks topics, which have the keys of members.
+/// Sends a request to the topics layer, which holds the members' keys.
 fn ask_topics(cx: &mut LayerContext<'_>, request: Request) -> Option<Reply> {
     let command = TopicCommand::Authority(request);
     match cx.call(topics::NUMBER, |it, cx| execute(it, cx, command))? {
@@ -63,7 +63,8 @@ fn ask_topics(cx: &mut LayerContext<'_>, request: Request) -> Option<Reply> {
     }
 }
 
-/// Whether a stream comes from the address of other members, and not from that of this one. Behind a NAT it may come from anywhere.
+/// Returns whether a stream comes from another member's address instead of the caller's. An unknown address is
+/// acceptable, since a caller behind NAT can come from anywhere.
 fn is_elsewhere(cx: &LayerContext<'_>, stream: StreamId, id: MemberId) -> bool {
     let peer = cx.cx.streams.get(&stream).map(|it| it.peer().ip().to_canonical());
     let Some(from) = peer else { return true };

@@ -1,4 +1,4 @@
-//! The directory of cells: the keys `cells/NAME` of the shared store.
+//! The cell directory, stored under the keys `cells/NAME` in the shared store.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,26 +9,27 @@ use crate::networks::is_reachable;
 use crate::snapshot::Peer;
 use crate::time::Time;
 
-/// If 80 % of a cell fail at once, one of so many contacts survives in five cases of six.
+/// Maximum number of contacts per cell. If 80% of a cell fails at the same time, at least one contact survives in five
+/// cases out of six.
 pub(super) const CONTACTS_MAX: usize = 8;
-/// A cell stays in the directory for so long after its last summary: 30 days, counted from when it is silent.
+/// How long a cell stays in the directory after its last summary: 30 days from when it is considered silent.
 pub const LEASE: Duration = Duration::from_secs(30 * 86_400 + SILENT_AFTER.as_secs());
-/// A summary is written again at this age.
+/// Age at which a summary is rewritten.
 pub const RENEW_AFTER: Duration = Duration::from_secs(3600);
-/// A cell whose summary is older has missed its renewal.
+/// Age beyond which a summary has missed its renewal.
 pub const SILENT_AFTER: Duration = Duration::from_secs(RENEW_AFTER.as_secs() + 300);
 const VERSION: &str = "v1";
 
-/// All that other cells know of a cell.
+/// Everything that other cells know about a cell.
 ///
-/// It is stored as text, for handlers to read: `v1 live=200 failed=1`, and a line `ADDRESS NAME` for each contact.
-/// Later versions may append words to the first line.
+/// It is stored as text so that handlers can read it: `v1 live=200 failed=1`, followed by a line `ADDRESS NAME` for
+/// each contact. Later releases may append words to the first line.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Summary {
-    /// Live members, right to about an eighth.
+    /// The number of live members, accurate to within about an eighth.
     pub live: u64,
-    /// Failed members.
+    /// The number of failed members.
     pub failed: u64,
     /// The members that accept calls from other cells.
     pub contacts: Vec<Peer>,
@@ -61,9 +62,9 @@ impl Summary {
 pub struct Listing {
     /// The name of the cell.
     pub name: String,
-    /// Of concurrent summaries: the numbers of the largest, and the contacts of all.
+    /// The cell's summary. Concurrent summaries are merged, taking the counts of the largest and the contacts of all.
     pub summary: Summary,
-    /// The age of the summary. It follows from its lease, so clocks need not agree.
+    /// The age of the summary. It is derived from the lease, so clocks do not need to agree.
     pub age: Duration,
     /// Changes with each write.
     pub(super) version: u64,
@@ -82,17 +83,17 @@ impl Listing {
 pub struct Directory(View);
 
 impl Directory {
-    /// The directory in this view of the shared store.
+    /// Creates a directory backed by a view of the shared store.
     pub fn new(shared: View) -> Self {
         Self(shared)
     }
 
-    /// The shared key of a cell.
+    /// Returns a cell's key in the shared store.
     pub fn key(cell: &str) -> String {
         format!("{DIRECTORY_PREFIX}{cell}")
     }
 
-    /// The cell of this name.
+    /// Returns the cell with this name.
     pub fn get(&self, cell: &str, now: Time) -> Option<Listing> {
         self.listing(&self.0.get(&Self::key(cell))?, now)
     }

@@ -1,8 +1,8 @@
 //! Anti-entropy of the shared store between cells.
 //!
-//! The contacts of a cell share the work. At rest they compare with one other cell a minute, silent ones
-//! included, which is how a divided fleet heals. After news they compare three times a second, until enough
-//! cells had the same contents.
+//! A cell's contacts share the work. When idle, they compare with one other cell per minute. That includes silent
+//! cells, which is how a partitioned fleet heals. After a change, they compare three times a second until enough cells
+//! have had the same contents.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,28 +20,28 @@ use crate::notice::{Level, Subsystem};
 use crate::output::StreamId;
 use crate::time::Time;
 
-/// Time between two comparisons of a whole cell: after news, and at rest.
+/// Time between comparisons across a whole cell, after a change and when idle.
 const HOT_PERIOD: Duration = Duration::from_millis(333);
 const REST_PERIOD: Duration = Duration::from_secs(60);
-/// Equal digests that end the comparisons of a whole cell. Cells at rest do not pull, so news miss a cell with a
-/// probability of about e to the power of minus this.
+/// Number of matching digests, across a whole cell, that ends the comparisons. Idle cells do not pull, so an update
+/// misses a cell with a probability of about `exp(-SAME_MIN)`.
 const SAME_MIN: usize = 16;
-/// Most comparisons of a whole cell after the last news.
+/// Maximum number of comparisons across a whole cell after the last change.
 const ATTEMPTS_MAX: usize = 8 * SAME_MIN;
-/// Greetings that wait for their replies.
+/// Maximum number of greetings awaiting a reply.
 const GREETINGS_MAX: usize = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Federation {
-    /// The number of the cell's contacts, if this member is one. Otherwise 0.
+    /// The number of contacts in the cell if this member is one of them, otherwise 0.
     contacts: usize,
     greetings: BTreeMap<StreamId, Intent>,
     /// The digest of the contents at the last tick.
     contents: Option<u64>,
-    /// Equal digests that are still wanted, and comparisons that are left for them.
+    /// The number of matching digests still needed, and the number of comparisons left in which to get them.
     wanted: usize,
     attempts: usize,
-    /// Walks the directory from a random place (quasirandom rumor spreading), so a small fleet is covered whole.
+    /// Walks the directory from a random position (quasirandom rumor spreading), so a small fleet is fully covered.
     cursor: usize,
     rests_until: Time,
 }
@@ -55,7 +55,7 @@ impl Federation {
         self.greetings.len()
     }
 
-    /// This member is one of so many contacts, or none.
+    /// Sets the number of contacts that this member is one of, or 0 if it is not a contact.
     pub(super) fn represent(&mut self, cx: &mut LayerContext<'_>, contacts: usize) {
         match (std::mem::replace(&mut self.contacts, contacts), contacts) {
             (_, 0) => cx.cancel_timer(timer::FEDERATE),
@@ -83,7 +83,7 @@ impl Cells {
         } else if cx.now() < it.rests_until {
             return;
         }
-        // Uniform from zero on, so that contacts that fall quiet together leave no long pause.
+        // Draw uniformly from zero, so that contacts that go idle together do not leave a long gap.
         let rest = REST_PERIOD * contacts as u32;
         it.rests_until = cx.now() + jitter(cx, rest * 2).saturating_sub(rest);
         if let Some(addr) = self.next_peer(cx) {
@@ -91,7 +91,7 @@ impl Cells {
         }
     }
 
-    /// A random contact of the next other cell.
+    /// Picks a random contact of the next cell in the directory, skipping the local cell.
     fn next_peer(&mut self, cx: &mut LayerContext<'_>) -> Option<SocketAddr> {
         let (directory, cursor) = (directory(cx), &mut self.federation.cursor);
         let cells = directory.len();

@@ -1,4 +1,4 @@
-//! Streams that other cells have opened, and those of members that use this one as their gateway.
+//! Incoming streams from other cells, and from members that use this node as their gateway.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,9 +13,10 @@ use crate::layer::LayerContext;
 use crate::notice::{Level, Subsystem};
 use crate::output::StreamId;
 
-/// Calls that are served at one time: half of the node's inbound streams, so that probes over TCP find room.
+/// Maximum number of calls served concurrently. It is half of the node's inbound streams, leaving capacity for TCP
+/// probes.
 const SERVED_MAX: usize = 256;
-/// Within the default timeout of streams, also if this cell has a longer one.
+/// Maximum keep-alive interval. It stays within the default stream timeout, even if this cell uses a longer timeout.
 const KEEP_ALIVE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
@@ -94,7 +95,7 @@ impl Cells {
             _ if fleet != self.own.fleet => "is in another fleet",
             _ if !cx.is_alive() => "is leaving",
             Intent::Call { cell, .. } if *cell != self.own.name => "is in another cell",
-            // A contact that has just restarted would deliver an event to itself alone.
+            // A contact that has just restarted would deliver an event only to itself.
             Intent::Call { members, .. } if 2 * cx.listed() as u64 <= *members => {
                 "has not found its cell yet"
             }

@@ -1,7 +1,7 @@
-//! Catching up after much of a cell has failed at once.
+//! Catching up after much of a cell has failed at the same time.
 //!
-//! Gossip of that moment goes mostly to the dead, and dies out. So survivors exchange state out of turn: while
-//! the failures come in, and once more when they are over.
+//! During such a failure, most gossip goes to dead members and dies out. The survivors therefore run extra state
+//! exchanges while failures are being detected, and once more afterward.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use super::{jitter, set_timer, timer};
 use crate::layer::LayerContext;
 use crate::time::Time;
 
-/// A mass failure is that of this part of the cell within the window.
+/// A mass failure is the failure of this fraction (1/n) of the cell within the window.
 const SHARE: usize = 4;
 const WINDOW: Duration = Duration::from_secs(10);
-/// The mean time between exchanges while it lasts.
+/// Mean time between exchanges during a mass failure.
 const PERIOD: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]

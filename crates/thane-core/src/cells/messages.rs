@@ -9,7 +9,7 @@ use thiserror::Error;
 
 use crate::kv::Digests;
 
-/// The service that the layer answers itself, with a [`Pong`].
+/// The service that the layer itself provides. It responds with a [`Pong`].
 pub const PING: u8 = 0;
 
 /// A message on a stream between two cells.
@@ -21,19 +21,19 @@ pub(super) enum Message {
         cell: String,
         intent: Intent,
     },
-    /// The last message of a stream on which nothing was done.
+    /// Ends a stream without having done anything.
     Refused(String),
-    /// To [`Intent::LookUp`]. Empty if the directory has no such cell.
+    /// The reply to [`Intent::LookUp`]. Empty if the directory has no such cell.
     Summary(String),
-    /// To [`Intent::Compare`]. If the digests differ, the stream is the shared store's from here on.
+    /// The reply to [`Intent::Compare`]. If the digests differ, the shared store takes over the stream.
     Compared {
         cell: String,
         digests: Digests,
     },
-    /// To [`Intent::Call`].
+    /// The reply to [`Intent::Call`].
     Ready,
     Request(Request),
-    /// Keeps the stream open while the application works.
+    /// Keeps the stream open while the application handles the request.
     Pending,
     Answer(Result<Bytes, CallError>),
 }
@@ -43,7 +43,7 @@ pub(super) enum Intent {
     /// Asks for the summary of the sender's own cell.
     LookUp,
     Compare(Digests),
-    /// Asks whether the receiver can speak for this cell, which has about so many members.
+    /// Asks whether the receiver can serve calls for this cell, which has roughly `members` members.
     Call {
         cell: String,
         members: u64,
@@ -53,27 +53,27 @@ pub(super) enum Intent {
 /// A call to another cell.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// The cell, of which one contact executes the request.
+    /// The target cell. One of its contacts executes the request.
     pub cell: String,
-    /// The service of that contact's application.
+    /// The service to call in that contact's application.
     pub service: u8,
-    /// Opaque to the layer.
+    /// The request body, which is opaque to the layer.
     pub body: Bytes,
-    /// How long to wait for new contacts if none of the present ones can be reached.
+    /// How long to wait for new contacts if none of the current contacts is reachable.
     pub retry_for: Duration,
 }
 
-/// Why a call to a cell has no answer.
+/// The reason a call to another cell failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// The request was not executed, so it can be repeated.
+    /// The request was not executed, so it is safe to retry.
     #[error("{0}")]
     Unreached(String),
     /// The request was sent, and may have been executed.
     #[error("no answer came; the request may have been carried out all the same")]
     Uncertain,
-    /// The cell has executed the request, with this error.
+    /// The cell executed the request and returned this error.
     #[error("{0}")]
     Failed(String),
 }
@@ -89,35 +89,36 @@ impl From<CallError> for crate::Error {
     }
 }
 
-/// The answer of the service [`PING`].
+/// The response of the [`PING`] service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pong {
-    /// Live members of the cell.
+    /// The number of live members in the cell.
     pub live: u64,
-    /// Its failed members.
+    /// The number of failed members in the cell.
     pub failed: u64,
 }
 
-/// A command of the application.
+/// A command from the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Command {
-    /// Calls another cell. [`Told::Ended`] follows. The application bounds the wait for a contact that is still working.
+    /// Calls another cell, and reports the result as [`Told::Ended`]. The application is responsible for timing out a
+    /// contact that is still working on the request.
     Call {
-        /// Unique for each call.
+        /// An ID that is unique for each call.
         id: u64,
-        /// The call.
+        /// The request to send.
         request: Request,
     },
-    /// Gives up a call. Nothing follows.
+    /// Cancels a call. No result is reported.
     Cancel {
-        /// The call.
+        /// The call's ID.
         id: u64,
     },
-    /// Answers [`Told::Called`]. After [`CallError::Unreached`] the caller tries another contact.
+    /// Responds to [`Told::Called`]. [`CallError::Unreached`] makes the caller try another contact.
     Answer {
-        /// The stream of the request.
+        /// The stream on which the request arrived.
         stream: u64,
         /// The result.
         answer: Result<Bytes, CallError>,
@@ -127,27 +128,27 @@ pub enum Command {
 /// A message to the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Told {
-    /// A request of another cell.
+    /// A request from another cell.
     Called {
-        /// Where the answer goes.
+        /// The stream on which to respond.
         stream: u64,
-        /// The service that is asked.
+        /// The requested service.
         service: u8,
-        /// The request.
+        /// The request body.
         body: Bytes,
     },
-    /// The caller no longer waits for the answer.
+    /// The caller has stopped waiting for the response.
     Abandoned {
-        /// The stream of the request.
+        /// The stream on which the request arrived.
         stream: u64,
     },
-    /// A call of this member is over.
+    /// An outgoing call has finished.
     Ended {
-        /// The call.
+        /// The call's ID.
         id: u64,
         /// The result.
         answer: Result<Bytes, CallError>,
-        /// The time from the request to its answer, without that of connecting.
+        /// The time from sending the request to receiving the response, excluding connection setup.
         took: Duration,
     },
 }
@@ -175,7 +176,7 @@ wire! {
     }
 }
 
-/// A flag for success, and then the answer or the error.
+/// Encoded as a success flag, followed by the response or the error.
 struct Outcome;
 
 impl Form<Result<Bytes, CallError>> for Outcome {
@@ -204,7 +205,7 @@ impl Form<Duration> for Microseconds {
 }
 
 impl Command {
-    /// Encodes it for [`crate::Node::command_layer`].
+    /// Encodes the command for [`crate::Node::command_layer`].
     pub fn encode(&self) -> Bytes {
         wire::encode(self).into()
     }
@@ -214,7 +215,7 @@ impl Told {
     /// Decodes the contents of [`crate::Output::Told`].
     ///
     /// # Errors
-    /// If they are from another layer.
+    /// Fails if the bytes came from another layer.
     pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
         wire::decode(told)
     }

@@ -1,8 +1,8 @@
 //! Calls to other cells.
 //!
-//! Connections are hedged: several contacts are greeted, and the first that is ready gets the request. A process
-//! that hangs still accepts connections, so it is the reply that counts. A request is sent again only if it is
-//! known not to have been executed.
+//! Connections are hedged: several contacts are greeted, and the first to report that it is ready gets the request. The
+//! reply is what counts, because a hung process still accepts connections. A request is retried only if it is known not
+//! to have been executed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,24 +18,25 @@ use crate::layer::LayerContext;
 use crate::output::StreamId;
 use crate::time::Time;
 
-/// Contacts that are greeted at once.
+/// Number of contacts greeted concurrently.
 const HEDGE: usize = 3;
-/// With more calls than this, each begins with one contact, so that the streams suffice for all cells.
+/// Maximum number of calls that are hedged from the start. Beyond it, each call starts with one contact, so that there
+/// are enough streams for all cells.
 const HEDGED_CALLS_MAX: usize = 32;
-/// A contact has so many probe timeouts to get ready.
+/// Time that a contact has to become ready, in probe timeouts.
 const GREETING_TIMEOUTS: u32 = 4;
-/// Calls through gateways at one time. A gateway needs two streams for each.
+/// Maximum number of concurrent calls through gateways. A gateway needs two streams for each.
 const RELAYED_MAX: usize = STREAMS_MAX / 5;
 const CALLS_MAX: usize = 4 * CELLS_MAX;
-/// The pause after all contacts of a cell have failed.
+/// Delay before retrying after all contacts of a cell have failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// Where the answer to a call goes.
+/// The recipient of a call's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Caller {
     Application(u64),
-    /// A member of the own cell, for which this one is the gateway.
+    /// A member of the local cell that uses this node as its gateway.
     Member(StreamId),
 }
 
@@ -43,7 +44,7 @@ pub(super) enum Caller {
 pub(super) struct Outbound {
     calls: BTreeMap<Caller, Call>,
     streams: BTreeMap<StreamId, Caller>,
-    /// The contact that last answered for each cell. It is asked first, so that a client reads its own writes.
+    /// The contact that last responded for each cell. It is tried first, so that a client reads its own writes.
     sticky: BTreeMap<String, SocketAddr>,
 }
 
@@ -53,9 +54,9 @@ struct Call {
     retry_until: Time,
     /// `None` between two rounds over the contacts.
     round: Option<Round>,
-    /// When more contacts are greeted.
+    /// When to greet more contacts.
     next_wave: Time,
-    /// Why the last contact refused.
+    /// The reason the last contact gave for rejecting the call.
     refusal: Option<String>,
 }
 
@@ -63,11 +64,11 @@ struct Call {
 struct Round {
     hello: Vec<u8>,
     is_relayed: bool,
-    /// The last one is next.
+    /// The contacts not yet tried, with the next at the end.
     untried: Vec<SocketAddr>,
     /// The size of the next wave.
     width: usize,
-    /// Only one once the request is sent.
+    /// The pending attempts. Only one remains after the request is sent.
     attempts: Vec<Attempt>,
     sent: Option<Time>,
 }
@@ -103,13 +104,13 @@ impl Outbound {
     }
 }
 
-/// By a timer, so that a burst of inputs is followed by one pass over the calls.
+/// Schedules a pass over the calls. Using a timer lets a burst of inputs share one pass.
 fn advance_soon(cx: &mut LayerContext<'_>) {
     set_timer(cx, timer::CALLS, Duration::ZERO);
 }
 
 impl Call {
-    /// When there is something to do without a message. A wave that waits for a free stream has no such time.
+    /// Returns the call's next deadline. A wave that is waiting for a free stream has none.
     fn due(&self, now: Time) -> Option<Time> {
         let Some(round) = &self.round else { return Some(self.next_wave) };
         let wave = (!round.untried.is_empty() && self.next_wave > now).then_some(self.next_wave);
@@ -154,7 +155,7 @@ impl Cells {
             self.advance_call(cx, *caller, call)
         });
         if !calls.is_empty() {
-            // Streams of other cells may end at any time, and make room.
+            // Incoming streams may close at any time and free up capacity.
             let next = calls.values().filter_map(|call| call.due(now)).fold(now + RETRY_PAUSE, Time::min);
             set_timer(cx, timer::CALLS, next.since(now));
         }
@@ -186,7 +187,7 @@ impl Cells {
         }
     }
 
-    /// Greets the contacts that are due. False: the call is over.
+    /// Greets the contacts that are due. Returns false if the call has ended.
     fn advance_call(&mut self, cx: &mut LayerContext<'_>, caller: Caller, call: &mut Call) -> bool {
         let Some(round) = call.round.as_mut().filter(|round| round.sent.is_none()) else { return true };
         let (now, timeout) = (cx.now(), cx.config().probe_timeout);
@@ -227,7 +228,7 @@ impl Cells {
                 self.outbound.hang_up(cx, round, |it| it.stream != stream);
                 round.sent = Some(cx.now());
                 let request = Request { retry_for: call.retry_until.since(cx.now()), ..call.request.clone() };
-                // The stream has just brought a message, and the size was checked.
+                // This cannot fail: the stream has just delivered a message, and the size was already checked.
                 _ = cx.answer(stream, &wire::encode(&Message::Request(request)));
             }
             (Some(_), Some(Message::Pending)) => {}

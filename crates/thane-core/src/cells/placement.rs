@@ -1,8 +1,9 @@
-//! Finding or founding the own cell, and keeping its summary current.
+//! Finding or creating the local cell, and keeping its summary current.
 //!
-//! A newcomer asks a seed of any cell for the summary of its own, and joins the contacts in it. If there is none,
-//! it waits, asks again, and founds the cell. One rule heals the rest: **a contact of the own cell that is no live
-//! member is joined.** So two halves of a cell, or two that were founded at once, become one.
+//! A newcomer requests its cell's summary from a seed in any cell, and joins the contacts listed there. If there is no
+//! summary, it waits, tries again, and then creates the cell. One rule heals everything else: **join any contact of the
+//! local cell that is not a live member.** That merges the two halves of a partitioned cell, or two cells that were
+//! created concurrently.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,16 +16,16 @@ use crate::layer::LayerContext;
 use crate::notice::{Level, Subsystem};
 use crate::time::Time;
 
-/// Changes of members that come within this time are reviewed together.
+/// Membership changes within this time are reviewed together.
 const REVIEW_DELAY: Duration = Duration::from_millis(400);
-/// The mean wait of a newcomer for another one to found the cell.
+/// Mean time that a newcomer waits for another member to create the cell.
 const FOUNDING_WAIT: Duration = Duration::from_secs(2);
-/// The longest wait of a newcomer for the directory, and for contacts that do not answer.
+/// Maximum time that a newcomer waits for the directory, and for unresponsive contacts.
 const PATIENCE: Duration = Duration::from_secs(12);
-/// Back-off between two summaries, since each costs every member of the fleet.
+/// Backoff between summaries, since each one costs every member of the fleet.
 const GAP_MIN: Duration = Duration::from_secs(1);
 const GAP_MAX: Duration = Duration::from_secs(16);
-/// How long the smaller part of a divided cell leaves the summary to the larger one.
+/// How long the smaller part of a partitioned cell leaves the summary to the larger part.
 const YIELD: Duration = Duration::from_secs(300);
 /// Time between attempts to join the same contacts.
 const HEAL_PERIOD: Duration = Duration::from_secs(30);
@@ -32,7 +33,7 @@ const HEAL_PERIOD: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct Placement {
     stage: Stage,
-    /// When the timer fires.
+    /// When the review timer fires.
     next_review: Option<Time>,
     /// A member of another cell.
     seed: Option<SocketAddr>,
@@ -48,9 +49,9 @@ pub(super) struct Placement {
 enum Stage {
     #[default]
     Starting,
-    /// Until then, this member waits for company.
+    /// Waiting for other members until the given time.
     Waiting(Time),
-    /// Until then, it waits for the last answers.
+    /// Waiting for outstanding responses until the given time.
     Settling(Time),
     Placed,
 }
@@ -64,7 +65,7 @@ impl Placement {
         self.review_in(cx, REVIEW_DELAY);
     }
 
-    /// The shared store has changed, perhaps in the own summary.
+    /// Handles a change to the shared store, which may affect the local cell's summary.
     pub(super) fn store_changed(&mut self, cx: &mut LayerContext<'_>) {
         if self.is_writer {
             self.review_soon(cx);
@@ -79,19 +80,19 @@ impl Placement {
     }
 }
 
-/// Joins the contacts of a summary that are no live members.
+/// Joins the contacts in a summary that are not live members.
 pub(super) fn heal(cx: &mut LayerContext<'_>, summary: &Summary) {
     let missing = summary.contacts.iter().filter(|contact| !cx.is_present(contact));
     cx.join(missing.cloned().collect());
 }
 
 impl Cells {
-    /// A seed or a join has led to a member of another cell.
+    /// Handles a member of another cell that a seed or a join has led to.
     pub(super) fn introduced(&mut self, cx: &mut LayerContext<'_>, seed: SocketAddr) {
         let is_first = self.placement.seed.replace(seed).is_none();
         if self.placement.is_placed() {
             if directory(cx).len() < 2 {
-                // The seeds were late. Until their directory is here, "all cells" would mean this one.
+                // The seeds responded late. Until their directory arrives, "all cells" would mean only this one.
                 self.placement.stage = Stage::Settling(cx.now() + PATIENCE);
                 cx.fleet().is_placed = false;
                 self.placement.review_soon(cx);
@@ -128,7 +129,7 @@ impl Cells {
         }
     }
 
-    /// Takes a newcomer through its stages. True once it is placed.
+    /// Advances a newcomer through its stages. Returns true once it is placed.
     fn settle(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let (now, has_replicas) = (cx.now(), cx.entries().nth(1).is_some());
         let (has_caught_up, is_importing) = store(cx, |kv, cx| (kv.has_caught_up(), kv.is_importing(cx)));
@@ -153,7 +154,7 @@ impl Cells {
         self.placement.is_placed()
     }
 
-    /// Writes the summary if that is due. Returns when to look again.
+    /// Writes the summary if it is due. Returns the delay until the next review.
     fn publish(&mut self, cx: &mut LayerContext<'_>, roster: &Roster, listing: Option<&Listing>) -> Duration {
         let summary = roster.summary();
         let since_written = self.placement.written.map_or(Duration::MAX, |at| cx.now().since(at));
@@ -167,7 +168,7 @@ impl Cells {
                 // This summary may be the only trace of another part of the cell.
                 return REVIEW_DELAY;
             }
-            // A writer that this member cannot reach has answered its last summary.
+            // A writer that this member cannot reach has overwritten its last summary.
             let is_rivals = *age < since_written
                 && since_written < 2 * YIELD
                 && listed.contacts.iter().all(|contact| !cx.is_present(contact));
@@ -190,7 +191,7 @@ impl Cells {
         let key = Directory::key(&self.own.name);
         store(cx, |kv, cx| kv.put_lease(cx, &key, summary.to_string().into(), LEASE));
         if let Some(seed) = seed.filter(|_| is_first) {
-            // Other newcomers ask there, and the directory may have no other cell yet.
+            // Other newcomers query the seed, and the directory may have no other cell yet.
             self.compare_with_seed(cx, seed);
         }
         RENEW_AFTER

@@ -12,12 +12,12 @@ use crate::layer::LayerContext;
 use crate::member::Member;
 use crate::snapshot::Peer;
 
-/// A summary is outdated when a count has changed by this part of the cell.
+/// A summary is outdated once a count has changed by this fraction (1/n) of the cell.
 const PRECISION: u64 = 8;
 
 #[derive(Debug)]
 pub(super) struct Roster {
-    /// The live members that may connect to other cells, by the hashes of their names. The first one writes the summary.
+    /// The live members that may connect to other cells, ordered by name hash. The first writes the summary.
     eligible: Vec<Peer>,
     live: u64,
     failed: u64,
@@ -55,7 +55,7 @@ fn eligible<'a>(members: impl Iterator<Item = (&'a Arc<str>, SocketAddr, &'a [u8
 }
 
 impl Summary {
-    /// The summary that a cell of these live members writes, for simulations that begin with a running fleet.
+    /// Returns the summary for a cell with these live members, for simulations that start with a running fleet.
     #[doc(hidden)]
     pub fn of(members: &[Member]) -> Self {
         let eligible = eligible(members.iter().map(|it| (&it.name, it.addr, &it.meta[..])));

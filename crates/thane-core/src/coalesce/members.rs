@@ -1,18 +1,20 @@
-//! The stage that holds what happens to members.
+//! The coalescing stage for membership events.
 //!
-//! It remembers what was told last of each member: whether it is there, with which address and tags. When the wait is over it tells what
-//! differs from that. So whoever applies all that he is told knows in the end who is there, and how; and nothing is told twice.
+//! The stage remembers what it last reported about each member: whether the member is present, and its address and
+//! tags. When the delay ends, it reports the differences. A listener that applies every event therefore ends up with
+//! the correct member list, and nothing is reported twice.
 //!
-//! | told last | what happened meanwhile | told now |
+//! | Last reported | What happened since | Reported now |
 //! | --- | --- | --- |
-//! | nothing, or that it is gone | it came, and perhaps changed | a join, as it is now |
-//! | that it is there | it changed | an update |
-//! | that it is there | it went and came back as it was | nothing, as in Serf |
-//! | that it is there | it went and came back changed | that it went, then a join |
-//! | that it is there | it went, perhaps for good | that it went, then that it was forgotten |
+//! | nothing, or gone | joined, and possibly changed | a join with the current state |
+//! | present | changed | an update |
+//! | present | departed and came back unchanged | nothing, as in Serf |
+//! | present | departed and came back changed | the departure, then a join |
+//! | present | departed, and was possibly reaped | the departure, then the reap |
 //!
-//! An update would not do for a member that came back changed: many scripts keep a list with joins and leaves alone. They take the old
-//! address out of it when the member goes. Therefore who goes is told with the address and the tags that were told before.
+//! An update is not enough for a member that came back changed, because many scripts maintain a list from joins and
+//! leaves alone, removing the old address when the member departs. For the same reason, a departure is reported with
+//! the previously reported address and tags.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,46 +24,47 @@ use super::{MemberEventKind, Room};
 use crate::event::{Cause, Change};
 use crate::member::{Member, Status};
 
-/// The most members with delayed events. At this number the delay ends at once.
+/// Maximum number of members with delayed events. Reaching it ends the delay immediately.
 pub(super) const HELD_MAX: usize = 1 << 16;
-/// The most members whose last delivered event is remembered. For a forgotten one, an event may be delivered twice.
+/// Maximum number of members whose last delivered event is remembered. An evicted member's event may be delivered
+/// twice.
 pub(super) const TOLD_MAX: usize = 1 << 17;
 
-/// Delayed membership events, and the last delivered ones.
+/// Delayed membership events, and the last event delivered for each member.
 #[derive(Debug, Default)]
 pub(super) struct MemberStage {
-    /// Since the last flush.
+    /// The changes since the last flush.
     held: BTreeMap<Arc<str>, Held>,
-    /// Members that were forgotten by the cluster are not in it: they can only join again.
+    /// Excludes reaped members, since all they can do is join again.
     told: BTreeMap<Arc<str>, Told>,
 }
 
-/// The changes of a member since the last flush.
+/// The changes to one member since the last flush.
 #[derive(Debug)]
 struct Held {
     /// The last event.
     kind: MemberEventKind,
     change: Change,
-    /// The last event by which it went, if it did.
+    /// The member's last departure, if any.
     went: Option<(MemberEventKind, Change)>,
-    /// Whether it joined.
+    /// Whether the member joined.
     came: bool,
 }
 
-/// The last delivered event of a member.
+/// The last event delivered for a member.
 #[derive(Debug)]
 struct Told {
-    /// The kind of event by which it went; `None` while it is there.
+    /// The kind of departure, or `None` while the member is present.
     gone: Option<MemberEventKind>,
     /// The member as it was delivered.
     member: Member,
 }
 
-/// The order of delivery. All events with [`Turn::First`] come before those with [`Turn::Usual`]. Among them, the
-/// kinds have their order.
+/// The delivery order. All events with [`Turn::First`] come before those with [`Turn::Usual`]. Within a turn, events
+/// are ordered by kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Turn {
-    /// The member is gone, and a joining one has its name or address now.
+    /// The member is gone, and a joining member now has its name or address.
     First,
     Usual,
 }
@@ -78,8 +81,7 @@ impl MemberStage {
         if self.held.len() < HELD_MAX { Room::Some } else { Room::Full }
     }
 
-    /// Events were missed, and this is the present list of members. Differences from the delivered events are
-    /// delayed.
+    /// Delays the differences between the current member list and the delivered events, after events were missed.
     pub(super) fn catch_up(&mut self, members: &[Member]) {
         // Delayed events are older than the list.
         self.held.clear();
@@ -87,7 +89,7 @@ impl MemberStage {
         let forgotten = self.told.values().filter(|told| !found.contains(&*told.member.name));
         let forgotten: Vec<Member> = forgotten.map(|told| told.member.clone()).collect();
         for member in forgotten {
-            // The member failed before it was forgotten.
+            // Report a failure before the reap.
             self.hold(MemberEventKind::Failed, Change { member: member.clone(), cause: Cause::Missed });
             self.hold(MemberEventKind::Reap, Change { member, cause: Cause::Missed });
         }
@@ -96,12 +98,12 @@ impl MemberStage {
             let told = self.told.get(&member.name);
             let kind = match member.status {
                 Status::Alive | Status::Leaving => MemberEventKind::Join,
-                // Without a delivered join, nobody misses the member.
+                // The join was never delivered, so no listener needs the departure.
                 Status::Left | Status::Failed if told.is_none() => continue,
                 Status::Left => MemberEventKind::Leave,
                 Status::Failed => MemberEventKind::Failed,
             };
-            // Only who was gone may have moved.
+            // A member can only have moved if it was gone in between.
             let moved = told.filter(|told| kind == MemberEventKind::Join && told.member.addr != member.addr);
             if let Some(before) = moved.map(|told| change(&told.member)) {
                 self.hold(MemberEventKind::Failed, before);
@@ -112,8 +114,8 @@ impl MemberStage {
 
     /// Delivers the changes, kind by kind.
     ///
-    /// A member that takes over a name or an address joins after the former holder is gone. Otherwise scripts that
-    /// keep a list by name or by address would remove the new one.
+    /// A member that takes over a name or an address joins after the former holder is gone. Otherwise, scripts that
+    /// keep a list by name or address would remove the new member.
     pub(super) fn flush(&mut self) -> impl Iterator<Item = (MemberEventKind, Vec<Change>)> + use<> {
         let mut news = Vec::new();
         for held in std::mem::take(&mut self.held).into_values() {
@@ -138,13 +140,13 @@ impl MemberStage {
         ordered.into_iter().map(|((_turn, kind), changes)| (kind, changes))
     }
 
-    /// Adds the event of a member to `news`, if there is one, and remembers it as delivered.
+    /// Appends the member's events to `news`, if there are any, and remembers them as delivered.
     fn compare(&mut self, held: Held, news: &mut Vec<(MemberEventKind, Change)>) {
         let Held { kind, change, went, came } = held;
         let name = change.member.name.clone();
         let before = self.told.remove(&name);
         let was_there = before.as_ref().filter(|told| told.gone.is_none()).map(|told| &told.member);
-        // A listener looks for a departed member at the address that it was told.
+        // A listener looks for a departed member under the address that was last reported.
         let as_told = |mut change: Change| {
             if let Some(told) = was_there {
                 change.member.addr = told.addr;
@@ -161,7 +163,7 @@ impl MemberStage {
                         Some(MemberEventKind::Join)
                     }
                     (Some(_), None) => Some(MemberEventKind::Update),
-                    // The member was there before the first delivery.
+                    // The member was present before the first delivery.
                     (None, _) if before.is_none() && !came => Some(MemberEventKind::Update),
                     (None, _) => Some(MemberEventKind::Join),
                 };
@@ -178,7 +180,7 @@ impl MemberStage {
                 if let (Some(_), Some((kind, went))) = (was_there, went) {
                     news.push((kind, as_told(went)));
                 }
-                // A member that joined and was forgotten within the delay is no news.
+                // A member that joined and was reaped within one window is not reported.
                 if before.is_some() || !came {
                     news.push((kind, as_told(change)));
                 }
@@ -194,7 +196,7 @@ impl MemberStage {
     }
 }
 
-/// Whether a listener that received `told` knows the member as it is `now`.
+/// Returns whether a listener that received `told` has an up-to-date view of `now`.
 fn is_same(told: &Member, now: &Member) -> bool {
     told.addr == now.addr && told.meta == now.meta
 }

@@ -1,4 +1,4 @@
-//! What Serf's coalescers told, and where ours differs on purpose.
+//! Tests against the recorded output of Serf's coalescers, including the deliberate differences.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ fn polled(coalescer: &mut Coalescer, now: Time) -> Vec<CoalescedEvent> {
     std::iter::from_fn(|| coalescer.poll(now)).collect()
 }
 
-/// The events in the form of the recordings, in the order in which they came: `member-join` and its members, `name=role` for updates.
+/// Formats events like the recordings, in order: `member-join` and its members, with `name=role` for updates.
 fn shown(events: &[CoalescedEvent]) -> Vec<(&'static str, Vec<String>)> {
     let show = |event: &CoalescedEvent| {
         let CoalescedEvent::Members { kind, changes } = event else { panic!("{event:?}") };
@@ -106,18 +106,18 @@ fn members_are_told_as_recorded() {
                 );
             }
             match (case["name"].as_str().unwrap(), number) {
-                // Serf repeats an update that it has told already.
+                // Serf repeats an update that it has already delivered.
                 ("stale_latest_is_kept", 3) => {
                     assert_eq!(expected.remove("member-update"), Some(vec!["c=1"]));
                     listed += 1;
                 }
-                // Serf tells the update alone, and handlers of joins never hear of the member.
+                // Serf delivers only the update, so join handlers never see the member.
                 ("join_then_update_hides_join", 0) => {
                     assert_eq!(expected.remove("member-update"), Some(vec!["a=2"]));
                     expected.insert("member-join", vec!["a"]);
                     listed += 1;
                 }
-                // Serf tells a second join of a member that never went.
+                // Serf delivers a second join for a member that never departed.
                 ("update_then_join_after_join", 2) => {
                     assert_eq!(expected.remove("member-join"), Some(vec!["a"]));
                     expected.insert("member-update", vec!["a="]);
@@ -211,7 +211,7 @@ fn events_wait_for_quiet_and_never_longer_than_the_period() {
     assert_eq!(polled(&mut coalescer, at(1100)).len(), 1);
     assert_eq!(coalescer.poll_timeout(), Time::NEVER);
 
-    // One every 900 ms: never quiet, so the period since the first ends it.
+    // With an event every 900 ms the stage is never quiescent, so the maximum delay ends the window.
     for (number, millis) in [5000, 5900, 6800, 7700].into_iter().enumerate() {
         coalescer.push(at(millis), member_event("member-join", &format!("m{number}"), ""));
         assert_eq!(coalescer.poll(at(millis)), None);
@@ -220,7 +220,7 @@ fn events_wait_for_quiet_and_never_longer_than_the_period() {
     let told = shown(&polled(&mut coalescer, at(8000)));
     assert_eq!(told[0].1, ["m0", "m1", "m2", "m3"]);
 
-    // The stages wait each for itself.
+    // Each stage has its own window.
     coalescer.push(at(9000), user(1, "deploy", "", true));
     coalescer.push(at(9500), member_event("member-failed", "a", ""));
     assert!(matches!(polled(&mut coalescer, at(10_000))[..], [CoalescedEvent::User(_)]));
@@ -234,7 +234,7 @@ fn a_member_that_fails_and_returns_within_the_window_is_not_told() {
     assert_eq!(polled(&mut coalescer, at(1000)).len(), 1);
     coalescer.push(at(5000), member_event("member-failed", "a", ""));
     coalescer.push(at(5900), member_event("member-join", "a", ""));
-    // Its last state is the one that was told, as in Serf; the window ends, and the next failure is told.
+    // As in Serf, nothing is delivered because the final state is unchanged. The next window delivers the next failure.
     assert_eq!(polled(&mut coalescer, at(6900)), []);
     assert_eq!(coalescer.poll_timeout(), Time::NEVER);
     coalescer.push(at(9000), member_event("member-failed", "a", ""));
@@ -266,19 +266,19 @@ fn moved(mut event: Event, ip: &str) -> Event {
 fn a_listener_hears_what_differs_from_what_it_was_told() {
     let (join, leave, failed, update, reap) =
         ("member-join", "member-leave", "member-failed", "member-update", "member-reap");
-    // What was told of `a` before, what happens within one window, and what is told of it.
+    // Each case lists the earlier events for `a`, the events within one window, and the expected output.
     for (before, events, told) in [
         (&[][..], &[(join, "1"), (update, "2")][..], &["Join a=2"][..]),
         (&[], &[(join, "1"), (failed, "1"), (join, "2")], &["Join a=2"]),
         (&[(join, "1")], &[(update, "2"), (update, "1")], &[]),
         (&[(join, "1")], &[(failed, "1"), (join, "2")], &["Failed a=1", "Join a=2"]),
         (&[(join, "1")], &[(leave, "1"), (join, "1"), (update, "2")], &["Leave a=1", "Join a=2"]),
-        // Whoever takes it out looks for it where it was.
+        // The departure carries the previously reported tags, so that a listener can find the member.
         (&[(join, "1")], &[(update, "2"), (failed, "2")], &["Failed a=1"]),
         (&[(join, "1"), (failed, "1")], &[(join, "2"), (update, "3")], &["Join a=3"]),
         (&[(join, "1"), (failed, "1")], &[(join, "2"), (failed, "2")], &[]),
         (&[(join, "1"), (failed, "1")], &[(leave, "1")], &["Leave a=1"]),
-        // Handlers of failures hear of one that was pruned at once.
+        // Failure handlers still see a member that was pruned immediately.
         (&[(join, "1")], &[(failed, "1"), (reap, "1")], &["Failed a=1", "Reap a=1"]),
         (&[(join, "1")], &[(leave, "1"), (reap, "1"), (join, "1")], &[]),
         (&[(join, "1"), (failed, "1"), (reap, "1")], &[(join, "1")], &["Join a=1"]),
@@ -314,7 +314,7 @@ fn who_takes_over_an_address_joins_after_the_one_who_had_it_has_gone() {
         coalescer.push(Time::ZERO, moved(member_event(kind, name, "web"), ip));
     }
     coalescer.flush();
-    // A pool is not empty for a moment only because its members change places.
+    // A pool must not be briefly empty just because its members are being replaced.
     let told = ["Failed old=web@10.0.0.1", "Join new=web@10.0.0.1", "Failed other=web@10.0.0.2"];
     assert_eq!(lines(&polled(&mut coalescer, Time::ZERO)), told);
 }
@@ -356,7 +356,7 @@ fn after_events_were_missed_the_difference_is_told() {
     );
 }
 
-/// What a listener knows who applies all that it is told, and what it must never be told.
+/// A listener that applies every event, and checks that none is redundant.
 #[derive(Debug, Default)]
 struct Listener {
     there: BTreeMap<String, (String, std::net::SocketAddr)>,
@@ -389,19 +389,19 @@ impl Listener {
 }
 
 proptest::proptest! {
-    /// Any life of four members on three addresses, cut into windows anywhere.
+    /// Generates arbitrary histories of four members on three addresses, split into windows at arbitrary points.
     #[test]
     fn whoever_applies_what_it_is_told_ends_with_the_truth(
         steps in proptest::collection::vec((0..4_usize, 0..8_u8, 0..3_u8, proptest::bool::weighted(0.2)), 0..120)
     ) {
         let mut coalescer = both();
         let mut listener = Listener::default();
-        // Each member as it was last, and whether it is there.
+        // Each member's latest state, and whether it is present.
         let mut truth: [Option<(bool, Member)>; 4] = Default::default();
         for (who, what, value, window_ends) in steps {
             let name = ["a", "b", "c", "d"][who];
             let (kind, member) = match (what, truth[who].take()) {
-                // It comes, or is started again before anybody missed it; then it cannot have moved.
+                // The member joins, or restarts before its failure is noticed, in which case it cannot have moved.
                 (0..=2, before) | (_, before @ None) => {
                     let mut member = change(name, &value.to_string()).member;
                     member.addr = match before {
@@ -454,7 +454,7 @@ fn tell(coalescer: &mut Coalescer, listener: &mut Listener) {
 fn a_window_that_is_over_takes_no_late_event() {
     let mut coalescer = both();
     coalescer.push(at(0), member_event("member-join", "a", ""));
-    // Nobody polled in time; the update is the first of the next window all the same, and does not hide the join.
+    // Even though the caller polled late, the update starts the next window and does not hide the join.
     coalescer.push(at(1500), member_event("member-update", "a", "x"));
     assert_eq!(shown(&polled(&mut coalescer, at(1500))), [("member-join", vec!["a".to_owned()])]);
     assert_eq!(coalescer.poll_timeout(), at(2500));
@@ -496,10 +496,10 @@ fn what_is_remembered_stays_bounded() {
     for number in 0..members::HELD_MAX {
         coalescer.push(Time::ZERO, member_event("member-failed", &format!("m{number:05}"), ""));
     }
-    // So many at once do not wait.
+    // A full stage is flushed without delay.
     let told = shown(&polled(&mut coalescer, Time::ZERO));
     assert_eq!(told[0].1.len(), members::HELD_MAX);
-    // Those who are forgotten by the cluster are forgotten here.
+    // Reaped members are forgotten here too.
     for number in 0..members::HELD_MAX {
         coalescer.push(Time::ZERO, member_event("member-reap", &format!("m{number:05}"), ""));
     }

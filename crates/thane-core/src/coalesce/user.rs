@@ -1,4 +1,4 @@
-//! The stage for user events.
+//! The coalescing stage for user events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use super::Room;
 use crate::event::UserEvent;
 
-/// The most delayed events. At this number the delay ends at once.
+/// Maximum number of delayed events. Reaching it ends the delay immediately.
 pub(super) const HELD_MAX: usize = 1024;
 
-/// The newest events of each name: several, if they share their time.
+/// The newest events for each name. There can be several if they have the same Lamport time.
 #[derive(Debug, Default)]
 pub(super) struct UserStage {
     held: BTreeMap<Arc<str>, Vec<UserEvent>>,
@@ -31,7 +31,7 @@ impl UserStage {
         if self.count < HELD_MAX { Room::Some } else { Room::Full }
     }
 
-    /// Delivers all events, ordered by name, and those of one name in the order of their arrival.
+    /// Delivers all events, ordered by name and then by arrival.
     pub(super) fn flush(&mut self) -> impl Iterator<Item = UserEvent> + use<> {
         self.count = 0;
         std::mem::take(&mut self.held).into_values().flatten()

@@ -36,7 +36,7 @@ impl KeysBackup {
     /// Decodes a backup.
     ///
     /// # Errors
-    /// If the bytes are damaged, or were written by a later version.
+    /// Fails if the bytes are corrupt or were written by a later release.
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let r = &mut Reader::new(bytes);
         match r.u8("version")? {
@@ -47,8 +47,8 @@ impl KeysBackup {
 }
 
 impl ConsistentStore {
-    /// Returns the keys as they would be if every session ended now. A session belongs to a running process, so it is meaningless by the time
-    /// that a backup is restored. The values share their memory with the store.
+    /// Returns the keys as they would be if every session ended now. A session belongs to a running process, so it is
+    /// meaningless by the time a backup is restored. The values share their memory with the store.
     pub fn backup(&self) -> KeysBackup {
         let outlives_its_holder = |pair: &&Pair| {
             let session = pair.holder.and_then(|holder| self.session(holder.session));
@@ -63,7 +63,7 @@ impl ConsistentStore {
     ///
     /// * Sessions, lock delays and held keys stay as they are. Their holders are still running, so taking a lock away would let a second
     ///   holder in.
-    /// * All other keys are replaced by those of the backup.
+    /// * All other keys are replaced by the backup's keys.
     /// * A key that changes gets the epoch's revision, not its old one. This wakes blocking queries, and fails any compare-and-set that is
     ///   based on an earlier read.
     ///
@@ -103,7 +103,8 @@ impl ConsistentStore {
         if restored.bytes > BYTES_MAX { Err(Why::Full) } else { Ok(restored) }
     }
 
-    /// The first revision of a recent epoch. This tells whether, and when, a [restore](Self::restored) has taken effect.
+    /// Returns the first revision of a recent epoch, which shows whether and when a [restore](Self::restored) took
+    /// effect.
     pub fn start_of_epoch(&self, id: u64) -> Option<u64> {
         self.epochs.to_list().into_iter().find(|(epoch, _)| epoch.id == id).map(|(epoch, _)| epoch.first)
     }

@@ -1,4 +1,4 @@
-//! Commands, and their outcomes.
+//! Commands and their outcomes.
 
 use std::sync::Arc;
 
@@ -17,44 +17,44 @@ const ADMITTED: u8 = 8;
 /// A command of the replicated state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// A leader begins. No command of an earlier leader follows.
+    /// Starts a new leader's epoch. No command from an earlier leader follows.
     Lead {
-        /// A random number that identifies its epoch.
+        /// A random number that identifies the epoch.
         epoch: u64,
     },
-    /// Begin a session.
+    /// Opens a session.
     Open {
-        /// A random id.
+        /// A random ID.
         id: SessionId,
-        /// The settings.
+        /// The session's settings.
         session: Session,
     },
-    /// Renew the lease of a session.
+    /// Renews a session's lease.
     Renew(SessionId),
-    /// End a session.
+    /// Ends a session.
     End(SessionId),
-    /// End a session whose lease has run out, unless it was renewed meanwhile.
+    /// Ends a session whose lease has expired, unless it was renewed in the meantime.
     Expire {
         /// The session.
         session: SessionId,
-        /// The revision of its last renewal that the leader has seen.
+        /// The revision of the last renewal that the leader saw.
         renewed: u64,
     },
-    /// End the delay of a lock.
+    /// Ends a lock delay.
     EndDelay {
-        /// The lock.
+        /// The lock's key.
         key: Arc<str>,
-        /// The revision at which the delay has begun.
+        /// The revision at which the delay started.
         since: u64,
     },
-    /// Do all of these steps, or none if one is refused.
+    /// Applies all of these steps, or none if any is rejected.
     Transact(Vec<Step>),
 }
 
 /// A step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Sets a value. A lock stays with its holder.
+    /// Sets a value. If the key is locked, it keeps its holder.
     Put {
         /// The key.
         key: Arc<str>,
@@ -62,10 +62,10 @@ pub enum Step {
         value: Bytes,
         /// See [`Pair::flags`].
         flags: u64,
-        /// Compare-and-set: refused unless the key has this [`Pair::modified`]; 0: unless there is no such key.
+        /// For compare-and-set, the [`Pair::modified`] that the key must have. 0 means that the key must not exist.
         expects: Option<u64>,
     },
-    /// Takes a lock, or writes to one that the session holds.
+    /// Acquires a lock, or writes to a lock that the session already holds.
     Acquire {
         /// The key.
         key: Arc<str>,
@@ -76,7 +76,7 @@ pub enum Step {
         /// The session.
         session: SessionId,
     },
-    /// Gives up a lock. The key stays.
+    /// Releases a lock without deleting the key.
     Release {
         /// The key.
         key: Arc<str>,
@@ -87,20 +87,20 @@ pub enum Step {
         /// The session.
         session: SessionId,
     },
-    /// Deletes a key, if there is one.
+    /// Deletes a key, if it exists.
     Delete {
         /// The key.
         key: Arc<str>,
-        /// Refused unless the key has this [`Pair::modified`], or is gone.
+        /// For compare-and-set, the [`Pair::modified`] that the key must have if it still exists.
         expects: Option<u64>,
     },
     /// Deletes all keys with this prefix.
     DeleteTree(Arc<str>),
-    /// Reads a key. Refused if there is none.
+    /// Reads a key. Rejected if the key does not exist.
     Get(Arc<str>),
     /// Reads all keys with this prefix.
     GetTree(Arc<str>),
-    /// Refuses the transaction unless this is true.
+    /// Rejects the transaction unless a condition holds.
     Check {
         /// The key.
         key: Arc<str>,
@@ -109,46 +109,47 @@ pub enum Step {
     },
 }
 
-/// A condition of a transaction.
+/// A condition on a key in a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
-    /// There is no such key.
+    /// The key does not exist.
     Missing,
-    /// It has this [`Pair::modified`].
+    /// The key has this [`Pair::modified`].
     Modified(u64),
-    /// This session holds it.
+    /// This session holds the key.
     HeldBy(SessionId),
 }
 
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was done. A transaction returns the pairs that it has read, and those that it has written without their values.
+    /// The command succeeded. A transaction returns the pairs that it read, plus the pairs that it wrote without their
+    /// values.
     Done(Vec<Pair>),
-    /// Nothing has changed.
+    /// The command was rejected and had no effect.
     Refused(Vec<Refusal>),
 }
 
-/// Why a step was refused.
+/// A rejected step and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// The place of the step in its transaction.
+    /// The index of the step in its transaction.
     pub step: usize,
     /// The reason.
     pub why: Why,
 }
 
-/// A reason for a refusal.
+/// The reason a command or step was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Why {
-    /// The session has ended, or there never was one.
+    /// The session has ended or never existed.
     #[error("there is no session {0}; it may have ended")]
     NoSession(SessionId),
     /// Another session holds the lock.
     #[error("another session holds the lock")]
     Held,
-    /// The last holder was lost, and nobody can take the lock yet.
+    /// The last holder was lost, and the lock delay has not expired.
     #[error("the last holder was lost, and the lock delay is not over")]
     Delayed,
     /// The session does not hold the lock.
@@ -157,16 +158,16 @@ pub enum Why {
     /// The key has changed.
     #[error("the key has changed")]
     Changed,
-    /// There is no such key.
+    /// The key does not exist.
     #[error("there is no such key")]
     Missing,
-    /// It is there already.
+    /// The key or session already exists.
     #[error("it is there already")]
     Exists,
-    /// There is no room.
+    /// The store is at capacity.
     #[error("there is no room: consistent keys take 64 MiB, and 16,384 sessions, at most")]
     Full,
-    /// It exceeds a limit, or a later version has sent it.
+    /// The command exceeds a limit, or comes from a later release.
     #[error("it exceeds a limit, or is a command of a later version")]
     Invalid,
 }
@@ -195,7 +196,7 @@ wire! {
 }
 
 impl Command {
-    /// Encodes it.
+    /// Encodes the command.
     pub fn encode(&self) -> Bytes {
         wire::encode(self).into()
     }

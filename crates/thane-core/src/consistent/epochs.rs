@@ -1,4 +1,4 @@
-//! Epochs: the history of leaders, by which a replica finds out whether it has seen something that the voters have lost.
+//! Epochs: the history of leaders, which lets a replica detect that it has seen commands that the voters have lost.
 
 use std::collections::VecDeque;
 
@@ -6,25 +6,25 @@ use thane_wire::wire::wire;
 
 use super::limits::EPOCHS_MAX;
 
-/// The time of one leader.
+/// One leader's period in office.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Epoch {
     /// A random number.
     pub id: u64,
-    /// The revision of its first command.
+    /// The revision of the epoch's first command.
     pub first: u64,
 }
 
-/// A place in the history of all commands. If voters go back to a backup, revisions alone would not identify one.
+/// A position in the command history. A revision alone would be ambiguous after the voters are restored from a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Position {
-    /// The id of the last [`Epoch`]; 0 before the first.
+    /// The ID of the last [`Epoch`], or 0 before the first.
     pub epoch: u64,
     /// The revision of the last command.
     pub revision: u64,
 }
 
-/// The last epochs, each with the last revision before it.
+/// The most recent epochs, each with the last revision that preceded it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Epochs {
     all: VecDeque<(Epoch, u64)>,
@@ -49,7 +49,7 @@ impl Epochs {
 
     pub(super) fn includes(&self, position: Position, revision: u64) -> bool {
         if position == Position::default() {
-            // It has seen nothing. That is a part of the history if all of it is known.
+            // The replica has seen nothing, which counts as a prefix only if the whole history is known.
             return self.all.front().is_none_or(|(_, before)| *before == 0);
         }
         let Some(at) = self.all.iter().position(|(epoch, _)| epoch.id == position.epoch) else {
@@ -82,7 +82,7 @@ mod tests {
     fn a_replica_that_has_seen_lost_commands_is_found_out() {
         let mut epochs = Epochs::default();
         epochs.begin(Epoch { id: 7, first: 1 }, 0);
-        // The voters go back to revision 5, and continue with another leader.
+        // The voters roll back to revision 5, and continue with another leader.
         epochs.begin(Epoch { id: 9, first: 1000 }, 5);
         for (epoch, revision, is_included) in [
             (0, 0, true),

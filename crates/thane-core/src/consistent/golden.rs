@@ -1,4 +1,5 @@
-//! The first bytes of each format. Disks of voters have them, so later versions must read them.
+//! Golden encodings from the first version of each format. They exist on voters' disks, so later releases must read
+//! them.
 
 use super::*;
 
@@ -52,7 +53,7 @@ fn commands() -> [Command; 7] {
     ]
 }
 
-/// A store with something of everything.
+/// A store that uses every feature.
 fn store() -> ConsistentStore {
     let mut store = ConsistentStore::default();
     let [lead, open, ..] = commands();

@@ -1,12 +1,12 @@
-//! Limits of consistent keys. Every replica has all of them in memory.
+//! Limits on consistent keys, all of which every replica holds in memory.
 
-/// Bytes of all keys and values, each with an overhead of [`PAIR_COST`].
+/// Maximum total size of all keys and values in bytes, including an overhead of [`PAIR_COST`] each.
 pub const BYTES_MAX: usize = 64 << 20;
-/// The overhead of a pair.
+/// Overhead charged for each pair, in bytes.
 pub const PAIR_COST: usize = 128;
-/// Bytes of a key.
+/// Maximum size of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
-/// Bytes of a value, as in Consul.
+/// Maximum size of a value in bytes, as in Consul.
 pub const VALUE_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of steps in a transaction that every release can apply.
 pub const STEPS_MAX: usize = 64;
@@ -17,15 +17,16 @@ pub const LARGE_STEPS_MAX: usize = 128;
 pub const LONG_REVISION_MIN: u64 = 1_000_000_000_000_000;
 /// Sessions at one time.
 pub const SESSIONS_MAX: usize = 1 << 14;
-/// Bytes of a session's name, of its member's name and of each of its checks.
+/// Maximum size in bytes of a session's name, its member's name, and each of its check names.
 pub const NAME_BYTES_MAX: usize = 512;
-/// Checks of a session.
+/// Maximum number of checks per session.
 pub const CHECKS_MAX: usize = 64;
-/// A shorter lock delay is none, since the leader does not look more often. Patroni has one of a millisecond, and must take over at once.
+/// Minimum lock delay. Shorter delays are ignored, since the leader does not check more often than this. Patroni
+/// requests a one-millisecond delay, and must be able to take over immediately.
 pub const LOCK_DELAY_MS_MIN: u64 = 100;
-/// Locks with a delay at one time. Beyond it, locks are free at once when their holder is lost.
+/// Maximum number of concurrent lock delays. Beyond it, a lock is freed immediately when its holder is lost.
 pub const DELAYS_MAX: usize = 1 << 14;
-/// Changes of the leader that are remembered. A replica that was away for longer needs a snapshot.
+/// Maximum number of leader changes remembered. A replica that is further behind needs a snapshot of the store.
 pub const EPOCHS_MAX: usize = 64;
-/// The longest lease of a session, and the longest lock delay: two days.
+/// Maximum session lease and lock delay: two days.
 pub const LEASE_MS_MAX: u64 = 48 * 3600 * 1000;

@@ -16,13 +16,13 @@ pub struct Pair {
     pub key: Arc<str>,
     /// The value.
     pub value: Bytes,
-    /// A number for applications, which Consul's clients use.
+    /// An application-defined number, used by Consul clients.
     pub flags: u64,
     /// The revision at which the key was created.
     pub created: u64,
     /// The revision of the last change.
     pub modified: u64,
-    /// How often the key was taken as a lock.
+    /// The number of times the key has been acquired as a lock.
     pub lock_index: u64,
     /// The session that holds the key as a lock.
     pub holder: Option<Holder>,
@@ -33,14 +33,15 @@ pub struct Pair {
 pub struct Holder {
     /// The session.
     pub session: SessionId,
-    /// The fencing token: the revision at which the session has taken the lock. A later holder always has a higher one.
+    /// The fencing token: the revision at which the session acquired the lock. A later holder always has a higher
+    /// token.
     pub fence: u64,
-    /// When it has taken the lock, in milliseconds since 1970.
+    /// When the lock was acquired, in milliseconds since the Unix epoch.
     pub since: u64,
 }
 
 impl Pair {
-    /// The size that counts towards [`BYTES_MAX`](super::limits::BYTES_MAX).
+    /// The size that counts toward [`BYTES_MAX`](super::limits::BYTES_MAX).
     pub(super) fn bytes(&self) -> usize {
         self.key.len() + self.value.len() + PAIR_COST
     }
@@ -51,7 +52,7 @@ wire! {
     struct Holder[3] { session, fence, since }
 }
 
-/// Bytes in memory of their own. Otherwise a small value would keep the whole message that it came with.
+/// Decodes bytes into a separate allocation. Otherwise a small value would keep its whole message in memory.
 pub(super) struct Copied;
 
 impl Form<Bytes> for Copied {

@@ -9,7 +9,7 @@ use thane_wire::wire::{Most, wire};
 use super::limits::{CHECKS_MAX, DELAYS_MAX, LEASE_MS_MAX, LOCK_DELAY_MS_MIN, NAME_BYTES_MAX, SESSIONS_MAX};
 use super::{Applied, ConsistentStore, Outcome, Pair, Why};
 
-/// The id of a session: a random one, written as a UUID.
+/// A random session ID, formatted as a UUID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct SessionId {
     bytes: [u8; 16],
@@ -18,27 +18,27 @@ pub struct SessionId {
 /// A lease that keeps locks as long as it is renewed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Session {
-    /// A name for people.
+    /// A human-readable name.
     pub name: String,
-    /// The member that it belongs to.
+    /// The member that the session belongs to.
     pub member: String,
-    /// It ends if it was not renewed for so many milliseconds; 0: it needs no renewal.
+    /// The session expires if it is not renewed for this many milliseconds. With 0, it needs no renewal.
     pub lease_ms: u64,
-    /// If it ends with locks, nobody can take these for so many milliseconds.
+    /// How long the session's locks cannot be acquired after it ends while holding them, in milliseconds.
     pub lock_delay_ms: u64,
-    /// The fate of its locks.
+    /// What happens to the session's locks when it ends.
     pub on_end: OnEnd,
-    /// Health checks of its member. It ends when one of them is critical.
+    /// Health checks on the session's member. The session is ended when any of them is critical.
     pub checks: Vec<String>,
-    /// The revision at which it began. The store sets it, and the fields below.
+    /// The revision at which the session was opened. The store sets this field and the fields below.
     pub created: u64,
     /// The revision of the last renewal.
     pub renewed: u64,
-    /// When it began, in milliseconds since 1970.
+    /// When the session was opened, in milliseconds since the Unix epoch.
     pub since: u64,
 }
 
-/// The fate of a session's locks when it ends.
+/// What happens to a session's locks when it ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnEnd {
     /// The keys stay, without a holder.
@@ -48,10 +48,11 @@ pub enum OnEnd {
     Delete,
 }
 
-/// A lock whose holder was lost. The holder may not know that yet, so nobody else gets the lock for a while.
+/// The delay on a lock whose holder was lost. The holder may not know that yet, so no other session can acquire the
+/// lock for a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockDelay {
-    /// The revision at which the session has ended.
+    /// The revision at which the holder's session ended.
     pub since: u64,
     /// How long the delay lasts, in milliseconds.
     pub lasts_ms: u64,
@@ -65,7 +66,7 @@ wire! {
 }
 
 impl SessionId {
-    /// The id with these bytes, which should be random.
+    /// Creates an ID from bytes, which should be random.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self { bytes }
     }
@@ -87,7 +88,7 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// The text is no UUID.
+/// The error for a session ID that is not a valid UUID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is no id of a session, which looks like 0b7d19a4-5c2e-4f43-9a6f-2f8f3c1f4f0d")]
 pub struct NoSessionId;
@@ -143,7 +144,7 @@ impl ConsistentStore {
         Applied { has_new_sessions: true, ..Applied::with(Outcome::Done(Vec::new())) }
     }
 
-    /// Ends a session, and gives up its locks.
+    /// Ends a session and releases its locks.
     pub(super) fn end(&mut self, id: SessionId) -> Applied {
         let Some(session) = self.sessions.remove(&id) else { return Applied::refused(Why::NoSession(id)) };
         let changed: Vec<Arc<str>> = self.locks_of(id).cloned().collect();

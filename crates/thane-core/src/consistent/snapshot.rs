@@ -1,4 +1,4 @@
-//! Snapshots of the whole store: the contents of a voter's disk, and the beginning of a new replica.
+//! Snapshots of the whole store, which voters write to disk and new replicas start from.
 
 use std::sync::Arc;
 
@@ -12,19 +12,19 @@ use super::{ConsistentStore, LockDelay, Pair, Session, SessionId};
 /// The version of the encoding.
 pub const VERSION: u8 = 1;
 
-/// Why a snapshot cannot be read.
+/// The reason a snapshot cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// A later version has written it.
+    /// The snapshot was written by a later release.
     #[error("a later version of thane has written this (version {0}, and this one reads {VERSION})")]
     Version(u8),
-    /// It is damaged.
+    /// The snapshot is corrupt.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
 }
 
-/// The encoded fields. What follows from them is computed again.
+/// The encoded fields. Derived fields are recomputed on decoding.
 struct Contents {
     revision: u64,
     epochs: Vec<(Epoch, u64)>,
@@ -63,7 +63,7 @@ impl ConsistentStore {
     /// Decodes a store.
     ///
     /// # Errors
-    /// If a later version has written it, or if it is damaged.
+    /// Fails if the snapshot is corrupt or was written by a later release.
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let r = &mut Reader::new(bytes);
         let version = r.u8("version")?;

@@ -11,7 +11,7 @@ const fn id(number: u8) -> SessionId {
     SessionId::from_bytes([number; 16])
 }
 
-/// Gives commands their revisions.
+/// A store that assigns revisions to commands.
 #[derive(Default)]
 struct Replica(ConsistentStore);
 
@@ -234,7 +234,7 @@ fn any_command() -> impl Strategy<Value = Command> {
 }
 
 proptest! {
-    /// All replicas agree, also one that began with a snapshot, and what is computed from the pairs fits them.
+    /// All replicas agree, including one that started from a snapshot, and their derived fields match their pairs.
     #[test]
     fn replicas_agree(commands in proptest::collection::vec(any_command(), 1..40), at in 0_usize..40) {
         let (mut replica, mut other) = (Replica::default(), Replica::default());

@@ -1,4 +1,4 @@
-//! Transactions: all steps, or none.
+//! Transactions, which apply either all of their steps or none.
 
 use std::sync::Arc;
 
@@ -7,12 +7,12 @@ use bytes::Bytes;
 use super::limits::{BYTES_MAX, KEY_BYTES_MAX, LARGE_STEPS_MAX, PAIR_COST, VALUE_BYTES_MAX};
 use super::{Applied, Check, ConsistentStore, Holder, Outcome, Pair, Refusal, SessionId, Step, Why};
 
-/// A transaction under way.
+/// A transaction in progress.
 struct Transaction<'a> {
     store: &'a mut ConsistentStore,
     revision: u64,
     time: u64,
-    /// The former pairs of all keys that it has changed, in order.
+    /// The previous pair for each key changed so far, in order.
     undo: Vec<(Arc<str>, Option<Pair>)>,
     results: Vec<Pair>,
 }
@@ -143,7 +143,7 @@ impl Transaction<'_> {
         let former = self.store.pairs.get(*key);
         let freed = former.map_or(0, Pair::bytes);
         let added = key.len() + value.len() + PAIR_COST;
-        // Small changes of what is there always work, so that locks can be given up.
+        // A write that does not grow the store always succeeds, so that locks can be released when it is full.
         if added > freed && self.store.bytes - freed + added > BYTES_MAX {
             return Err(Why::Full);
         }

@@ -1,4 +1,4 @@
-//! The interface of the node to its layers.
+//! The node's interface to its layers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,36 +22,36 @@ use crate::timers::Timer;
 #[derive(Debug)]
 pub struct LayerContext<'a> {
     pub(crate) cx: &'a mut Context,
-    /// The other layers. The one that runs is taken out.
+    /// The other layers. The running layer is temporarily taken out.
     pub(super) layers: &'a mut Layers,
-    /// Which layer has it.
+    /// The number of the running layer.
     pub(crate) number: u8,
 }
 
-/// Why the node refuses what a layer asks for. Nothing was changed or sent.
+/// The reason the node rejected a layer's request. Nothing was changed or sent.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum Refused {
     /// The message is too large.
     #[error("a message of {size} bytes does not fit; there is room for {room}")]
     TooLong {
-        /// Its size.
+        /// The size of the message.
         size: usize,
-        /// The most that fits.
+        /// The maximum size.
         room: usize,
     },
-    /// One of the [`super::limits`] is reached.
+    /// One of the [`super::limits`] has been reached.
     #[error("{limit} {what} at one time are the most")]
     TooMany {
-        /// Of what.
+        /// The resource that is limited.
         what: &'static str,
         /// The limit.
         limit: usize,
     },
-    /// There is no live member of this name with the same layer.
+    /// No live member with this name runs the same layer.
     #[error("there is no live member {name:?} that has this layer")]
     NotThere {
-        /// The name.
+        /// The requested name.
         name: String,
     },
     /// The stream is closed, or belongs to another layer.
@@ -60,12 +60,12 @@ pub enum Refused {
 }
 
 impl LayerContext<'_> {
-    /// The time of this input.
+    /// Returns the time of the current input.
     pub fn now(&self) -> Time {
         self.cx.now
     }
 
-    /// A random number. A replayed recording draws the same one.
+    /// Returns a random number. Replaying a recording yields the same number.
     pub fn random(&mut self) -> u32 {
         self.cx.rng.u32()
     }
@@ -75,7 +75,7 @@ impl LayerContext<'_> {
         self.cx.own_name()
     }
 
-    /// The live members that have the same layer, this one among them, ordered by name.
+    /// Returns the live members that run the same layer, including this node, ordered by name.
     pub fn members(&self) -> Vec<Member> {
         let mut members: Vec<Member> = self.entries().map(Entry::view).collect();
         members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -88,7 +88,7 @@ impl LayerContext<'_> {
         all.filter(|entry| entry.is_live() && has_layer(entry, self.number))
     }
 
-    /// At most `count` random live members with the same layer, without this one.
+    /// Returns up to `count` random live members that run the same layer, excluding this node.
     pub fn choose(&mut self, count: usize) -> Vec<Arc<str>> {
         let (own, number) = (self.cx.own, self.number);
         let chosen = self.cx.table.choose(&mut self.cx.rng, count, |id, entry| {
@@ -97,7 +97,7 @@ impl LayerContext<'_> {
         chosen.into_iter().map(|id| self.cx.table[id].name.clone()).collect()
     }
 
-    /// As [`LayerContext::choose`], but prefers members nearby, if some are much nearer than others.
+    /// Like [`LayerContext::choose`], but prefers nearby members if some are much nearer than others.
     pub fn choose_near(&mut self, count: usize) -> Vec<Arc<str>> {
         let (own, number) = (self.cx.own, self.number);
         let is_listener =
@@ -106,7 +106,7 @@ impl LayerContext<'_> {
         chosen.into_iter().map(|id| self.cx.table[id].name.clone()).collect()
     }
 
-    /// The largest message that fits a packet.
+    /// Returns the maximum size of a message that fits in a packet.
     pub fn room(&self) -> usize {
         self.cx.packet_room().saturating_sub(PART_BYTES + HEADER_BYTES)
     }
@@ -116,18 +116,18 @@ impl LayerContext<'_> {
         if size > room { Err(Refused::TooLong { size, room }) } else { Ok(()) }
     }
 
-    /// Gossips a message to all members with the same layer, but not to this one. It arrives at least once at each that is reachable; others catch up by
-    /// [anti-entropy](super::Layer::exchange).
+    /// Gossips a message to all other members that run the same layer. Each reachable member receives it at least once,
+    /// and the rest catch up by [anti-entropy](super::Layer::exchange).
     ///
     /// # Errors
-    /// When it does not fit a packet.
+    /// Fails if the message does not fit in a packet.
     pub fn spread(&mut self, message: &[u8]) -> Result<(), Refused> {
         self.fits(message)?;
         self.layers.queue(self.cx, self.number, message);
         Ok(())
     }
 
-    /// A live member other than this one that has the same layer.
+    /// Looks up another live member that runs the same layer.
     fn listener(&self, name: &str) -> Result<MemberId, Refused> {
         let found = self.cx.table.find(name).filter(|id| {
             let entry = &self.cx.table[*id];
@@ -138,10 +138,11 @@ impl LayerContext<'_> {
         found.ok_or_else(|| Refused::NotThere { name: name.to_owned() })
     }
 
-    /// Sends one packet to one member. It may get lost.
+    /// Sends one packet to one member, with no guarantee of delivery.
     ///
     /// # Errors
-    /// If it does not fit, there is no such member, or the layer has sent too many packets within this input.
+    /// Fails if the message does not fit, there is no such member, or the layer has sent too many packets during this
+    /// input.
     pub fn send(&mut self, to: &str, message: &[u8]) -> Result<(), Refused> {
         self.fits(message)?;
         let id = self.listener(to)?;
@@ -159,10 +160,10 @@ impl LayerContext<'_> {
         Ok(())
     }
 
-    /// Calls [`super::Layer::timer`] with this number after this time. It replaces an earlier timer of the same number.
+    /// Schedules a call to [`super::Layer::timer`] with this number, replacing any pending timer with the same number.
     ///
     /// # Errors
-    /// When too many are set.
+    /// Fails if too many timers are set.
     pub fn set_timer(&mut self, timer: u64, after: Duration) -> Result<(), Refused> {
         self.cancel_timer(timer);
         let slot = self.layers.slot(self.number).ok_or(Refused::Over)?;
@@ -181,11 +182,11 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Asks the application to persist a record. [`super::Layer::kept`] follows with the number that is returned here. Send messages that depend on the
-    /// record after that, not before.
+    /// Asks the application to persist a record. [`super::Layer::kept`] is later called with the returned number. Do
+    /// not send messages that depend on the record until then.
     ///
     /// # Errors
-    /// When too many wait.
+    /// Fails if too many records are waiting to be written.
     pub fn keep(&mut self, record: &[u8]) -> Result<u64, Refused> {
         let slot = self.layers.slot(self.number).ok_or(Refused::Over)?;
         if slot.keeping.len() == KEEPING_MAX {
@@ -199,16 +200,17 @@ impl LayerContext<'_> {
         Ok(token)
     }
 
-    /// Sends a message to the application: [`crate::Output::Told`].
+    /// Sends a message to the application as [`crate::Output::Told`].
     pub fn tell(&mut self, what: &[u8]) {
         let what = Bytes::copy_from_slice(what);
         self.cx.outputs.push_back(Output::Told { layer: self.number, what });
     }
 
-    /// Opens a stream to a member, and sends a first message. Its events come through [`super::Layer::talk`].
+    /// Opens a stream to a member and sends the first message. The stream's events are passed to
+    /// [`super::Layer::talk`].
     ///
     /// # Errors
-    /// If there is no such member, the message is too long, or too many conversations are open.
+    /// Fails if there is no such member, the message is too long, or too many streams are open.
     pub fn open(&mut self, with: &str, first: &[u8]) -> Result<StreamId, Refused> {
         is_short(first)?;
         let to = self.cx.table[self.listener(with)?].reached_at();
@@ -223,7 +225,7 @@ impl LayerContext<'_> {
     /// Sends a message on a stream.
     ///
     /// # Errors
-    /// When it is over, or the message is too long.
+    /// Fails if the stream is not open or the message is too long.
     pub fn answer(&mut self, stream: StreamId, message: &[u8]) -> Result<(), Refused> {
         is_short(message)?;
         if !self.cx.streams.get(&stream).is_some_and(|it| it.talks_of(self.number) && it.is_connected()) {
@@ -233,7 +235,7 @@ impl LayerContext<'_> {
         Ok(())
     }
 
-    /// Closes a stream after its last message. No event follows.
+    /// Closes a stream after its last message has been sent. No further event follows.
     pub fn close(&mut self, stream: StreamId) {
         if self.cx.streams.get(&stream).is_some_and(|it| it.talks_of(self.number)) {
             self.cx.take_stream(stream);

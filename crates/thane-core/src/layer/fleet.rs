@@ -17,7 +17,8 @@ impl LayerContext<'_> {
         &mut self.cx.fleet
     }
 
-    /// As [`LayerContext::open`], to a peer that need be no member. The layer bounds these streams itself.
+    /// Like [`LayerContext::open`], but the peer does not have to be a member. The layer must limit these streams
+    /// itself.
     pub(crate) fn open_to(&mut self, addr: SocketAddr, first: &[u8]) -> StreamId {
         let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
         self.cx.dial(addr, purpose, self.cx.config.tcp_timeout)
@@ -27,14 +28,14 @@ impl LayerContext<'_> {
         self.cx.streams.contains_key(&stream)
     }
 
-    /// Passes a stream on to another layer. The peer must do the same before its next message.
+    /// Transfers a stream to another layer. The peer must do the same before its next message.
     pub(crate) fn hand_over(&mut self, stream: StreamId, layer: u8) {
         if let Some(talk) = self.cx.streams.get_mut(&stream).and_then(|it| it.talk.as_mut()) {
             talk.layer = layer;
         }
     }
 
-    /// Has the node join these members, unless an earlier such join is running.
+    /// Asks the node to join these members, unless a previous request is still running.
     pub(crate) fn join(&mut self, peers: Vec<Peer>) {
         if !peers.is_empty() && !self.is_joining() {
             self.cx.fleet.errands.push(Errand::Join(peers));
@@ -45,7 +46,7 @@ impl LayerContext<'_> {
         self.cx.fleet.is_joining()
     }
 
-    /// Has the node exchange state with a random member.
+    /// Asks the node to exchange state with a random member.
     pub(crate) fn exchange_state(&mut self) {
         self.cx.fleet.errands.push(Errand::Exchange);
     }

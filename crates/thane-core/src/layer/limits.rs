@@ -1,18 +1,18 @@
-//! Limits for each layer. They protect membership, and the other layers.
+//! Per-layer limits, which protect membership and the other layers.
 
-/// One gossip packet in this many offers its room to layers first. In the others they get what is left.
+/// One in this many gossip packets offers its space to layers first. In the other packets, layers get what is left.
 pub const PACKET_SHARE: u32 = 4;
-/// Messages of a layer that wait to be gossiped. Over it, those that went out most often are dropped.
+/// Maximum number of a layer's messages queued for gossip. Beyond it, the most transmitted messages are dropped.
 pub const SPREADING_MAX: usize = 4096;
-/// Packets that a layer may send to single members within one input.
+/// Maximum number of packets that a layer can send to individual members during one input.
 pub const SENDS_MAX: usize = 64;
-/// Timers that a layer may have set.
+/// Maximum number of pending timers per layer.
 pub const TIMERS_MAX: usize = 1024;
-/// Records of a layer that may wait for the disk.
+/// Maximum number of a layer's records waiting to be written to disk.
 pub const KEEPING_MAX: usize = 1024;
-/// The largest message of a layer in a state exchange or a conversation: 1 MiB, and 64 KiB for what surrounds it.
+/// Maximum size of a layer's message in a state exchange or on a stream: 1 MiB, plus 64 KiB for framing.
 pub const SECTION_BYTES_MAX: usize = (1 << 20) + (64 << 10);
-/// The most messages of each side in one state exchange.
+/// Maximum number of messages from each side in one state exchange.
 pub const TURNS_MAX: u32 = 32;
-/// Conversations that a layer may have open at one time, those that others have begun among them. Five voters with eight groups have 128.
+/// Maximum number of open streams per layer, including incoming streams. Five voters with eight groups use 128.
 pub const TALKS_MAX: usize = 256;

@@ -1,4 +1,4 @@
-//! The part of the [`LayerContext`] that only Thane's own layers can use.
+//! The part of the [`LayerContext`] that only the built-in layers can use.
 
 use thane_wire::Keyring;
 
@@ -36,12 +36,12 @@ impl LayerContext<'_> {
         self.cx.notice(level, subsystem, kind, None, text);
     }
 
-    /// Counts and logs an invalid message, which is dropped.
+    /// Counts and logs an invalid message that is being dropped.
     pub(crate) fn drop_message(&mut self, kind: &'static str, text: impl FnOnce() -> String) {
         self.cx.drop_message(Subsystem::Serf, kind, text);
     }
 
-    /// The cluster's keys, as this member has them now.
+    /// This member's current gossip keys.
     pub(crate) fn keyring(&self) -> &Keyring {
         &self.cx.codec.config().keyring
     }
@@ -69,18 +69,19 @@ impl LayerContext<'_> {
         all.map(|(_, entry)| entry.view()).collect()
     }
 
-    /// Whether a member is known to run without this layer. Serf's members do not always pass on what others can do.
+    /// Returns whether a member is known to run without this layer. Its capabilities may be unknown, since Serf members
+    /// do not always forward them.
     pub(crate) fn lacks_layer(&self, name: &str) -> bool {
         let abilities = self.cx.table.find(name).map(|id| self.cx.table[id].abilities).unwrap_or_default();
         abilities != Capabilities::NONE && !abilities.has(Capabilities::layer(self.number))
     }
 
-    /// Whether the driver has names to find other members by.
+    /// Whether the driver has seed names.
     pub(crate) fn has_seeds(&self) -> bool {
         self.cx.has_seeds
     }
 
-    /// The names of live members that have the same layer, but lack a capability.
+    /// The names of live members that run the same layer but do not have a capability.
     pub(crate) fn without(&self, ability: Capabilities) -> Vec<String> {
         let lacking = self.entries().filter(|entry| !entry.abilities.has(ability));
         let mut names: Vec<String> = lacking.map(|entry| entry.name.to_string()).collect();
@@ -88,7 +89,7 @@ impl LayerContext<'_> {
         names
     }
 
-    /// Calls another layer of this node. `None` if it does not run here.
+    /// Calls another layer of this node. Returns `None` if that layer does not run here.
     pub(crate) fn call<R>(
         &mut self,
         layer: u8,

@@ -1,4 +1,4 @@
-//! The layers of one node: calling them, and what each has queued, set and opened.
+//! A node's layers: dispatching to them, and tracking their queues, timers and streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use crate::output::StreamId;
 use crate::rng::Seed;
 use crate::timers::TimerKey;
 
-/// Bytes of a layer's message in a packet before its own.
+/// Size of the header that precedes a layer's message in a packet.
 pub(super) const HEADER_BYTES: usize = 2;
 
 /// All layers of a node, ordered by their numbers.
@@ -38,13 +38,13 @@ pub(crate) struct Layers {
 #[derive(Debug)]
 pub(super) struct Slot {
     number: u8,
-    /// `None` while it runs.
+    /// `None` while the layer is running.
     layer: Option<Box<dyn Layer>>,
     spreading: BroadcastQueue,
     pub(super) timers: BTreeMap<u64, TimerKey>,
     pub(super) keeping: BTreeSet<u64>,
     pub(super) next_record: u64,
-    /// The input in which it last sent to single members, and how many packets.
+    /// The last input in which the layer sent to individual members, and the number of packets it sent.
     pub(super) sends: (u64, usize),
 }
 
@@ -81,26 +81,26 @@ impl Layers {
         self.slots.iter().map(|slot| slot.number).collect()
     }
 
-    /// Whether none of them has anything to gossip.
+    /// Returns whether no layer has anything to gossip.
     pub(crate) fn are_silent(&self) -> bool {
         self.slots.iter().all(Slot::is_silent)
     }
 
-    /// How often the message went out that went out least.
+    /// The lowest transmit count of any queued message.
     pub(crate) fn fewest_transmits(&self) -> Option<u32> {
         self.slots.iter().filter_map(|slot| slot.spreading.fewest_transmits()).min()
     }
 
-    /// Messages that wait, timers that are set, and records that are being written: the most of one layer.
+    /// The highest number of queued messages, pending timers and unwritten records in any one layer.
     pub(crate) fn held(&self) -> [usize; 3] {
         let most = |count: fn(&Slot) -> usize| self.slots.iter().map(count).max().unwrap_or(0);
         [most(|slot| slot.spreading.len()), most(|slot| slot.timers.len()), most(|slot| slot.keeping.len())]
     }
 
-    // ---- calling them ----
+    // ---- dispatch ----
 
-    /// Calls a layer. `None` if there is none of this number, or it is what runs. It is taken out of its slot meanwhile, so that its context can reach
-    /// the others.
+    /// Calls a layer, or returns `None` if it does not exist or is already running. The layer is taken out of its slot
+    /// for the call, so that its context can reach the other layers.
     pub(crate) fn call<R>(
         &mut self,
         cx: &mut Context,
@@ -155,7 +155,8 @@ impl Layers {
         self.call(cx, number, |it, cx| it.talk(cx, stream, what));
     }
 
-    /// The end of every input: passes changes of the membership and of the search for the cluster to the layers.
+    /// Runs at the end of every input, and notifies the layers of changes to membership and to the search for the
+    /// cluster.
     pub(crate) fn tell_changes(&mut self, cx: &mut Context) {
         for event in cx.changes.as_mut().map(std::mem::take).unwrap_or_default() {
             for number in self.numbers() {
@@ -172,8 +173,8 @@ impl Layers {
 
     // ---- gossip ----
 
-    /// Adds receivers for the messages of layers, if too few of the chosen ones have the layer. If no live member has
-    /// it, its queue is dropped: members that join later catch up by anti-entropy.
+    /// Adds receivers for a layer's messages if too few of the chosen members run that layer. If no live member does,
+    /// the layer's queue is dropped, since members that join later catch up by anti-entropy.
     pub(crate) fn add_listeners(&mut self, cx: &mut Context, receivers: &mut Vec<MemberId>) {
         let own = cx.own;
         for slot in self.slots.iter_mut().filter(|slot| !slot.is_silent()) {
@@ -190,7 +191,7 @@ impl Layers {
         }
     }
 
-    /// Whether layers have messages for this member; if so, whether they come first in the packet.
+    /// Returns `None` if no layer has messages for this member, or else whether layers go first in the packet.
     pub(crate) fn speak_to(&mut self, cx: &Context, to: MemberId) -> Option<bool> {
         let entry = &cx.table[to];
         let speaks = |slot: &Slot| !slot.is_silent() && has_layer(entry, slot.number);
@@ -201,7 +202,7 @@ impl Layers {
         Some(self.packets.is_multiple_of(PACKET_SHARE))
     }
 
-    /// Fills so many bytes of a packet to this member.
+    /// Fills up to `room` bytes of a packet to this member.
     pub(crate) fn take_gossip(
         &mut self,
         cx: &mut Context,
@@ -240,14 +241,14 @@ impl Layers {
         cx.spread_at_once();
     }
 
-    // ---- exchanges of state ----
+    // ---- state exchanges ----
 
     /// The first messages of all layers in a state exchange.
     pub(crate) fn open_sections(&mut self, cx: &mut Context) -> Vec<(u8, Bytes)> {
         self.numbers().into_iter().filter_map(|number| self.section(cx, number, None)).collect()
     }
 
-    /// The replies of layers to the other side's messages.
+    /// The layers' replies to the peer's messages.
     pub(crate) fn answer_sections(&mut self, cx: &mut Context, heard: &[(u8, Bytes)]) -> Vec<(u8, Bytes)> {
         heard.iter().filter_map(|(number, said)| self.section(cx, *number, Some(said))).collect()
     }
@@ -270,7 +271,7 @@ pub(super) fn has_layer(entry: &Entry, number: u8) -> bool {
     entry.abilities.has(Capabilities::layer(number))
 }
 
-/// A layer's message as a packet carries it.
+/// Frames a layer's message as a packet part.
 pub(super) fn frame(layer: u8, message: &[u8]) -> Vec<u8> {
     let mut framed = Vec::with_capacity(HEADER_BYTES + message.len());
     LayerMessage { layer, message }.encode(&mut framed);

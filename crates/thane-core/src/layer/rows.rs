@@ -1,7 +1,7 @@
-//! Rows: the format in which Thane's own layers persist their state.
+//! Rows: the format in which the built-in layers persist their state.
 //!
-//! A layer hands the node [records](super::LayerContext::keep), which are lists of changes to rows. A row has a key
-//! and a value, and rows are ordered by their keys. A storage needs to know no more.
+//! A layer hands the node [records](super::LayerContext::keep), which are lists of changes to rows. A row has a key and
+//! a value, and rows are ordered by key. That is all a storage backend needs to know.
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
@@ -12,21 +12,21 @@ use thane_wire::msgpack::{Reader, Writer};
 pub enum Change {
     /// Inserts a row, or replaces the one with the same key.
     Put {
-        /// Its key.
+        /// The row's key.
         key: Bytes,
-        /// Its value.
+        /// The row's value.
         value: Bytes,
     },
-    /// The rows from this key on, up to the other one, are gone.
+    /// Removes the rows in a range of keys.
     Remove {
-        /// The first key.
+        /// The start of the range, inclusive.
         from: Bytes,
-        /// The key behind the last.
+        /// The end of the range, exclusive.
         until: Bytes,
     },
 }
 
-/// Changes that belong together: either all of them are kept, or none.
+/// A batch of changes that is persisted atomically.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Changes(Vec<u8>);
 
@@ -50,7 +50,7 @@ impl Changes {
         self.remove(key, &[key, &[0]].concat());
     }
 
-    /// Removes the rows whose keys begin so.
+    /// Removes the rows whose keys start with `prefix`.
     pub(crate) fn remove_all(&mut self, prefix: &[u8]) {
         self.remove(prefix, &behind(prefix));
     }
@@ -63,13 +63,13 @@ impl Changes {
         self.0.len()
     }
 
-    /// As [`super::LayerContext::keep`] takes them.
+    /// The encoded record to pass to [`super::LayerContext::keep`].
     pub(crate) fn record(&self) -> &[u8] {
         &self.0
     }
 }
 
-/// The first key behind all that begin so.
+/// Returns the first key after all keys that start with `prefix`.
 fn behind(prefix: &[u8]) -> Vec<u8> {
     let mut behind = prefix.to_vec();
     while let Some(last) = behind.pop() {
@@ -81,10 +81,10 @@ fn behind(prefix: &[u8]) -> Vec<u8> {
     behind
 }
 
-/// The changes in a record of one of Thane's own layers.
+/// Decodes the changes in a built-in layer's record.
 ///
 /// # Errors
-/// When it is none.
+/// Fails if the record is malformed.
 pub fn changes(record: &Bytes) -> Result<Vec<Change>, DecodeError> {
     let r = &mut Reader::new(record);
     let mut changes = Vec::new();

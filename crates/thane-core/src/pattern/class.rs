@@ -1,22 +1,22 @@
-//! Sets of characters: brackets, `\d` and its like, `[:alpha:]`, `\p{Greek}`.
+//! Character classes: brackets, Perl classes such as `\d`, `[:alpha:]` and `\p{Greek}`.
 //!
-//! All of them are written as brackets of ranges. Inside brackets, a set within a set is its own pair of brackets.
+//! All of them are emitted as bracketed ranges. A class nested inside brackets gets its own pair of brackets.
 
 use super::PatternError;
 use super::cursor::Cursor;
 use super::escape;
 use super::names::{CATEGORIES, SCRIPTS};
 
-/// A set without any character.
+/// A class that matches no character.
 pub(super) const NOTHING: &str = r"[^\x{0}-\x{10ffff}]";
-/// A set of all characters.
+/// A class that matches every character.
 const ANYTHING: &str = r"[\x{0}-\x{10ffff}]";
 
 const DIGIT: &str = "0-9";
 const SPACE: &str = r"\x{9}\x{a}\x{c}\x{d}\x{20}";
 const WORD: &str = "0-9A-Za-z_";
 
-/// Appends a character so that it stands for itself, inside brackets and outside.
+/// Appends a character, escaped so that it is a literal both inside and outside brackets.
 pub(super) fn push_char(out: &mut String, c: char) {
     if c.is_ascii_alphanumeric() || !c.is_ascii() {
         out.push(c);
@@ -26,7 +26,7 @@ pub(super) fn push_char(out: &mut String, c: char) {
     }
 }
 
-/// Appends a range without the surrogates in it, which are no characters.
+/// Appends a range, excluding surrogates, which are not characters.
 fn push_range(out: &mut String, low: u32, high: u32) {
     let low = if (0xd800..0xe000).contains(&low) { 0xe000 } else { low };
     let high = if (0xd800..0xe000).contains(&high) { 0xd7ff } else { high };
@@ -38,7 +38,7 @@ fn push_range(out: &mut String, low: u32, high: u32) {
     }
 }
 
-/// Reads brackets.
+/// Parses a bracketed class.
 pub(super) fn brackets(cursor: &mut Cursor<'_>, out: &mut String) -> Result<(), PatternError> {
     let open = cursor.rest;
     cursor.eat("[");
@@ -66,7 +66,7 @@ fn push_set(out: &mut String, items: &str, negated: bool) {
     out.push(']');
 }
 
-/// A character inside brackets, or a range of them.
+/// Parses a character or a range inside brackets.
 fn range(cursor: &mut Cursor<'_>, open: &str, out: &mut String) -> Result<(), PatternError> {
     let before = cursor.rest;
     let low = bracket_char(cursor, open)?;
@@ -95,7 +95,7 @@ fn bracket_char(cursor: &mut Cursor<'_>, open: &str) -> Result<u32, PatternError
     Ok(cursor.next().map_or(0, u32::from))
 }
 
-/// `[:alpha:]` and its like. False if something else comes.
+/// Parses a POSIX class such as `[:alpha:]`. Returns false if the input does not start with one.
 fn named(cursor: &mut Cursor<'_>, out: &mut String) -> Result<bool, PatternError> {
     let Some(end) = cursor.rest.strip_prefix("[:").and_then(|rest| rest.find(":]")) else {
         return Ok(false);
@@ -125,7 +125,7 @@ fn named(cursor: &mut Cursor<'_>, out: &mut String) -> Result<bool, PatternError
     Ok(true)
 }
 
-/// `\d` and `\p{Greek}` and their like. False if something else comes.
+/// Parses a class such as `\d` or `\p{Greek}`. Returns false if the input does not start with one.
 pub(super) fn group(cursor: &mut Cursor<'_>, out: &mut String) -> Result<bool, PatternError> {
     let mut ahead = cursor.rest.chars();
     let (Some('\\'), Some(letter)) = (ahead.next(), ahead.next()) else { return Ok(false) };
@@ -162,9 +162,9 @@ fn unicode(cursor: &mut Cursor<'_>, out: &mut String) -> Result<(), PatternError
     };
     match name {
         "Any" => out.push_str(if negated { NOTHING } else { ANYTHING }),
-        // Surrogates are no characters.
+        // Surrogates are not characters.
         "Cs" => out.push_str(if negated { ANYTHING } else { NOTHING }),
-        // In Go, what is not assigned is not part of "other".
+        // In Go, "other" does not include unassigned code points.
         "C" => push_set(out, r"\p{gc=Cc}\p{gc=Cf}\p{gc=Co}", negated),
         name if CATEGORIES.binary_search(&name).is_ok() => {
             push_set(out, &format!("\\p{{gc={name}}}"), negated);

@@ -1,4 +1,4 @@
-//! A place in an expression.
+//! A parsing position in an expression.
 
 use super::PatternError;
 
@@ -24,7 +24,7 @@ impl<'a> Cursor<'a> {
         Some(c)
     }
 
-    /// Goes past `text`, if it comes next.
+    /// Consumes `text` if it comes next.
     pub(super) fn eat(&mut self, text: &str) -> bool {
         match self.rest.strip_prefix(text) {
             Some(rest) => {
@@ -35,19 +35,19 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Goes past the next `bytes` bytes, which must end with a character.
+    /// Consumes the next `bytes` bytes, which must end on a character boundary.
     pub(super) fn take(&mut self, bytes: usize) -> &'a str {
         let (taken, rest) = self.rest.split_at(bytes);
         self.rest = rest;
         taken
     }
 
-    /// An error about what lies between `before`, what was once left to read, and here.
+    /// Creates an error that spans from `before`, an earlier value of `rest`, to the current position.
     pub(super) fn error(&self, before: &str, what: &'static str) -> PatternError {
         PatternError::between(self.source, before, self.rest, what)
     }
 
-    /// An error about the one character that `before` begins with.
+    /// Creates an error for the first character of `before`.
     pub(super) fn error_at(&self, before: &str, what: &'static str) -> PatternError {
         let mut after = before.chars();
         after.next();

@@ -1,10 +1,10 @@
-//! Escapes: the meaning of a backslash.
+//! Backslash escapes.
 
 use super::PatternError;
 use super::cursor::Cursor;
 
-/// Reads an escape that stands for one character, beginning with the backslash. The number may be that of a
-/// surrogate, which cannot occur in text.
+/// Parses a single-character escape, starting at the backslash. The result may be a surrogate, which cannot occur in
+/// text.
 pub(super) fn character(cursor: &mut Cursor<'_>) -> Result<u32, PatternError> {
     let before = cursor.rest;
     cursor.eat("\\");

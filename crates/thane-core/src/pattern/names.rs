@@ -1,6 +1,7 @@
-//! Names that `\p{..}` knows in Go, sorted. Go writes them in exactly this way; the `regex` crate would take many others.
+//! The names that Go accepts in `\p{..}`, sorted. Go requires exactly these spellings, whereas the `regex` crate
+//! accepts many more.
 
-/// Unicode's general categories, but for `C` and `Cs`, which mean something else in Go.
+/// Unicode's general categories, except `C` and `Cs`, which mean something different in Go.
 #[rustfmt::skip]
 pub(super) const CATEGORIES: [&str; 34] = [
     "Cc", "Cf", "Co", "L", "Ll", "Lm", "Lo", "Lt", "Lu", "M", "Mc", "Me", "Mn", "N", "Nd", "Nl", "No", "P",

@@ -1,4 +1,5 @@
-//! Expressions and what they match in Go. Go's own answers are in `tests/vectors/serf/filters.json`, run through in `filter.rs`.
+//! Expressions and what they match in Go. Go's own results are in `tests/vectors/serf/filters.json`, which `filter.rs`
+//! tests.
 
 use proptest::prelude::*;
 
@@ -34,7 +35,7 @@ fn classes_know_only_ascii() {
         (r"^[\W]+$", "ö", true),
         (r"\bb", "öb", true),
         (r"\Bb", "öb", false),
-        // Not a place inside of a character.
+        // Positions inside a character do not count.
         (r"\B", "aéb", false),
         (r"^[[:^alpha:]]+$", "1ö", true),
         (r"[[:word:]]", "ö", false),
@@ -95,7 +96,7 @@ fn names_of_characters_are_gos() {
         (r"^\p{Any}$", "\n", true),
         (r"\P{Any}", "a", false),
         (r"^\p{Old_Italic}$", "\u{10300}", true),
-        // Not assigned: no "other" to Go.
+        // Go does not count unassigned code points as "other".
         (r"\p{C}", "\u{378}", false),
         (r"\p{C}", "\x07", true),
         (r"\p{Cs}", "\u{fffd}", false),
@@ -232,7 +233,7 @@ fn size_has_limits() {
     ] {
         Pattern::new(bad).unwrap_err();
     }
-    // What is nested as deep as it may be compiles, and does not take the stack.
+    // An expression at the nesting limit compiles without overflowing the stack.
     let deep = format!("{}{}", "(?i:[a]+|b".repeat(40), ")*".repeat(40));
     assert!(matches(&deep, "A"));
 }
@@ -279,7 +280,7 @@ fn the_cache_keeps_what_was_used_last_and_nothing_large() {
 }
 
 proptest! {
-    /// What is valid by Go's rules is understood by the crate, and whatever comes in is answered.
+    /// The crate accepts every expression that is valid in Go, and no input causes a panic.
     #[test]
     fn every_translation_compiles(
         parts in prop::collection::vec(
@@ -304,7 +305,7 @@ proptest! {
         }
     }
 
-    /// A quoted text matches itself and nothing else.
+    /// A quoted string matches itself and nothing else.
     #[test]
     fn quoted_text_is_itself(text in ".{0,20}", other in ".{0,20}") {
         prop_assume!(!text.contains('\\'));

@@ -1,8 +1,8 @@
-//! Translation from Go's syntax to that of the `regex` crate, with the same meaning.
+//! Translation from Go's syntax to the equivalent syntax of the `regex` crate.
 //!
-//! The translation is explicit where Go is implicit. Each part is written with its flags, groups do not capture, and
-//! a character that could have a special meaning is written by its number. So nothing depends on how the crate
-//! interprets a text.
+//! The translation is explicit where Go is implicit. Each part is emitted with its flags, groups do not capture, and
+//! any character that could have a special meaning is emitted as a numeric escape. Nothing is left to the crate's
+//! interpretation.
 
 use std::collections::BTreeSet;
 
@@ -11,21 +11,21 @@ use super::class::{self, NOTHING, push_char};
 use super::cursor::Cursor;
 use super::escape;
 
-/// Most groups within one another.
+/// Maximum nesting depth of groups.
 pub(super) const NESTING_MAX: usize = 40;
-/// Most often that something is repeated by counting, through all counts around it.
+/// Maximum repetition count, multiplied across nested counted repetitions.
 const REPEAT_MAX: u32 = 1000;
 
-/// Upper and lower case are the same.
+/// Matching is case-insensitive.
 const FOLD: u8 = 1;
-/// `^` and `$` match at lines.
+/// `^` and `$` match at line boundaries.
 const LINES: u8 = 2;
 /// `.` matches a line feed.
 const DOT_ALL: u8 = 4;
-/// `*` and `*?` change places.
+/// `*` and `*?` swap meanings.
 const UNGREEDY: u8 = 8;
 
-/// Reads an expression by Go's rules.
+/// Parses an expression by Go's rules and returns its translation.
 pub(super) fn translate(expression: &str) -> Result<String, PatternError> {
     let mut translator = Translator {
         cursor: Cursor::new(expression),
@@ -47,23 +47,23 @@ pub(super) fn translate(expression: &str) -> Result<String, PatternError> {
     }
 }
 
-/// The last part of a sequence: what a repetition would repeat.
+/// The last part of a sequence, to which a repetition operator would apply.
 #[derive(Debug, Clone, Copy)]
 struct Part {
-    /// Where it begins in the translation.
+    /// The part's offset in the translation.
     start: usize,
-    /// How often what is within it is repeated by counting, at most.
+    /// The highest combined repetition count within the part.
     count: u32,
     /// The number of repetition operators at its end.
     repetitions: usize,
 }
 
-/// The present group, or the top level.
+/// The current group, or the top level.
 #[derive(Debug, Default)]
 struct Level {
     start: usize,
     part: Option<Part>,
-    /// The highest count of the parts before.
+    /// The highest repetition count among the earlier parts.
     count: u32,
 }
 
@@ -77,11 +77,11 @@ struct Translator<'a> {
     cursor: Cursor<'a>,
     out: String,
     level: Level,
-    /// The levels around, with the flags that come back at their return, and where each group begins.
+    /// The enclosing levels, each with the flags to restore and the position at which its group opened.
     outer: Vec<(Level, u8, &'a str)>,
     flags: u8,
     names: BTreeSet<&'a str>,
-    /// Where the part before this one begins, if that was a repetition.
+    /// The position of the previous part, if it was a repetition.
     repetition: Option<&'a str>,
 }
 
@@ -128,7 +128,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// A part that goes to the translation as it is, for the next `bytes` bytes of the expression.
+    /// Consumes `bytes` bytes of the expression and emits `translation` verbatim.
     fn symbol(&mut self, bytes: usize, translation: &str) {
         self.cursor.take(bytes);
         self.begin();
@@ -140,7 +140,7 @@ impl<'a> Translator<'a> {
         self.level.part = Some(Part { start: self.out.len(), count: 1, repetitions: 0 });
     }
 
-    /// A part whose case may not matter.
+    /// Emits a part to which case folding may apply.
     fn push(&mut self, part: &str) {
         self.begin();
         if self.has(FOLD) {
@@ -150,7 +150,7 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// The character that comes next, for itself.
+    /// Consumes the next character and emits it as a literal.
     fn literal(&mut self, c: char) {
         self.cursor.next();
         self.push_literal(c);
@@ -227,7 +227,7 @@ impl<'a> Translator<'a> {
     fn group_with_flags(&mut self) -> Result<(), PatternError> {
         let before = self.cursor.rest;
         self.cursor.take(2);
-        // A look-behind begins as a name does, and cannot be one.
+        // A lookbehind starts like a named group, and is rejected as an invalid name.
         if self.cursor.eat("P<") || self.cursor.eat("<") {
             return self.named_group(before);
         }
@@ -302,7 +302,7 @@ impl<'a> Translator<'a> {
         };
         self.repeat(before, last_repetition, &operator)?;
         let Some(part) = &mut self.level.part else { return Ok(()) };
-        // How often the whole may repeat something: Go multiplies the counts, and stops at one that is 0.
+        // Go multiplies nested counts, and stops at a count of 0.
         part.count = match high.unwrap_or(low) {
             0 => 1,
             most => part.count.saturating_mul(most),
@@ -314,7 +314,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// Repeats the last part. The cursor is behind the operator, but for a `?` that makes it ungreedy.
+    /// Repeats the last part. The cursor is past the operator, except for a `?` that makes it ungreedy.
     fn repeat(
         &mut self,
         before: &'a str,
@@ -330,7 +330,7 @@ impl<'a> Translator<'a> {
             let what = "nothing to repeat; put it behind something, or a \\ before it for a literal one";
             return Err(self.cursor.error(before, what));
         };
-        // A setting of flags may stand between two repetitions; then the second one repeats the first.
+        // A flag group can separate two repetitions, in which case the second repeats the first.
         if part.repetitions > 0 {
             if part.repetitions == NESTING_MAX {
                 return Err(self.cursor.error(before, "too many repetitions of one part; leave some out"));
@@ -348,7 +348,7 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// Reads `{3}`, `{3,}` or `{3,5}`: how often at least and at most. Anything else is not a repetition, and nothing is read.
+/// Parses `{3}`, `{3,}` or `{3,5}` into a minimum and maximum. Anything else is not a repetition, and is not consumed.
 fn counts(cursor: &mut Cursor<'_>) -> Option<(u32, Option<u32>)> {
     let mut ahead = *cursor;
     ahead.eat("{");
@@ -367,7 +367,7 @@ fn counts(cursor: &mut Cursor<'_>) -> Option<(u32, Option<u32>)> {
     Some((low, high))
 }
 
-/// A number without leading zeros. One too large for its type is larger than any that is allowed.
+/// Parses a number without leading zeros. Overflow saturates, which exceeds any allowed count.
 fn count(cursor: &mut Cursor<'_>) -> Option<u32> {
     let digits = cursor.rest.bytes().take_while(u8::is_ascii_digit).count();
     let digits = cursor.take(digits);

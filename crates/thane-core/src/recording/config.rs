@@ -1,4 +1,4 @@
-//! Settings to bytes and back: each with its name, so that settings that came later have their defaults in older recordings.
+//! Encoding of settings. Each is stored with its name, so that settings added later get defaults in older recordings.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -7,8 +7,8 @@ use crate::capabilities::Capabilities;
 use crate::config::Config;
 use crate::detector::Detector;
 
-/// Encodes all fields of a type except those after `without`. A missing field does not compile. Fields that a
-/// recording lacks, since they did not exist yet, are taken from `base`.
+/// Encodes all fields of a type except those listed in `without`. Omitting a field is a compile error. Fields that did
+/// not exist when a recording was made are taken from `base`.
 macro_rules! settings {
     ($name:ident, base: $base:expr, without: [$($other:ident),*], $($field:ident),* $(,)?) => {
         impl Value for $name {
@@ -43,13 +43,13 @@ macro_rules! settings {
 
 settings! {
     Config,
-    // Capabilities that did not exist were not announced, and near members had no priority.
+    // Older releases announced no capabilities and did not prefer nearby members.
     base: Config {
         abilities: Capabilities::NONE,
         near_first: false,
         ..Config::lan("", SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))
     },
-    // An interner shows in memory only.
+    // An interner affects only memory use.
     without: [delegate, interner],
     name,
     advertise,
@@ -110,7 +110,7 @@ settings! {
 
 settings! {
     Detector,
-    // Rules that did not exist were not followed.
+    // Rules that did not exist yet were off.
     base: Detector::swim(),
     without: [],
     lha_probe,

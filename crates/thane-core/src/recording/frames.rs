@@ -1,4 +1,4 @@
-//! The file: entries, each with its length before it and a checksum behind it that covers the one before as well.
+//! The file format: length-prefixed entries, each followed by a checksum that is chained to the previous entry's.
 
 use std::time::Duration;
 
@@ -24,15 +24,16 @@ const HAPPENED: u8 = 4;
 const FORMATS: std::ops::RangeInclusive<u16> = 1..=2;
 
 const CHECKSUM_BYTES: usize = 4;
-/// No node runs longer. Far below the end of the clock, where what is due a while from now would be due at once, again and again.
+/// Maximum duration of a recording. It is far below the clock's limit, where timers would saturate and fire in an
+/// endless loop.
 const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 
 /// The content of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Entry {
-    /// The node was given this.
+    /// An input to the node.
     Input {
-        /// When.
+        /// The time of the input.
         at: Time,
         /// The input.
         input: Input,
@@ -41,14 +42,14 @@ pub enum Entry {
     Outputs {
         /// The number of outputs.
         count: u64,
-        /// The hash of all outputs since its start.
+        /// The hash of all outputs since the node started.
         hash: u64,
     },
-    /// The recording ends, and why.
+    /// The end of the recording, with the reason.
     End(End),
 }
 
-/// An entry as it is read; of what this version does not know, only that it is there.
+/// A decoded entry, or a placeholder for an entry that this release does not understand.
 #[derive(Debug)]
 pub(super) enum Piece {
     Input { at: Time, input: Taken<Input> },
@@ -58,15 +59,15 @@ pub(super) enum Piece {
     Unknown(Malformed),
 }
 
-/// Encodes the inputs and outputs of a node. The bytes of entries are appended to the given vector.
+/// Encodes a node's inputs and outputs. Each method that writes entries appends them to the given vector.
 #[derive(Debug)]
 pub struct Recorder {
     chain: u32,
     last: Time,
     hash: OutputHash,
-    /// Outputs since the last entry about outputs.
+    /// The number of outputs since the last outputs entry.
     outputs: u64,
-    /// Outcomes since the last input, each with its length before it.
+    /// The length-prefixed outcomes since the last input.
     happened: Vec<u8>,
     body: Vec<u8>,
 }
@@ -93,7 +94,7 @@ impl Recorder {
         recorder
     }
 
-    /// Writes down an input, and before it what the node has done since the last one.
+    /// Records an input, after flushing the previous input's outputs.
     pub fn input(&mut self, now: Time, input: &Input, file: &mut Vec<u8>) {
         self.settle(file);
         let since = now.since(self.last).as_nanos() as u64;
@@ -105,7 +106,7 @@ impl Recorder {
         });
     }
 
-    /// Takes note of an output.
+    /// Records an output.
     pub fn output(&mut self, output: &Output) {
         self.hash.output(output);
         self.outputs += 1;
@@ -116,7 +117,7 @@ impl Recorder {
         }
     }
 
-    /// Writes down what the node has done since the last input.
+    /// Flushes the outputs produced since the last input.
     pub fn settle(&mut self, file: &mut Vec<u8>) {
         let count = std::mem::take(&mut self.outputs);
         if !self.happened.is_empty() {
@@ -138,7 +139,7 @@ impl Recorder {
         }
     }
 
-    /// Writes down that nothing more follows, and why.
+    /// Records the end of the recording, with the reason.
     pub fn end(&mut self, end: End, file: &mut Vec<u8>) {
         self.entry(file, |body| {
             body.push(END);
@@ -169,7 +170,8 @@ impl Recorder {
     }
 }
 
-/// The checksum of an entry: CRC-32 over that of the one before and its own bytes, so that none can be left out or swapped.
+/// Computes an entry's checksum: CRC-32 over the previous checksum and the entry's bytes, so that entries cannot be
+/// dropped or reordered unnoticed.
 fn chained(before: u32, body: &[u8]) -> u32 {
     let mut hasher = Hasher::new();
     hasher.update(&before.to_le_bytes());
@@ -192,10 +194,10 @@ pub struct Recording<'a> {
 }
 
 impl<'a> Recording<'a> {
-    /// Reads how it begins.
+    /// Opens a recording and reads its header.
     ///
     /// # Errors
-    /// When it is no recording, one of another format, or damaged from the start.
+    /// Fails if the file is not a recording, has an unsupported format, or has a corrupt header.
     pub fn open(file: &'a [u8]) -> Result<Self, RecordingError> {
         let Some(magic) = file.first_chunk::<10>() else { return Err(RecordingError::NotARecording) };
         let [.., low, high] = *magic;
@@ -224,16 +226,16 @@ impl<'a> Recording<'a> {
         Ok(recording)
     }
 
-    /// How the life began.
+    /// Returns the recording's header.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// The next entry; `None` at the end. What was cut off in the middle of the last one, as by a power cut, is passed over, and so is what
-    /// happened: that is for a [`super::Story`].
+    /// Returns the next entry, or `None` at the end. A truncated final entry, such as after a power failure, is
+    /// skipped. Outcomes are skipped too; use a [`super::Story`] to read them.
     ///
     /// # Errors
-    /// When the recording is damaged. Nothing more can be read then.
+    /// Fails if the recording is corrupt. Nothing after that point can be read.
     pub fn next_entry(&mut self) -> Result<Option<Entry>, RecordingError> {
         loop {
             let begun = self.at;
@@ -250,7 +252,7 @@ impl<'a> Recording<'a> {
         }
     }
 
-    /// The same with everything, also what is not understood.
+    /// Returns the next entry of any kind, including unknown entries.
     pub(super) fn next_piece(&mut self) -> Result<Option<Piece>, RecordingError> {
         if self.end.is_some() {
             return Ok(None);
@@ -265,17 +267,18 @@ impl<'a> Recording<'a> {
         Ok(Some(piece))
     }
 
-    /// Whether it contains outcomes.
+    /// Returns whether the recording contains outcomes.
     pub(super) fn has_outcomes(&self) -> bool {
         self.format > 1
     }
 
-    /// The size of an incomplete entry at the end, in bytes. Known once everything has been read.
+    /// Returns the size in bytes of an incomplete final entry. Valid only after all entries have been read.
     pub fn torn_bytes(&self) -> usize {
         self.torn.unwrap_or(0)
     }
 
-    /// The recorded reason for its end. `None` if the process was killed. Known once everything has been read.
+    /// Returns the recorded reason for the end, or `None` if the process was killed. Valid only after all entries have
+    /// been read.
     pub fn end(&self) -> Option<End> {
         self.end
     }
@@ -285,7 +288,7 @@ impl<'a> Recording<'a> {
         self.entries
     }
 
-    /// Where the next entry begins.
+    /// The offset of the next entry.
     #[cfg(test)]
     pub(super) fn position(&self) -> usize {
         self.at
@@ -357,7 +360,7 @@ fn read_piece(body: &[u8], last: Time) -> Taken<Piece> {
         HAPPENED => {
             let mut happened = Vec::new();
             while !reader.0.is_empty() {
-                // A newer version may know more kinds.
+                // Skip kinds added by a newer release.
                 happened.extend(Happening::get(&mut Reader(reader.slice()?)).ok());
             }
             Piece::Happened(happened)

@@ -1,8 +1,8 @@
-//! Outcomes in a recording: events with their causes. A later version shows them without replaying the decisions that
-//! led to them.
+//! Outcomes in a recording: events with their causes. A later release can show them without replaying the decisions
+//! that led to them.
 //!
-//! Each outcome has a number and its fields. Later versions may append fields and numbers. The meaning of existing
-//! ones never changes.
+//! Each outcome is a number followed by its fields. Later releases may add fields and numbers, but never change the
+//! meaning of existing ones.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use crate::notice::{Level, Notice};
 use crate::output::{BroadcastTimeout, Outcome, Output};
 use crate::time::Time;
 
-/// Something that an operator looks for afterwards.
+/// An outcome that an operator may look for in a recording.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Happening {
-    /// Something became of a member. A recording does not keep its tags, its versions and its status time.
+    /// A membership change. Recordings omit the member's tags, versions and status time.
     Member {
         /// The kind of change.
         what: MemberChange,
@@ -29,49 +29,49 @@ pub enum Happening {
     },
     /// A user event was delivered.
     UserEvent {
-        /// Its name.
+        /// The event's name.
         name: Arc<str>,
-        /// Its Lamport time.
+        /// The event's Lamport time.
         ltime: u64,
-        /// The size of its payload.
+        /// The size of the event's payload.
         payload_bytes: usize,
     },
     /// A query was delivered.
     Query {
-        /// Its name.
+        /// The query's name.
         name: Arc<str>,
-        /// The member that has sent the query.
+        /// The member that sent the query.
         source: Arc<str>,
     },
-    /// A line for the log. Those of [`Level::Debug`] are not recorded.
+    /// A log line. Notices at [`Level::Debug`] are not recorded.
     Notice {
-        /// Its severity.
+        /// The severity.
         level: Level,
         /// The kind of notice.
         kind: Arc<str>,
-        /// The member concerned, if one is.
+        /// The member concerned, if any.
         member: Option<Arc<str>>,
-        /// The sentence.
+        /// The human-readable message.
         text: String,
     },
-    /// A command ended, in words.
+    /// A description of a completed command.
     Done(String),
-    /// The node asked to be stopped, in words.
+    /// The reason the node asked to be stopped.
     Stop(String),
-    /// A statement about a member. Only recordings of format 1 yield it: they have no outcomes, so the node's
-    /// conclusion is unknown.
+    /// A received statement about a member. Only format 1 recordings yield this, because they have no outcomes and the
+    /// node's conclusion is unknown.
     Heard {
-        /// How it came.
+        /// How the statement arrived.
         via: Path,
         /// The member.
         member: Arc<str>,
-        /// The member's address, if the statement has it.
+        /// The member's address, if the statement includes it.
         addr: Option<SocketAddr>,
-        /// The stated state.
+        /// The claimed state.
         state: State,
-        /// Under which incarnation.
+        /// The incarnation that the statement refers to.
         incarnation: u32,
-        /// The accuser, or the member that has declared the death.
+        /// The accuser, or the author of the death notice.
         by: Option<Arc<str>>,
     },
 }
@@ -103,7 +103,7 @@ const DONE: u8 = 5;
 const STOP: u8 = 6;
 
 impl Happening {
-    /// The outcome in an output; `None` for traffic and the like.
+    /// Extracts the outcome from an output. Returns `None` for network traffic and similar outputs.
     pub fn of(output: &Output) -> Option<Self> {
         let member = |what, change: &Change| Some(Self::Member { what, change: change.clone() });
         match output {
@@ -181,7 +181,7 @@ impl Happening {
         }
     }
 
-    /// Bytes behind the known fields were added by a later version.
+    /// Decodes an outcome, ignoring trailing fields added by a later release.
     pub(super) fn get(from: &mut Reader<'_>) -> Taken<Self> {
         Ok(match from.byte()? {
             MEMBER => Self::Member {
@@ -207,7 +207,7 @@ impl Happening {
     }
 }
 
-/// How a command ended.
+/// Describes a command's result.
 fn in_words(outcome: &Outcome) -> String {
     let late = |result: &Result<(), BroadcastTimeout>| {
         result.as_ref().err().map(|error| format!(": {error}")).unwrap_or_default()
@@ -265,7 +265,7 @@ impl Value for Time {
     }
 }
 
-/// Enumerations without fields: each name has its number for good.
+/// Encodes fieldless enums. A variant's number must never change.
 macro_rules! numbered {
     ($($name:ident { $($variant:ident = $number:literal),* })*) => {$(
         impl Value for $name {
@@ -320,7 +320,7 @@ super::values::fields! {
     Relay { name, asked_to_nack, nacked }
 }
 
-/// Causes with their fields in order: a number, the same for writing and reading.
+/// Encodes each cause as a number followed by its fields. One table serves for both writing and reading.
 macro_rules! causes {
     ($($number:literal => $variant:ident { $($field:ident),* })*) => {
         impl Value for Cause {

@@ -1,4 +1,4 @@
-//! Inputs to bytes and back: a number for the kind, then its values.
+//! Encoding of inputs: a number for the kind, followed by its values.
 
 use bytes::Bytes;
 use thane_wire::wire;
@@ -104,7 +104,7 @@ impl Value for Input {
     }
 }
 
-/// What the application wants; the numbers leave room for more of the world.
+/// Encodes an application command. The numbering leaves space for more kinds of external events.
 fn put_command(command: &Input, out: &mut Vec<u8>) {
     if let Some((layer, command)) = command.layer_command() {
         out.push(73);
@@ -203,7 +203,8 @@ fn get_command(kind: u8, from: &mut Reader<'_>) -> Taken<Input> {
     })
 }
 
-/// A command to one of Thane's own layers is a value again. If this version cannot read it, the layer refuses its bytes.
+/// Decodes a built-in layer's command into a typed input. If this release cannot decode it, the raw bytes are passed on
+/// for the layer to reject.
 fn layer_command(layer: u8, command: Bytes) -> Input {
     let own = match layer {
         topics::NUMBER => wire::decode(&command).map(Input::Topics),

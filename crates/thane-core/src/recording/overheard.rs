@@ -1,5 +1,5 @@
-//! Statements about members in the messages of a recording. A recording of format 1 has no other information about
-//! members, unless the decisions are replayed.
+//! Extracts statements about members from the messages in a recording. Short of replaying the decisions, a format 1
+//! recording has no other information about members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ pub(super) struct Overheard {
 }
 
 impl Overheard {
-    /// `port` stands where a member names none.
+    /// `port` is used for members that announce no port.
     pub(super) fn new(codec: Codec, port: u16) -> Self {
         Self { codec, port, streams: BTreeMap::new(), said: BTreeMap::new(), events: BTreeSet::new() }
     }
@@ -83,7 +83,7 @@ impl Overheard {
                 let addr = self.addr(it.addr, it.port);
                 self.say(it.node, addr, (it.incarnation, State::Alive), None, via, news);
             }
-            // Members of Thane's complain so of those that answer too seldom.
+            // Incarnation 0 marks a Thane member's complaint about an unsteady member.
             Message::Suspect(it) if it.incarnation == 0 => {}
             Message::Suspect(it) => {
                 self.say(it.node, None, (it.incarnation, State::Suspect), Some(it.from), via, news);
@@ -121,7 +121,7 @@ impl Overheard {
                 _ => continue,
             };
             let addr = self.addr(record.addr, record.port);
-            // A recording does not have the peer of a stream.
+            // A recording does not include a stream's peer.
             self.say(record.name, addr, (record.incarnation, held), None, Path::Local, news);
         }
     }
@@ -140,7 +140,7 @@ impl Overheard {
         via: Path,
         news: &mut Vec<Happening>,
     ) {
-        // Gossip brings everything several times, and old news after newer ones.
+        // Gossip delivers everything several times, and out of order.
         let is_news = self.said.get(member).is_none_or(|(held, before)| {
             incarnation > *held || incarnation == *held && (state as u8) > (*before as u8)
         });

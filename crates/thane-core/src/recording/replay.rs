@@ -1,4 +1,4 @@
-//! Playing a recording: a node of the same settings and seed is told the same again.
+//! Replaying a recording by feeding its inputs to a node with the same settings and seed.
 
 use std::fmt;
 
@@ -13,66 +13,66 @@ use crate::output::Output;
 use crate::output_hash::OutputHash;
 use crate::time::Time;
 
-/// A recording that is being played.
+/// A replay in progress.
 #[derive(Debug)]
 pub struct Replay<'a> {
     recording: Recording<'a>,
     node: Node,
     hash: OutputHash,
-    /// Outputs since the last comparison, and in all comparisons before.
+    /// The number of outputs since the last comparison, and the number verified so far.
     outputs: u64,
     checked: u64,
     inputs: u64,
-    /// What the start gave, until the first step takes it.
+    /// The outputs from startup, until the first step returns them.
     start: Option<Vec<Output>>,
-    /// The next input, if it has been looked at.
+    /// The next input, if it has been peeked.
     next: Option<(Time, Input)>,
-    /// The last step, for the report of a difference.
+    /// The last step, for reporting a difference.
     last: Option<(Time, String)>,
 }
 
-/// One input and what came of it.
+/// One input and its results.
 #[derive(Debug)]
 pub struct Step {
-    /// When.
+    /// The time of the input.
     pub at: Time,
-    /// What; `None` for the start of the node.
+    /// The input, or `None` for the start of the node.
     pub input: Option<Input>,
-    /// What the command returned, if it was one.
+    /// The return value, if the input was a command.
     pub answer: Answer,
-    /// What the node did.
+    /// The node's outputs.
     pub outputs: Vec<Output>,
 }
 
-/// Why a recording cannot be played, or not on.
+/// The reason a replay cannot start or continue.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ReplayError {
-    /// The file is at fault.
+    /// The recording cannot be read.
     #[error(transparent)]
     Recording(#[from] RecordingError),
-    /// Its settings are not accepted.
+    /// The recorded settings are invalid.
     #[error("the settings in the recording are not accepted: {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Config(Vec<ConfigError>),
-    /// Other decisions than recorded.
+    /// The node's decisions differ from the recording.
     #[error("{0}")]
     Difference(Box<Difference>),
 }
 
-/// Where the decisions first differ from those recorded.
+/// The first point at which the decisions differ from the recording.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
-    /// Number of the input, from 1; 0 is the start.
+    /// The number of the input, counted from 1. 0 is the start of the node.
     pub input: u64,
-    /// When it was.
+    /// The time of the input.
     pub at: Time,
-    /// What it was.
+    /// A description of the input.
     pub what: String,
-    /// How many outputs were recorded for it.
+    /// The number of outputs recorded for the input.
     pub recorded: u64,
-    /// How many there are now.
+    /// The number of outputs in the replay.
     pub replayed: u64,
-    /// Version of the program that recorded.
+    /// The release that made the recording.
     pub version: String,
 }
 
@@ -98,18 +98,18 @@ impl fmt::Display for Difference {
 }
 
 impl<'a> Replay<'a> {
-    /// Starts a node as the recorded one was started.
+    /// Starts a node in the same way as the recorded node.
     ///
     /// # Errors
-    /// When the file is no recording or its settings are not accepted.
+    /// Fails if the file is not a recording or its settings are invalid.
     pub fn new(file: &'a [u8]) -> Result<Self, ReplayError> {
         Self::with_layers(file, Vec::new())
     }
 
-    /// The same for a node that had layers. They must be as they were when it started.
+    /// Starts a replay of a node that had layers. They must be in the same state as when that node started.
     ///
     /// # Errors
-    /// As [`Replay::new`].
+    /// Same as [`Replay::new`].
     pub fn with_layers(file: &'a [u8], layers: Vec<Box<dyn Layer>>) -> Result<Self, ReplayError> {
         let recording = Recording::open(file)?;
         let header = recording.header();
@@ -130,10 +130,10 @@ impl<'a> Replay<'a> {
         Ok(replay)
     }
 
-    /// When the next step is; `None` at the end. Nothing is played.
+    /// Returns the time of the next step without playing it, or `None` at the end.
     ///
     /// # Errors
-    /// As [`Replay::step`].
+    /// Same as [`Replay::step`].
     pub fn next_at(&mut self) -> Result<Option<Time>, ReplayError> {
         if self.start.is_some() {
             return Ok(Some(Time::ZERO));
@@ -144,14 +144,14 @@ impl<'a> Replay<'a> {
         Ok(self.next.as_ref().map(|(at, _input)| *at))
     }
 
-    /// Reads on to the next input, and compares on the way what came of the last one.
+    /// Reads up to the next input, verifying the previous input's outputs along the way.
     fn next_input(&mut self) -> Result<Option<(Time, Input)>, ReplayError> {
         loop {
             match self.recording.next_entry()? {
                 None => return Ok(None),
                 Some(Entry::End(_)) => {}
                 Some(Entry::Outputs { count, hash }) => self.compare(count, hash)?,
-                // It belongs to the input that follows, and is no step of its own.
+                // Entropy belongs to the input that follows, and is not a separate step.
                 Some(Entry::Input { at, input: input @ Input::Entropy(_) }) => {
                     self.node.handle(at, input);
                 }
@@ -160,10 +160,10 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Plays the next input; `None` at the end.
+    /// Plays the next input, or returns `None` at the end.
     ///
     /// # Errors
-    /// When the recording is damaged, or the node decides otherwise than it did. Before that, all steps are good.
+    /// Fails if the recording is corrupt or the node's decisions differ from it. All earlier steps are valid.
     pub fn step(&mut self) -> Result<Option<Step>, ReplayError> {
         if let Some(outputs) = self.start.take() {
             return Ok(Some(Step { at: Time::ZERO, input: None, answer: Answer::Nothing, outputs }));
@@ -211,17 +211,17 @@ impl<'a> Replay<'a> {
         &self.node
     }
 
-    /// How the life began.
+    /// Returns the recording's header.
     pub fn header(&self) -> &Header {
         self.recording.header()
     }
 
-    /// How many inputs have been played.
+    /// Returns the number of inputs played so far.
     pub fn inputs(&self) -> u64 {
         self.inputs
     }
 
-    /// How many outputs were the same as recorded.
+    /// Returns the number of outputs verified against the recording.
     pub fn checked(&self) -> u64 {
         self.checked
     }
@@ -237,7 +237,7 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// An input in a few words.
+/// Briefly describes an input.
 fn describe(input: &Input) -> String {
     match input {
         Input::Entropy(_) => "fresh entropy".to_owned(),

@@ -1,4 +1,4 @@
-//! The story of a recording, without replaying the node's decisions.
+//! Reading what happened in a recording without replaying the node's decisions.
 
 use super::frames::Piece;
 use super::overheard::Overheard;
@@ -7,50 +7,50 @@ use crate::input::Input;
 use crate::node::codec;
 use crate::time::Time;
 
-/// Reads the story of a recording of any version from its contents.
+/// Reads the inputs and outcomes stored in a recording from any release.
 ///
-/// A [`super::Replay`] has more detail, but only for a recording whose decisions this version would make as well.
+/// A [`super::Replay`] gives more detail, but only if this release would make the same decisions.
 #[derive(Debug)]
 pub struct Story<'a> {
     recording: Recording<'a>,
-    /// For recordings without outcomes.
+    /// Used only for recordings without outcomes.
     overheard: Option<Overheard>,
-    /// The part of the next passage that has been read; `None` at the end.
+    /// The part of the next passage that has been read, or `None` at the end.
     next: Option<Passage>,
-    /// The error behind the last passage.
+    /// The error that follows the last passage.
     damage: Option<RecordingError>,
 }
 
 /// One input with its outcomes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Passage {
-    /// When.
+    /// The time of the input.
     pub at: Time,
-    /// The input; `None` for the start, and for an input that this version does not know.
+    /// The input, or `None` for the start of the node or an input that this release does not know.
     pub input: Option<Input>,
     /// The outcomes.
     pub happened: Vec<Happening>,
 }
 
 impl<'a> Story<'a> {
-    /// Reads how it begins.
+    /// Opens a recording and reads its header.
     ///
     /// # Errors
-    /// As [`Recording::open`].
+    /// Same as [`Recording::open`].
     pub fn open(file: &'a [u8]) -> Result<Self, RecordingError> {
         let recording = Recording::open(file)?;
         let config = &recording.header().config;
-        // With settings that no codec accepts, sealed messages cannot be opened.
+        // If the settings do not yield a valid codec, messages cannot be decoded.
         let listen = || codec(config).ok().map(|codec| Overheard::new(codec, config.bind_port));
         let overheard = if recording.has_outcomes() { None } else { listen() };
         let start = Passage { at: Time::ZERO, input: None, happened: Vec::new() };
         Ok(Self { recording, overheard, next: Some(start), damage: None })
     }
 
-    /// The next passage; `None` at the end.
+    /// Returns the next passage, or `None` at the end.
     ///
     /// # Errors
-    /// When the recording is damaged. What came before is good.
+    /// Fails if the recording is corrupt. All earlier passages are valid.
     pub fn next_passage(&mut self) -> Result<Option<Passage>, RecordingError> {
         let Some(mut passage) = self.next.take() else { return self.damage.take().map_or(Ok(None), Err) };
         loop {
@@ -79,12 +79,12 @@ impl<'a> Story<'a> {
         }
     }
 
-    /// How the life began.
+    /// Returns the recording's header.
     pub fn header(&self) -> &Header {
         self.recording.header()
     }
 
-    /// Whether it contains outcomes. Recordings of format 1 have only the inputs.
+    /// Returns whether the recording contains outcomes. Format 1 recordings have only inputs.
     pub fn has_outcomes(&self) -> bool {
         self.recording.has_outcomes()
     }

@@ -116,7 +116,7 @@ fn header() -> Header {
     Header::new(config, Seed::from(4), 1_790_000_000_123_456_789)
 }
 
-/// A node is told all of [`inputs`], a second and a bit apart, and recorded.
+/// Records a node that receives all of [`inputs`], a little over a second apart.
 fn recorded() -> Vec<u8> {
     let header = header();
     let mut file = Vec::new();
@@ -152,7 +152,7 @@ fn what_is_recorded_is_read_again() {
     let recording = Recording::open(&file).unwrap();
     let (found, expected) = (recording.header(), header());
     assert_eq!(format!("{:?}", found.config), format!("{:?}", expected.config));
-    // Keys are not shown.
+    // Debug output hides keys, so compare them separately.
     assert_eq!(found.config.keyring, expected.config.keyring);
     assert_eq!(found.seed, expected.seed);
     assert_eq!(found.started_unix_ns, expected.started_unix_ns);
@@ -187,7 +187,7 @@ fn a_replay_decides_the_same() {
 
 #[test]
 fn another_decision_is_found_at_the_input_that_led_to_it() {
-    // Recorded by a node that asks nobody when a probe gets no answer; replayed as one that does.
+    // Replay the recorded outputs against a node with different settings.
     let recorded = recorded();
     let (entries, _) = read(&recorded).unwrap();
     let mut other = header();
@@ -210,7 +210,7 @@ fn another_decision_is_found_at_the_input_that_led_to_it() {
         }
     };
     let ReplayError::Difference(difference) = error else { panic!("{error}") };
-    // Our own join shows the tags.
+    // The node's own join event includes the tags.
     assert!(difference.input <= 1, "{difference}");
 }
 
@@ -223,7 +223,7 @@ fn each_changed_byte_is_noticed() {
         changed[at] ^= 0x20;
         match read(&changed) {
             Err(_) => {}
-            // A length that now reaches beyond the end looks like a file that was cut off there.
+            // A length that now extends past the end looks like a truncated file.
             Ok((entries, torn)) => {
                 assert!(torn > 0 && entries.len() < whole.0.len(), "byte {at} was not noticed");
             }
@@ -234,7 +234,7 @@ fn each_changed_byte_is_noticed() {
 #[test]
 fn an_entry_that_is_missing_is_noticed() {
     let file = recorded();
-    // Two entries of the same bytes but for the checksum.
+    // Two entries that are identical except for their checksums.
     let mut recording = Recording::open(&file).unwrap();
     let mut bounds = vec![recording.position()];
     while recording.next_entry().unwrap().is_some() {
@@ -263,7 +263,7 @@ fn what_was_cut_off_is_read_up_to_there() {
             Err(error) => panic!("{length} bytes: {error}"),
         }
     }
-    // As after a power cut on some file systems.
+    // Some file systems leave zeros after a power failure.
     let mut zeros = file[..file.len() - 3].to_vec();
     zeros.extend([0; 100]);
     assert!(read(&zeros).is_err() || read(&zeros).unwrap().1 > 0);
@@ -293,8 +293,9 @@ fn other_files_are_told_apart() {
     assert_eq!(read(b"THANEREC\x03\x00").unwrap_err(), RecordingError::Format(3));
 }
 
-/// Written by the first version that recorded: an agent that encrypts, is joined by another, sends an event, asks a question and for keys, sees
-/// the other one die, and leaves. It got no entropy, and its nonces came from the seed alone.
+/// The fixture comes from the first release that could record. An encrypting agent is joined by a peer, sends an event,
+/// a query and a key request, sees the peer die, and leaves. It received no entropy, so its nonces came from the seed
+/// alone.
 #[test]
 fn a_recording_of_the_first_version_opens_whole_and_is_played() {
     let file = include_bytes!("../../tests/data/encrypted-first-format.thanerec");
@@ -311,7 +312,7 @@ fn a_recording_of_the_first_version_opens_whole_and_is_played() {
                     |output: &&Output| matches!(output, Output::Send { .. } | Output::Write { .. });
                 sealed += step.outputs.iter().filter(is_sealed).count();
             }
-            // A later version may decide otherwise; what it decides the same has the same bytes.
+            // A later release may decide differently, but identical decisions must produce identical bytes.
             Ok(None) | Err(ReplayError::Difference(_)) => break,
             Err(error) => panic!("{error}"),
         }
@@ -325,7 +326,7 @@ fn passages(file: &[u8]) -> Vec<Passage> {
     std::iter::from_fn(|| story.next_passage().unwrap()).collect()
 }
 
-/// Whatever it would decide itself, a later version tells what was recorded.
+/// A later release reports what was recorded, regardless of what it would decide itself.
 #[test]
 fn a_story_tells_what_a_replay_would() {
     let file = recorded();
@@ -348,7 +349,7 @@ fn a_story_tells_what_a_replay_would() {
     assert!(happened.len() > 5, "{happened:?}");
 }
 
-/// A happening of a kind that came later, and one with more values than are known, hide nothing else.
+/// An outcome of an unknown kind, or with unknown trailing fields, does not hide other outcomes.
 #[test]
 fn what_a_newer_version_adds_is_passed_over() {
     let mut bytes = Vec::new();
@@ -358,7 +359,7 @@ fn what_a_newer_version_adds_is_passed_over() {
     assert!(Happening::get(&mut Reader(&[200, 1, 2])).is_err());
 }
 
-/// Each cause has a number for good.
+/// Each cause has a permanent number.
 #[test]
 fn every_cause_is_read_as_it_was_written() {
     let via = Path::Packet(addr("10.0.0.2:7946"));
@@ -395,7 +396,7 @@ fn every_cause_is_read_as_it_was_written() {
     }
 }
 
-/// It has no outcomes: what the others said is told, and what the agent was asked to do.
+/// The recording has no outcomes, so the story shows peers' statements and the agent's commands.
 #[test]
 fn a_recording_of_the_first_version_is_told_from_its_inputs() {
     let told = passages(include_bytes!("../../tests/data/encrypted-first-format.thanerec"));
@@ -412,8 +413,8 @@ fn a_recording_of_the_first_version_is_told_from_its_inputs() {
     assert_eq!(commands.count(), 1);
 }
 
-/// Written by the first version that recorded outcomes: an agent sees a member join, sends an event, sees the member die, and leaves. Whatever
-/// this version would decide, it tells the same.
+/// The fixture comes from the first release that recorded outcomes. An agent sees a member join, sends an event, sees
+/// the member die, and leaves. The story must be the same regardless of what this release would decide.
 #[test]
 fn a_recording_of_the_first_version_with_outcomes_is_told_whole() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/first-with-outcomes.thanerec");

@@ -1,4 +1,4 @@
-//! Values to bytes and back: numbers in 7-bit groups, texts and lists with their length before them.
+//! Encoding of values: numbers as 7-bit varints, and strings and lists with a length prefix.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -15,7 +15,7 @@ use crate::output::StreamId;
 use crate::query::{QueryId, QueryToken};
 use crate::snapshot::{Marks, Peer, Restored, SeenEvent};
 
-/// Something that does not decode, as the end of "entry 5 is not understood: ...".
+/// A decoding error, phrased to complete "entry 5 is not understood: ...".
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Malformed(pub(super) String);
 
@@ -25,7 +25,7 @@ pub(super) fn malformed<T>(what: &str) -> Taken<T> {
     Err(Malformed(what.to_owned()))
 }
 
-/// Takes values off the front of some bytes.
+/// Reads values from the front of a byte slice.
 #[derive(Debug)]
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
@@ -48,7 +48,7 @@ impl<'a> Reader<'a> {
         Ok(*taken)
     }
 
-    /// A length and as many bytes.
+    /// Reads a length-prefixed slice.
     pub(super) fn slice(&mut self) -> Taken<&'a [u8]> {
         let count = usize::get(self)?;
         self.take(count)
@@ -65,7 +65,7 @@ pub(super) fn put_slice(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// A value of a recording.
+/// A value that can be stored in a recording.
 pub(super) trait Value: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn get(from: &mut Reader<'_>) -> Taken<Self>;
@@ -98,7 +98,7 @@ impl Value for u64 {
     }
 }
 
-/// Numbers that are written as the widest one.
+/// Encodes narrower integers as `u64`.
 macro_rules! narrower {
     ($($number:ty),*) => {$(
         impl Value for $number {
@@ -245,7 +245,7 @@ impl<T: Value> Value for Vec<T> {
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
         let count = usize::get(from)?;
-        // Grows with what is there, not with what is announced.
+        // Grow as items are decoded, instead of trusting the declared count.
         let mut items = Self::new();
         for _ in 0..count {
             items.push(T::get(from)?);
@@ -278,7 +278,7 @@ impl<A: Value, B: Value> Value for (A, B) {
     }
 }
 
-/// Nothing, or what went wrong.
+/// Encoded as an optional error.
 impl Value for Result<(), String> {
     fn put(&self, out: &mut Vec<u8>) {
         self.as_ref().err().cloned().put(out);
@@ -326,8 +326,8 @@ impl Value for Keyring {
     }
 }
 
-/// Types that are their fields, one after the other. A field that is added is a compile error here until it is written too; then the
-/// format gets a new number in `MAGIC`.
+/// Encodes a struct as its fields in order. A new field is a compile error here until it is added to the list, and the
+/// format then needs a new version number in `MAGIC`.
 macro_rules! fields {
     ($($name:ident { $($field:ident),* })*) => {$(
         impl Value for $name {

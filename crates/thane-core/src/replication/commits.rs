@@ -3,14 +3,14 @@
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Reader, Wire, wire};
 
-/// Progress of the disk, for the application.
+/// The progress of disk writes, as reported to the application.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OnDisk {
     /// Writes up to this number are durable.
     pub number: u64,
     /// Writes up to this number could not be persisted.
     pub failed: u64,
-    /// The error of the disk.
+    /// The disk's error message.
     pub reason: String,
 }
 
@@ -23,16 +23,16 @@ impl OnDisk {
         wire::encode(self)
     }
 
-    /// Decodes an [`crate::Output::Told`] of the layer.
+    /// Decodes an [`crate::Output::Told`] from the layer.
     ///
     /// # Errors
-    /// When it is malformed.
+    /// Fails if the message is malformed.
     pub fn decode(told: &[u8]) -> Result<Self, DecodeError> {
         Self::read(&mut Reader::new(told), "told")
     }
 }
 
-/// Numbers the commands of the application that change something, and counts those that are durable.
+/// Numbers the application's mutating commands, and tracks which of them are durable.
 #[derive(Debug, Default)]
 pub(crate) struct Commits {
     last: u64,
@@ -43,23 +43,25 @@ pub(crate) struct Commits {
 }
 
 impl Commits {
-    /// The number to wait for until a command is durable. A command that writes nothing does not advance it, since no record would follow.
+    /// Returns the number at which a command is durable. A command that writes nothing does not advance the number,
+    /// since no record would follow.
     pub(crate) fn number_of(&mut self, is_written: bool) -> u64 {
         self.last += u64::from(is_written);
         self.last
     }
 
-    /// The record in flight has all changes so far.
+    /// Notes that the record in flight contains all changes so far.
     pub(crate) fn flushed(&mut self) {
         self.in_flight = self.last;
     }
 
-    /// The record in flight is durable.
+    /// Notes that the record in flight is durable.
     pub(crate) fn written(&mut self) {
         self.durable = self.in_flight;
     }
 
-    /// What to tell the application. While the disk fails, nobody waits for the next attempt.
+    /// Returns the progress to report. While the disk is failing, commands fail instead of waiting for the next
+    /// attempt.
     pub(crate) fn progress(&self, failure: Option<&str>) -> OnDisk {
         let (number, reason) = (self.durable, failure.unwrap_or_default().to_owned());
         OnDisk { number, failed: if failure.is_some() { self.last } else { 0 }, reason }

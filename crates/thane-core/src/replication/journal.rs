@@ -1,7 +1,8 @@
 //! A write-behind journal with group commit.
 //!
-//! One record is written at a time, and changes that come meanwhile share the next one. So a slow disk gets larger records, not more of them.
-//! A record has the rows as they are when it is written, however often they have changed.
+//! One record is written at a time, and changes that arrive in the meantime share the next record. A slow disk
+//! therefore gets larger records, not more of them. A record contains each row's value at the time of writing, however
+//! often the row has changed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,17 +16,17 @@ use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
 use crate::notice::{Level, Subsystem};
 
-/// The version of the format of all rows.
+/// The format version of all rows.
 const VERSION: u32 = 1;
-/// The key of the row with the version. It sorts before all others, so it is restored first.
+/// The key of the version row. It sorts before all other keys, so it is restored first.
 pub(crate) const VERSION_ROW: u8 = b'0';
-/// Approximate size of a record. What does not fit goes into the next one.
+/// Approximate maximum size of a record. Anything that does not fit goes into the next record.
 pub(crate) const RECORD_BYTES_MAX: usize = 4 << 20;
-/// Delay before a failed write is tried again.
+/// Delay before a failed write is retried.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Writes changes to the disk. An `Item` is what can change by itself. Items are written in their order, so an item that relies on others
-/// comes after them.
+/// Writes changes to disk. An `Item` is a unit of state that can change independently. Items are written in sort order,
+/// so an item that depends on others must sort after them.
 #[derive(Debug)]
 pub(crate) struct Journal<Item> {
     /// Whether the application has a disk.
@@ -47,7 +48,7 @@ enum Disk {
     Retrying,
 }
 
-/// What the log calls the journal's contents, and the kinds of its notices.
+/// The name of the journal's contents in log messages, and the kinds of its notices.
 #[derive(Debug)]
 pub(crate) struct Notices {
     pub(crate) what: &'static str,
@@ -68,7 +69,7 @@ impl<Item> Default for Journal<Item> {
 }
 
 impl<Item: Ord + Clone> Journal<Item> {
-    /// Writes changes from now on.
+    /// Starts persisting changes.
     pub(crate) fn turn_on(&mut self) {
         self.is_on = true;
     }
@@ -82,30 +83,31 @@ impl<Item: Ord + Clone> Journal<Item> {
         matches!(self.disk, Disk::Healthy)
     }
 
-    /// Why the last write failed, until it is tried again.
+    /// The reason the last write failed, until it is retried.
     pub(crate) fn failure(&self) -> Option<&str> {
         if let Disk::Failed(reason) = &self.disk { Some(reason) } else { None }
     }
 
-    /// Marks an item to be written. Without a disk, it is not even made.
+    /// Marks an item as dirty. Without a disk, the item is not even constructed.
     pub(crate) fn changed(&mut self, item: impl FnOnce() -> Item) {
         if self.is_on {
             self.dirty.insert(item());
         }
     }
 
-    /// Marks an item whose restored row is out of date, although the journal is not on yet.
+    /// Marks an item whose restored row is outdated as dirty, even though the journal is not on yet.
     pub(crate) fn restored_outdated(&mut self, item: Item) {
         self.dirty.insert(item);
     }
 
-    /// How many items wait for the next record.
+    /// The number of items waiting for the next record.
     pub(crate) fn backlog(&self) -> usize {
         self.dirty.len()
     }
 
-    /// Writes the next record, unless one is being written. `write` adds an item's present rows, or removes them if it is gone. It returns
-    /// false if the record was full before the item's last row. Returns whether the record has all changes.
+    /// Writes the next record, unless one is already in flight, and returns whether it contains all changes. `write`
+    /// adds an item's current rows, or removes them if the item is gone, and returns false if the record filled up
+    /// before the item's last row.
     pub(crate) fn flush(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -124,7 +126,7 @@ impl<Item: Ord + Clone> Journal<Item> {
             }
             written.insert(item);
         }
-        // A record costs a sync of the disk, so there is none without rows.
+        // Each record costs a disk sync, so skip empty records.
         if !changes.is_empty() {
             if !self.version_is_written {
                 changes.put_with(&[VERSION_ROW], |w| _ = w.uint(VERSION));
@@ -135,8 +137,8 @@ impl<Item: Ord + Clone> Journal<Item> {
         self.dirty.is_empty()
     }
 
-    /// For [`Layer::kept`](crate::layer::Layer::kept): returns the items that are on the disk now. `None`: the write has failed, and is tried
-    /// again after a while.
+    /// Handles [`Layer::kept`](crate::layer::Layer::kept). Returns the items that are now on disk, or `None` if the
+    /// write failed and will be retried later.
     pub(crate) fn written(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -166,15 +168,15 @@ impl<Item: Ord + Clone> Journal<Item> {
         None
     }
 
-    /// The timer has fired: the next flush tries the disk again.
+    /// Handles the retry timer, so that the next flush tries the disk again.
     pub(crate) fn retry(&mut self) {
         self.disk = Disk::Retrying;
     }
 
-    /// Restores the row with the version. The inner error says that it is damaged.
+    /// Restores the version row. The inner error means that the row is corrupt.
     ///
     /// # Errors
-    /// If this version cannot read the rows, so the member must not start.
+    /// Fails if this release cannot read the rows, in which case the member must not start.
     pub(crate) fn restore_version(
         &mut self,
         value: &Bytes,
@@ -203,7 +205,7 @@ mod tests {
     const NUMBER: u8 = *APPLICATIONS.start();
     const NOTICES: Notices = Notices { what: "numbers", failed: "failed", recovered: "recovered" };
 
-    /// Persists numbers. Each has a row with itself as the key, except 0. A command is the numbers that change.
+    /// Persists numbers. Each number except 0 has a row keyed by itself. A command lists the numbers that changed.
     #[derive(Debug)]
     struct Numbers {
         journal: Journal<u8>,

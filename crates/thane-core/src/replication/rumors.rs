@@ -1,7 +1,7 @@
-//! Rumor mongering with push and pull (Demers et al., 1987): news goes to a few random members in each round, until a [rule](crate::stop)
-//! ends it. Long news is only announced, and whoever lacks it requests it.
+//! Rumor mongering with push and pull (Demers et al., 1987). Each round sends an update to a few random members, until
+//! a [rule](crate::stop) stops it. A large update is only announced, and members that do not have it request it.
 //!
-//! A round packs all rumors into as few packets as hold them. Members that no rumor reaches catch up by anti-entropy.
+//! A round packs all rumors into as few packets as possible. Members that a rumor misses catch up by anti-entropy.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,48 +13,48 @@ use crate::layer::LayerContext;
 use crate::stop::{Progress, Rule, Turn};
 use crate::time::Time;
 
-/// Most rumors that a member spreads at the same time. Beyond that, the oldest are left to anti-entropy.
+/// Maximum number of rumors that a member spreads concurrently. Beyond that, the oldest are left to anti-entropy.
 pub(crate) const HOT_MAX: usize = 4096;
-/// Fan-out: members that one round reaches.
+/// Fan-out: the number of members that one round reaches.
 const TARGETS: usize = 3;
-/// Time between two rounds, as a part of the gossip interval.
+/// Time between rounds, as a fraction of the gossip interval.
 const GAP: f64 = 0.1;
-/// Least time between a round and one that [hurries](Rumors::hurry), as a part of the usual time.
+/// Minimum time before an [expedited](Rumors::hurry) round, as a fraction of the usual time between rounds.
 const HURRY: f64 = 0.1;
-/// Most rumors of a round that hurries.
+/// Maximum number of rumors in an expedited round.
 const HURRIED_MAX: usize = 4;
-/// Most packets to one member in a round. The rest waits for the next round.
+/// Maximum number of packets to one member per round. The rest wait for the next round.
 pub(crate) const ROUND_PACKETS_MAX: usize = 16;
-/// Most members that are remembered as informed.
+/// Maximum number of members tracked as already having the newest rumor.
 const AWARE_MAX: usize = 32;
-/// Most requests at the same time.
+/// Maximum number of outstanding requests.
 const REQUESTS_MAX: usize = 4096;
-/// How long a request may take before another member is asked.
+/// How long to wait for a requested rumor before requesting it from another member.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(500);
 
-/// News that members pass on.
+/// An update that members forward to each other.
 pub(crate) trait Rumor: fmt::Debug {
     type Id: Ord + Clone + fmt::Debug;
 
     fn id(&self) -> &Self::Id;
 
-    /// Its size in bytes.
+    /// The rumor's size in bytes.
     fn size(&self) -> usize;
 }
 
 #[derive(Debug)]
 pub(crate) struct Rumors<R: Rumor> {
-    /// The rumors that this member spreads, the oldest first.
+    /// The rumors that this member is spreading, oldest first.
     hot: BTreeMap<u64, Hot<R>>,
     by_id: BTreeMap<R::Id, u64>,
     next: u64,
-    /// Rumors that began at this member: how many, and their bytes.
+    /// The count and total bytes of the rumors that originated at this member.
     ours: (usize, usize),
-    /// Members that have the newest rumor: its senders, and those it was sent to.
+    /// Members that have the newest rumor, because they sent it or were sent it.
     aware: Vec<Arc<str>>,
     last_round: Option<Time>,
     round_is_set: bool,
-    /// Rumors that were announced, and requested: when, and their hops.
+    /// Announced rumors that this member has requested, with the time of the request and the hop count.
     requests: BTreeMap<R::Id, (Time, u32)>,
 }
 
@@ -66,7 +66,7 @@ struct Hot<R> {
     is_ours: bool,
 }
 
-/// A rumor as a part of packets.
+/// A rumor encoded as a packet part.
 #[derive(Debug)]
 pub(crate) struct Encoded<'a> {
     pub(crate) bytes: Vec<u8>,
@@ -96,18 +96,19 @@ impl<R: Rumor> Rumors<R> {
         self.hot.len()
     }
 
-    /// Rumors that began at this member: how many, and their bytes.
+    /// The count and total bytes of the rumors that originated at this member.
     pub(crate) fn ours(&self) -> (usize, usize) {
         self.ours
     }
 
-    /// A rumor that is still spreading, with its hops.
+    /// Returns a rumor that is still spreading, with its hop count.
     pub(crate) fn get(&self, id: &R::Id) -> Option<(&Arc<R>, u32)> {
         let Hot { rumor, progress, .. } = self.hot.get(self.by_id.get(id)?)?;
         Some((rumor, progress.hops))
     }
 
-    /// Starts to spread a rumor that took so many hops to this member, the last one from `by`. 0 hops: it began here.
+    /// Starts spreading a rumor that took `hops` hops to get here, the last one from `by`. Zero hops means that it
+    /// originated here.
     pub(crate) fn begin(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -134,7 +135,7 @@ impl<R: Rumor> Rumors<R> {
         self.schedule(cx);
     }
 
-    /// Stops spreading a rumor that another one has replaced.
+    /// Stops spreading a rumor that has been superseded.
     pub(crate) fn replaced(&mut self, id: &R::Id) {
         if let Some(number) = self.by_id.get(id).copied() {
             self.end(number);
@@ -149,7 +150,7 @@ impl<R: Rumor> Rumors<R> {
         }
     }
 
-    /// Counts another copy of a rumor, which some rules end by.
+    /// Counts a duplicate of a rumor, which some stopping rules take into account.
     pub(crate) fn heard_again(&mut self, id: &R::Id, by: Option<&str>) {
         let Some(number) = self.by_id.get(id).copied() else { return };
         if let Some(hot) = self.hot.get_mut(&number) {
@@ -169,8 +170,8 @@ impl<R: Rumor> Rumors<R> {
 
     // ---- requests ----
 
-    /// A rumor that is not here was announced, over so many hops. Returns whether to request it: not if another member was asked within
-    /// `patience`.
+    /// Handles the announcement of a missing rumor. Returns whether to request it, which is not the case if it was
+    /// already requested within `patience`.
     pub(crate) fn request(&mut self, id: R::Id, hops: u32, now: Time, patience: Duration) -> bool {
         let is_requested = self.requests.get(&id).is_some_and(|(at, _)| now.since(*at) < patience);
         if is_requested || self.requests.len() >= REQUESTS_MAX {
@@ -185,49 +186,49 @@ impl<R: Rumor> Rumors<R> {
         self.requests.contains_key(id)
     }
 
-    /// A rumor has arrived. Returns the hops of its announcement, if it was requested.
+    /// Notes that a rumor has arrived. If it was requested, returns the hop count of its announcement.
     pub(crate) fn arrived(&mut self, id: &R::Id) -> Option<u32> {
         self.requests.remove(id).map(|(_, hops)| hops)
     }
 
     // ---- rounds ----
 
-    /// Sets the timer for the next round: now, unless the last round was less than the gap ago.
+    /// Schedules the next round immediately, or once the gap since the last round has passed.
     fn schedule(&mut self, cx: &mut LayerContext<'_>) {
         let gap = cx.config().gossip_interval.mul_f64(GAP);
         if self.round_is_set || self.hot.is_empty() || gap.is_zero() {
             return;
         }
         let due = self.last_round.map_or(cx.now(), |last| last + gap);
-        // A timer of zero fires at the end of this input, so that one round carries all that the input brought.
+        // A zero timer fires at the end of this input, so one round carries everything the input produced.
         self.round_is_set = cx.set_timer(timer::ROUND, due.since(cx.now())).is_ok();
     }
 
-    /// Begins a round at once, although the last one was a moment ago, if there is little to spread. A single change then does not wait for the
-    /// rounds of the one before it.
+    /// Starts a round early if there is little to spread, so that a single change does not wait for the previous
+    /// change's rounds.
     pub(crate) fn hurry(&mut self, cx: &mut LayerContext<'_>) {
         let least = cx.config().gossip_interval.mul_f64(GAP * HURRY);
         let is_rested = self.last_round.is_none_or(|last| cx.now().since(last) >= least);
         if self.round_is_set && is_rested && self.hot.len() <= HURRIED_MAX {
-            // It replaces the timer that is set.
+            // This replaces the pending timer.
             _ = cx.set_timer(timer::ROUND, Duration::ZERO);
         }
     }
 
     fn choose_targets(&self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
-        // With several rumors, any member may lack one.
+        // With several rumors, any member may be missing one.
         let aware = if self.hot.len() == 1 { &self.aware[..] } else { &[] };
         let drawn = cx.choose(TARGETS + aware.len());
         let (mut targets, others): (Vec<_>, Vec<_>) =
             drawn.into_iter().partition(|member| !aware.contains(member));
-        // Informed members come last, not never: a packet to them may have been lost.
+        // Informed members come last instead of being excluded, since a packet to them may have been lost.
         targets.extend(others);
         targets.truncate(TARGETS);
         targets
     }
 
-    /// The timer has fired: each rumor gets its turn, the oldest first, until the packets are full. `encode` is given a rumor, its turn and
-    /// its hops. Returns how many copies were sent whole.
+    /// Runs a round, giving each rumor a turn, oldest first, until the packets are full. `encode` receives a rumor, its
+    /// turn and its hop count. Returns the number of full copies sent.
     pub(crate) fn round<'a>(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -237,7 +238,7 @@ impl<R: Rumor> Rumors<R> {
         (self.round_is_set, self.last_round) = (false, Some(cx.now()));
         let targets = self.choose_targets(cx);
         if targets.is_empty() {
-            // Nobody is there, and anti-entropy does the rest. What was requested may still arrive.
+            // There are no peers, so leave the rest to anti-entropy. Requested rumors may still arrive.
             *self = Self { requests: std::mem::take(&mut self.requests), ..Self::default() };
             return 0;
         }
@@ -282,7 +283,8 @@ impl Packets {
         Self { to, header, room }
     }
 
-    /// Adds a part for at most so many targets. Returns how many have it then; `None` if a target's packets are full.
+    /// Adds a part for up to `most` targets. Returns the number that will have it, or `None` if a target's packets are
+    /// full.
     fn add(&mut self, part: &Encoded<'_>, most: u32) -> Option<u32> {
         let count = self.to.len().min(most as usize);
         for (target, packets) in &mut self.to[..count] {
@@ -304,7 +306,7 @@ impl Packets {
     fn send(self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
         for (target, packets) in &self.to {
             for packet in packets.iter().filter(|packet| packet.len() > self.header.len()) {
-                // A target that has left since needs nothing.
+                // A target that has since left no longer needs the packet.
                 _ = cx.send(target, packet);
             }
         }

@@ -1,4 +1,4 @@
-//! Detection of files that are no snapshots.
+//! Detection of files that are not Serf snapshots.
 
 use thane_wire::snapshot::lines;
 
@@ -18,7 +18,7 @@ const BEGINNINGS: [&[u8]; 12] = [
     b"# declined: ",
 ];
 
-/// The most garbage that a failed write leaves at the end of a file without complete lines, in bytes.
+/// Maximum amount of garbage that a failed write leaves in a file without complete lines, in bytes.
 const GARBAGE_BYTES_MAX: usize = 16;
 
 /// Whether a file is a snapshot. It may be truncated, have damaged lines, or be all zeros after a power loss,
@@ -37,11 +37,11 @@ pub fn is_snapshot(file: &[u8]) -> bool {
         }
         *(if is_ours(line) { &mut ours } else { &mut others }) += 1;
     }
-    // A line that was cut off counts only if there is no other: it may be anything.
+    // A truncated line could be anything, so it counts only if it is the only line.
     if ours + others > 0 { ours >= others } else { is_beginning(file) }
 }
 
-/// Whether a line looks like one of Thane's comments, except for one damaged byte.
+/// Returns whether a line starts with a known prefix, allowing for one corrupt byte.
 fn is_ours(line: &[u8]) -> bool {
     BEGINNINGS.iter().any(|beginning| match line.split_at_checked(beginning.len()) {
         Some((start, rest)) => {
@@ -52,7 +52,7 @@ fn is_ours(line: &[u8]) -> bool {
     })
 }
 
-/// Whether a file without a whole line can be the beginning of a snapshot, with garbage behind it.
+/// Returns whether a file without a complete line could be the start of a snapshot, followed by garbage.
 fn is_beginning(file: &[u8]) -> bool {
     let last = file.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
     let text = last.split(|byte| !matches!(byte, b' '..=b'~')).next().unwrap_or_default();

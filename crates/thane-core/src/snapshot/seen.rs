@@ -1,25 +1,25 @@
 //! Deduplication of user events across restarts.
 //!
-//! Serf persists only the latest Lamport time. But events of a burst arrive in any order, and two nodes may
-//! use the same time. A node that stops in between would lose the later ones.
+//! Serf persists only the latest Lamport time. But the events in a burst arrive in any order, and two nodes may use the
+//! same time, so a node that stops mid-burst would lose the events that arrive later.
 
 use std::collections::BTreeSet;
 
-/// Delivered events that are recorded one by one. Older ones are covered by the time up to which all were
+/// Maximum number of delivered events recorded individually. Older events are covered by the time up to which all were
 /// delivered.
 const SEEN_MAX: usize = 1024;
 
-/// A delivered user event, as the snapshot has it.
+/// A delivered user event, as stored in the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SeenEvent {
-    /// Its Lamport time.
+    /// The event's Lamport time.
     pub ltime: u64,
-    /// A digest of its name and payload: 64-bit FNV-1a over the name, a byte `ff`, and the payload.
+    /// A digest of the event's name and payload: 64-bit FNV-1a over the name, a byte `ff`, and the payload.
     pub digest: u64,
 }
 
 impl SeenEvent {
-    /// The entry of an event.
+    /// Creates the entry for an event.
     pub fn of(ltime: u64, name: &str, payload: &[u8]) -> Self {
         // Names are UTF-8, so they never contain this byte.
         let bytes = name.bytes().chain([0xff]).chain(payload.iter().copied());
@@ -40,19 +40,18 @@ impl SeenEvent {
     }
 }
 
-/// The delivered events that are recorded one by one.
+/// The delivered events that are recorded individually.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     events: BTreeSet<SeenEvent>,
     /// The events that are not in the file yet.
     unwritten: BTreeSet<SeenEvent>,
-    /// Some were dropped, and the file does not have the new limit yet.
+    /// Whether events were evicted and the file does not have the new cutoff yet.
     given_up: bool,
 }
 
 impl Seen {
-    /// Adds an event. Returns the time up to which events are no longer recorded one by one, if this exceeded
-    /// the limit.
+    /// Adds an event. If that exceeds the limit, returns the time up to which events were evicted.
     pub(super) fn insert(&mut self, event: SeenEvent) -> Option<u64> {
         if self.events.insert(event) {
             self.unwritten.insert(event);
@@ -97,12 +96,12 @@ impl Seen {
         !self.unwritten.is_empty()
     }
 
-    /// Takes those that the file lacks.
+    /// Takes the events that are not in the file yet.
     pub(super) fn take_unwritten(&mut self) -> BTreeSet<SeenEvent> {
         std::mem::take(&mut self.unwritten)
     }
 
-    /// Takes the note that some were dropped.
+    /// Returns and clears the flag that events were evicted.
     pub(super) fn take_given_up(&mut self) -> bool {
         std::mem::take(&mut self.given_up)
     }

@@ -1,8 +1,8 @@
-//! `anti-entropy`: no gossip of single messages. Members compare what they have, and that is all.
+//! `anti-entropy`: messages are not gossiped at all, and spread only when members compare their state.
 
 use super::{Progress, Rule, Turn};
 
-/// Leaves everything to comparing.
+/// Leaves everything to anti-entropy.
 #[derive(Debug)]
 pub(super) struct AntiEntropy;
 

@@ -1,13 +1,13 @@
-//! `decay`: a member loses interest by chance, sooner with each round.
+//! `decay`: a member stops at random, with a probability that grows each round.
 
 use super::{Progress, Rule, TARGETS, Turn};
 
-/// How likely a member goes on after its first round. After the second it is the square of this, and so on.
+/// Probability that a member continues after its first round. It is squared after the second round, and so on.
 const GOES_ON: f64 = 0.9;
-/// By then it is next to impossible to go on.
+/// Maximum exponent. By then, the probability of continuing is negligible.
 const ROUNDS_MAX: u32 = 100;
 
-/// Sends as long as chance allows it.
+/// Sends with an exponentially decaying probability.
 #[derive(Debug)]
 pub(super) struct Decay;
 
@@ -17,7 +17,7 @@ impl Rule for Decay {
     }
 
     fn turn(&self, progress: Progress, _members: usize, chance: f64) -> Turn {
-        // Multiplied step by step, which gives the same bits on every machine. `powi` does not promise that.
+        // Repeated multiplication gives the same bits on every machine, which `powi` does not guarantee.
         let rounds = progress.rounds.min(ROUNDS_MAX);
         let goes_on = (0..rounds).fold(1.0, |share, _round| share * GOES_ON);
         if chance < goes_on { Turn::Send(TARGETS) } else { Turn::End }

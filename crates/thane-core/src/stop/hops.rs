@@ -1,11 +1,11 @@
-//! `hops`: a member passes the message on once, and not at all once it came a long way.
+//! `hops`: a member forwards the message once, unless it has reached a hop limit.
 
 use super::{Progress, Rule, TARGETS, Turn};
 
-/// How many times in a row the message is passed on beyond what it takes to reach everybody at best.
+/// Number of hops allowed beyond the minimum needed to reach every member.
 const SPARE_HOPS: u32 = 4;
 
-/// Sends once, a limited number of times in a row.
+/// Sends once, up to a hop limit.
 #[derive(Debug)]
 pub(super) struct Hops;
 
@@ -19,9 +19,9 @@ impl Rule for Hops {
     }
 }
 
-/// How many times in a row the message is passed on among so many members.
+/// Returns the hop limit for a cluster of this size.
 fn limit(members: usize) -> u32 {
-    // The logarithm, rounded up: the first power that reaches them all.
+    // The logarithm, rounded up: the smallest power that covers all members.
     let beyond_first = members.saturating_sub(1);
     beyond_first.checked_ilog(TARGETS as usize).map_or(0, |power| power + 1) + SPARE_HOPS
 }

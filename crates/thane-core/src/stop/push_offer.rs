@@ -1,10 +1,10 @@
-//! `push-offer`: a member sends the message while few can have it, and then only offers it.
+//! `push-offer`: a member sends the message while few members can have it, and then only offers it.
 
 use super::{Progress, Rule, TARGETS, Turn};
 
-/// Copies and offers that a member makes at least.
+/// Number of copies and offers after which a member stops.
 const TOLD_MAX: u32 = 12;
-/// Each round, so many times more members know.
+/// The factor by which the number of informed members grows each round.
 const GROWTH: usize = 1 + TARGETS as usize;
 
 /// Sends first, and offers later.
@@ -22,7 +22,7 @@ impl Rule for PushOffer {
         }
         let age = progress.hops.saturating_add(progress.rounds);
         let known = GROWTH.saturating_pow(age);
-        // Whoever begins tells all of a small cluster at once.
+        // The publisher always sends, which reaches all of a small cluster in one round.
         let is_new_to_most = age == 0 || known.saturating_mul(GROWTH) < members;
         if is_new_to_most { Turn::Send(TARGETS) } else { Turn::Offer(TARGETS) }
     }

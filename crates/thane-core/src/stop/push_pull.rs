@@ -1,11 +1,11 @@
-//! `push-pull`: a member tells others that it has the message, and sends it to those who ask.
+//! `push-pull`: a member offers the message, and sends it to the members that request it.
 
 use super::{Progress, Rule, TARGETS, Turn};
 
-/// Offers that a member makes at least.
+/// Number of offers after which a member stops.
 const OFFERS_MAX: u32 = 16;
 
-/// Offers, and sends what is asked for.
+/// Offers, and sends on request.
 #[derive(Debug)]
 pub(super) struct PushPull;
 

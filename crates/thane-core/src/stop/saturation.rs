@@ -1,13 +1,13 @@
-//! `saturation`: a member tells others until it has heard the message often enough itself.
+//! `saturation`: a member forwards the message until it has received enough duplicates.
 
 use super::{Progress, Rule, TARGETS, Turn};
 
-/// Copies that come after the first until the message counts as known.
+/// Number of duplicates after which the message is considered widely known.
 const HEARD_AGAIN_MAX: u32 = 8;
-/// Copies that a member sends at least before it ends without having heard so many. The last to know hear hardly any.
+/// Number of copies after which a member stops regardless, since the last members to be reached receive few duplicates.
 const SENT_MAX: u32 = 16;
 
-/// Sends until the message came again often enough, or was sent often enough.
+/// Sends until the message has been received or sent often enough.
 #[derive(Debug)]
 pub(super) struct Saturation;
 
