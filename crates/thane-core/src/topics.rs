@@ -1,16 +1,17 @@
-//! Topics: pub/sub on gossip, with an order, a history and signatures for those who want them.
+//! Topics: pub/sub over gossip, with optional ordering, history and signatures.
 //!
-//! [`Topics`] is a [layer](crate::layer) of the core's own. Members without it never receive any of this.
+//! [`Topics`] is a built-in [layer](crate::layer). Members that do not run it receive none of its traffic.
 //!
-//! * Publishers send messages in batches (`batch`). Rumour mongering spreads a batch until the topic's [rule](stop) ends it. A batch that
-//!   does not fit a packet is offered, and fetched once.
-//! * Each member delivers messages in the order that the topic promises: that of each publisher, causal order, or one total order (`log`).
-//! * Anti-entropy repairs what gossip missed: members compare digests after news and in every push/pull exchange (`anti_entropy`).
-//! * In a total order, a sequencer gives the numbers: the [`authority`], a Raft group beside the core.
-//! * Members sign with Ed25519 keys where a topic asks for it ([`keys`]).
-//! * With a store, topics survive restarts (`persistence`).
+//! * Publishers send messages in batches (`batch`). Rumor mongering spreads a batch until the topic's [rule](stop)
+//!   stops it. A batch that does not fit in a packet is offered instead, and each member fetches it once.
+//! * Each member delivers messages in the order that the topic guarantees: per-publisher, causal or total (`log`).
+//! * Anti-entropy repairs what gossip missed. Members compare digests after changes and in every push/pull exchange
+//!   (`anti_entropy`).
+//! * For a total order, sequence numbers are assigned by the [`authority`], a Raft group that runs outside the core.
+//! * Members sign with Ed25519 keys if the topic requires it ([`keys`]).
+//! * With persistent storage, topics survive restarts (`persistence`).
 //!
-//! Applications use it through [commands](command).
+//! Applications use topics through [commands](command).
 
 mod anti_entropy;
 mod archive;
@@ -77,15 +78,15 @@ use crate::time::Time;
 /// The number of this layer on the wire.
 pub const NUMBER: u8 = 16;
 
-/// Batches of more bytes are offered first, unless the topic's rule says otherwise.
+/// Batches larger than this many bytes are offered instead of pushed, unless the topic sets its own rule.
 const OFFERED_FROM: usize = 1024;
-/// How long to wait for a batch that fits a packet before asking another member for it, as a fraction of the gossip interval: by then others
-/// still offer it.
+/// How long to wait for a small batch before requesting it from another member, as a fraction (1/n) of the gossip
+/// interval. Other members are still offering it at that point.
 const PATIENCE_PART: u32 = 4;
-/// Room in a packet for what comes before a batch: the name of the member that sends it, and some numbers.
+/// Space reserved in a packet for what precedes a batch: the sending member's name and a few numbers.
 const PACKET_BESIDE: usize = 16 + crate::config::NAME_BYTES_MAX;
 
-/// Bounds on the time between two searches for expired messages.
+/// Minimum and maximum time between scans for expired messages.
 const TRIM_GAP: Duration = Duration::from_millis(500);
 const TRIM_GAP_MAX: Duration = Duration::from_secs(3600);
 
@@ -95,35 +96,35 @@ mod timer {
     pub(super) const TRIM: u64 = crate::replication::timer::OWN;
 }
 
-/// All topics, at one member.
+/// The topics layer of one member.
 #[derive(Debug, Default)]
 pub struct Topics {
-    /// Identifies the publishing process of this member; drawn with its first message. See [`Sender::life`].
+    /// Identifies this member's publishing process. Chosen at random with its first message. See [`Sender::life`].
     life: u32,
     registry: Registry,
-    /// Whether another member's definitions have arrived since this process began.
+    /// Whether another member's definitions have arrived since this process started.
     knows_others: bool,
-    /// Topics that lost their name to another member's.
+    /// Topics that lost their name to another member's topic.
     archive: Archive,
     by_id: BTreeMap<u64, Topic>,
     rumors: Rumors<MessageBatch>,
     schedule: AntiEntropySchedule,
-    /// Batches whose topic or publisher's key is not known yet, with the member that sent them and their hops.
+    /// Batches whose topic or publisher key is not known yet, each with the member that sent it and its hop count.
     unresolved: VecDeque<(Time, Arc<MessageBatch>, String, u32)>,
-    /// Topics with new messages, about which the application has to be notified.
+    /// Topics with new messages that the application has not yet been notified of.
     to_notify: BTreeSet<u64>,
-    /// The key pair of this member, if the application has set one.
+    /// This member's key pair, if the application has set one.
     own_key: Option<OwnKey>,
-    /// Whether this key was announced to the others.
+    /// Whether that key has been announced to other members.
     own_key_is_announced: bool,
-    /// The key pairs of the authority's groups, if this member is one of its voters.
+    /// The key pairs of the authority's groups, if this member is a voter.
     authority: BTreeMap<u32, OwnKey>,
     inquiry: Inquiry,
     early: EarlyBatches,
     members: KeyDirectory,
     doubts: Doubts,
     generations: Generations,
-    /// When messages expire next, if a timer is set for it.
+    /// When the next messages expire, if a timer is set.
     trims_at: Option<Time>,
     /// The Unix time of [`Time::ZERO`], in milliseconds.
     epoch: u64,
@@ -139,16 +140,16 @@ struct Topic {
     next: u64,
     /// The digest of this member's last batch, in signed topics.
     last: Bytes,
-    /// Since when every comparison has found a difference.
+    /// When the current run of mismatched comparisons started.
     differs: Option<Time>,
     /// When the last message arrived.
     news: Time,
-    /// Read-only, since another topic has taken its name.
+    /// Whether the topic is read-only because another topic has taken its name.
     is_archived: bool,
 }
 
 impl Topic {
-    /// The rule that ends gossip of a batch of this size.
+    /// Returns the stopping rule for a batch of this size.
     fn rule(&self, size: usize) -> &'static dyn Rule {
         let suits = if size > OFFERED_FROM { "push-pull" } else { "saturation" };
         self.settings.stop.or_else(|| stop::named(suits)).unwrap_or(stop::RULES[0])
@@ -167,7 +168,7 @@ impl Topics {
         self.by_id.get(&self.definition(name)?.id())
     }
 
-    /// The definition of a topic by its name here, which may be that of an archived one.
+    /// Looks up a definition by its local name, including archived topics.
     fn definition(&self, name: &str) -> Option<&Definition> {
         let shared = self.registry.find(name).filter(|it| !it.is_deleted && it.name != authority::NAME);
         shared.or_else(|| self.archive.find(name))
@@ -175,7 +176,8 @@ impl Topics {
 
     // ---- definitions ----
 
-    /// Merges a definition into the registry. `is_used`: its topic has messages elsewhere. True if the definition should spread.
+    /// Merges a definition into the registry. `is_used` means that its topic has messages elsewhere. Returns whether
+    /// the definition should be spread.
     fn define(&mut self, cx: &mut LayerContext<'_>, definition: &Definition, is_used: bool) -> bool {
         let name = &definition.name;
         if self.registry.find(name) == Some(definition) {
@@ -185,7 +187,7 @@ impl Topics {
         let is_draft = self.registry.is_draft(name);
         if let Some(draft) = before.as_ref().filter(|it| is_draft && definition.is_deleted && !it.is_deleted)
         {
-            // Whoever made the draft did not know of the deleted topic. The new one gets the version after it.
+            // The draft's creator did not know about the deleted topic, so give the draft the next version.
             let version = draft.version.max(definition.version + 1);
             let anew = Definition { version, ..draft.clone() };
             if self.define(cx, &anew, false) {
@@ -204,7 +206,7 @@ impl Topics {
         self.persistence.definition_changed(name);
         self.has_news(cx);
         if name == authority::NAME {
-            // This definition names the authority. If there are two, the authority itself settles it.
+            // This definition names the authority. If there are two, the authority itself resolves the conflict.
             return true;
         }
         let Some(counts) = self.registry.find(name).cloned() else { return false };
@@ -227,12 +229,12 @@ impl Topics {
         if counts == *definition {
             return true;
         }
-        // It was raised above another definition, which others have or will get.
+        // The winner was raised above another definition, which other members have or will receive.
         _ = cx.spread(&Packet::definition(&counts));
         false
     }
 
-    /// Applies another definition. `is_kept`: nobody has deleted the old topic, so its messages are archived.
+    /// Applies a new definition. `is_kept` means that the old topic was not deleted, so its messages are archived.
     fn apply(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -257,10 +259,10 @@ impl Topics {
                 self.by_id.insert(id, Topic { settings, ..topic });
             }
             (Some(Ok(settings)), old) => {
-                // The disk may have its messages in another order.
+                // The disk may hold its messages in a different order.
                 self.persistence.topic_is_gone(id);
                 if old.as_ref().is_some_and(|(_, old)| same(old, &settings)) {
-                    // The messages get new positions, so no cursor is valid any longer.
+                    // The messages get new positions, which invalidates all cursors.
                     self.generations.forget();
                     self.begin_generation(cx);
                 }
@@ -290,13 +292,14 @@ impl Topics {
                         format!("topic {name:?} is for later versions: {problem}")
                     });
                 }
-                // Wakes those who wait for messages.
+                // Wake any subscribers that are waiting for messages.
                 cx.tell(name.as_bytes());
             }
         }
     }
 
-    /// Archives a topic that has lost its name to another one: its messages can be read under a new name until somebody deletes it.
+    /// Archives a topic that has lost its name to another topic. Its messages stay readable under a new name until it
+    /// is deleted.
     fn archive_topic(&mut self, cx: &mut LayerContext<'_>, definition: &Definition, mut topic: Topic) {
         topic.log.close(cx.now());
         let (messages, name) = (topic.log.held().0, &definition.name);
@@ -322,18 +325,19 @@ impl Topics {
         self.persistence.definition_changed(&under);
     }
 
-    /// Topics that all members share, without archived ones.
+    /// The topics that all members share, which excludes archived topics.
     fn shared(&self) -> impl Iterator<Item = (&u64, &Topic)> {
         self.by_id.iter().filter(|(_, topic)| !topic.is_archived)
     }
 
-    /// Another member has sent all its definitions, so a draft cannot hide one of the cluster any longer.
+    /// Publishes the drafts. Another member has sent all of its definitions, so a draft can no longer shadow an
+    /// existing topic.
     fn release_drafts(&mut self, cx: &mut LayerContext<'_>) {
         self.knows_others = true;
         for name in self.registry.release_drafts() {
             self.persistence.definition_changed(&name);
             if let Some(definition) = self.registry.find(&name) {
-                // If packets are too short for it, anti-entropy spreads it.
+                // If it does not fit in a packet, anti-entropy spreads it.
                 _ = cx.spread(&Packet::definition(definition));
             }
         }
@@ -350,7 +354,7 @@ impl Topics {
         Topic { name: name.into(), settings, log, next, last, differs: None, news, is_archived: false }
     }
 
-    /// Tries batches again whose topic or key was unknown.
+    /// Retries batches whose topic or key was unknown.
     fn retry_unresolved(&mut self, cx: &mut LayerContext<'_>) {
         let now = cx.now();
         for (since, batch, by, hops) in std::mem::take(&mut self.unresolved) {
@@ -362,9 +366,9 @@ impl Topics {
         }
     }
 
-    // ---- keys of members ----
+    // ---- members' keys ----
 
-    /// Announces this member's key, if some topic is signed: then others have it before the first message.
+    /// Announces this member's key if any topic is signed, so that other members have it before the first message.
     fn claim_key(&mut self, cx: &mut LayerContext<'_>) {
         let is_needed = self.by_id.values().any(|it| it.settings.token == Token::Ed25519);
         if is_needed && let Some(own_key) = &self.own_key {
@@ -373,7 +377,7 @@ impl Topics {
         }
     }
 
-    /// Merges a claim of a key into the directory. `is_to_believe`: it is trusted even if it replaces another key.
+    /// Merges a key claim into the directory. With `is_to_believe`, the key is trusted even if it replaces another key.
     fn take_claim(&mut self, cx: &mut LayerContext<'_>, claim: &Claim, is_to_believe: bool) -> Claimed {
         let present = || cx.members().into_iter().map(|member| member.name).collect();
         let mut claimed = self.members.take(claim, present);
@@ -401,13 +405,14 @@ impl Topics {
 
     // ---- batches ----
 
-    /// Checks a batch against its topic's token. Unknown: the topic or the publisher's key is not here yet.
+    /// Verifies a batch against its topic's token. The result is unknown if the topic or the publisher's key has not
+    /// arrived.
     fn proof(&self, cx: &LayerContext<'_>, batch: &MessageBatch) -> Signed {
         let token = self.token_of(&batch.id);
         token.map_or(Signed::Unknown, |token| batch.is_proven(token, cx.keyring(), &self.members))
     }
 
-    /// Accepts batches, each with the hops it has come.
+    /// Accepts batches, each with its hop count.
     fn accept_all(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -430,7 +435,7 @@ impl Topics {
         }
     }
 
-    /// Accepts one batch: checks it, inserts it into the log, and gossips it on.
+    /// Accepts one batch: checks it, inserts it into the log, and forwards it.
     fn accept(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -512,7 +517,7 @@ impl Topics {
         self.has_news(cx);
     }
 
-    /// Keeps a batch for a while whose topic or publisher's key may be on its way.
+    /// Briefly holds a batch whose topic or publisher key may still be in flight.
     fn hold_unresolved(&mut self, now: Time, batch: &Arc<MessageBatch>, by: &str, hops: u32) {
         self.unresolved.push_back((now, Arc::clone(batch), by.to_owned(), hops));
         if self.unresolved.len() > UNRESOLVED_MAX {
@@ -520,7 +525,7 @@ impl Topics {
         }
     }
 
-    /// Subscribers have something new to read, at once or when it is on the disk.
+    /// Notifies subscribers of new messages, either immediately or once they are on disk.
     fn has_delivered(&mut self, id: u64) {
         self.persistence.topic_changed(id);
         if !self.persistence.is_awaited() {
@@ -544,7 +549,7 @@ impl Topics {
         for part in parts {
             match part {
                 Part::Batch { hops, whole } => {
-                    // A copy, since a slice would keep the whole packet in memory.
+                    // Copy the bytes, since a slice would keep the whole packet in memory.
                     batches.push(Arc::new(MessageBatch::read(&Bytes::copy_from_slice(&whole))?));
                     all_hops.push(if hops >= DO_NOT_FORWARD { DO_NOT_FORWARD } else { hops + 1 });
                 }
@@ -574,7 +579,7 @@ impl Topics {
         Ok(())
     }
 
-    /// Fetches a batch that a member offers, unless it is here or on its way.
+    /// Fetches a batch that a member offers, unless this node already has it or has requested it.
     fn offered(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -606,7 +611,7 @@ impl Topics {
         }
     }
 
-    /// Sends batches that a member asks for. Those that do not fit a packet are offered to it.
+    /// Sends the batches that a member has requested. A batch that does not fit in a packet is offered instead.
     fn asked_for(&mut self, cx: &mut LayerContext<'_>, by: &str, wanted: &MessageRange) {
         let room = cx.room();
         for batch in self.wanted(wanted).into_iter().take(ROUND_PACKETS_MAX) {
@@ -621,16 +626,16 @@ impl Topics {
 
     // ---- rounds ----
 
-    /// Back-pressure: whether this member's own batches fill the gossip queue.
+    /// Returns whether this member's own batches fill the gossip queue, so that publishing must wait.
     fn is_congested(&self) -> bool {
         let (batches, bytes) = self.rumors.ours();
         batches >= OURS_MAX || bytes >= OURS_BYTES_MAX
     }
 
-    /// A round of gossip: sends new batches to a few members.
+    /// Runs a gossip round, which sends new batches to a few members.
     fn round(&mut self, cx: &mut LayerContext<'_>) {
         let room = cx.room();
-        // Voters have batches with numbers from the authority.
+        // Voters already have the batches that the authority has sequenced.
         let voters = self.card().map(|card| card.voters).unwrap_or_default();
         let header = Packet::parcel(&cx.own_name());
         let copies = self.rumors.round(cx, header, |batch, turn, hops| {
@@ -658,7 +663,7 @@ impl Topics {
         }
     }
 
-    /// Removes expired messages, also from topics that nobody publishes to.
+    /// Removes expired messages, including from idle topics.
     fn trim(&mut self, cx: &mut LayerContext<'_>) {
         self.trims_at = None;
         let now = cx.now();
@@ -667,13 +672,13 @@ impl Topics {
                 self.persistence.topic_changed(*id);
             }
         }
-        // So the age of messages is known after a restart.
+        // Persist the clock, so that the age of messages is known after a restart.
         self.persistence.clock_is_due();
         let next = self.by_id.values().filter_map(|topic| topic.log.expires_in(now)).min();
         self.trim_in(cx, next);
     }
 
-    /// Begins another generation of positions. Cursors of the one before stay valid up to here.
+    /// Starts a new generation of positions. The previous generation's cursors stay valid up to this point.
     fn begin_generation(&mut self, cx: &mut LayerContext<'_>) {
         let generation = self.generations.begin(cx.random(), self.clock(cx.now()));
         self.by_id.values_mut().for_each(|topic| topic.log.is_written_in(generation));
@@ -708,17 +713,17 @@ impl Rumor for MessageBatch {
     }
 }
 
-/// Sends parts in one packet to a member, if it is there.
+/// Sends parts to a member in one packet, on a best-effort basis.
 fn say(cx: &mut LayerContext<'_>, to: &str, parts: &[Part]) {
     let mut packet = Packet::parcel(&cx.own_name());
     for part in parts {
         wire::write_part(part, &mut packet);
     }
-    // The member may be gone, or this input has sent its share. Whoever needs the answer asks again.
+    // The member may be gone, or this input may have used up its packets. A peer that needs the response retries.
     _ = cx.send(to, &packet);
 }
 
-/// A batch as a part of a packet, or an offer of it if it does not fit.
+/// Returns a batch as a packet part, or an offer if it does not fit.
 fn part_of(batch: &MessageBatch, hops: u32, room: usize) -> Part {
     if batch.whole.len() + PACKET_BESIDE <= room {
         Part::Batch { hops, whole: batch.whole.clone() }
@@ -727,7 +732,7 @@ fn part_of(batch: &MessageBatch, hops: u32, room: usize) -> Part {
     }
 }
 
-/// The header of a batch whose messages were all sent early, if it fits a packet.
+/// Returns the header of a batch whose messages were all sent early, if it fits in a packet.
 fn header_part(batch: &MessageBatch, hops: u32, room: usize) -> Option<Part> {
     let header = Part::Release { hops, header: batch.header()? };
     let mut bytes = Vec::new();
@@ -808,7 +813,7 @@ impl Layer for Topics {
         let Talk::Said(said) = what else { return };
         let answer = self.turn(cx, said);
         match answer {
-            // If the stream has ended by now, the next comparison goes on.
+            // If the stream has closed by now, the next comparison picks up the work.
             Some(turn) => _ = cx.answer(stream, &turn.encode()),
             None => cx.close(stream),
         }

@@ -1,16 +1,18 @@
-//! Network coordinates: points in a space in which distance is round trip time.
+//! Network coordinates: points in a space in which distance is round-trip time.
 //!
-//! A [`VivaldiClient`] has the coordinate of one member. Each answered probe brings a peer's coordinate and the round
-//! trip to it, and moves the member a little along the line between them. From any two coordinates [`distance`]
-//! estimates the round trip between two members that may never have met. Sources: F. Dabek et al., "Vivaldi: A
-//! Decentralized Network Coordinate System" (2004), with the height of its section 5.4; J. Ledlie et al., "Network
-//! Coordinates in the Wild" (2007), for the latency filter and gravity; S. Lee et al., "On Suitability of Euclidean
-//! Embedding for Host-Based Network Coordinate Systems" (2010), for the adjustment.
+//! A [`VivaldiClient`] maintains one member's coordinate. Each acknowledged probe yields a peer's coordinate and the
+//! round-trip time to it, and moves the member slightly along the line between them. From any two coordinates,
+//! [`distance`] estimates the round-trip time between members that may never have communicated.
 //!
-//! The arithmetic is Serf's (`coordinate/client.go`), bit for bit. Three things differ, none of which an honest
-//! cluster meets: a coordinate out of sane bounds ([`COMPONENT_MAX`]) is refused; the force of one update is limited
-//! to what [`RTT_MAX`] could cause; and a reset also clears the history of the adjustment, so that one absurd sample
-//! does not cause one reset after the other.
+//! Sources: F. Dabek et al., "Vivaldi: A Decentralized Network Coordinate System" (2004), with the height from its
+//! section 5.4; J. Ledlie et al., "Network Coordinates in the Wild" (2007), for the latency filter and gravity; S. Lee
+//! et al., "On Suitability of Euclidean Embedding for Host-Based Network Coordinate Systems" (2010), for the
+//! adjustment.
+//!
+//! The arithmetic matches Serf's (`coordinate/client.go`) bit for bit, with three exceptions that never arise in a
+//! well-behaved cluster. A coordinate outside sane bounds ([`COMPONENT_MAX`]) is rejected. The force of one update is
+//! limited to what [`RTT_MAX`] could cause. And a reset also clears the adjustment history, so that one absurd sample
+//! does not cause repeated resets.
 
 mod latency;
 mod space;
@@ -24,32 +26,33 @@ pub use self::latency::{LATENCY_SAMPLES_MAX, LatencyFilter};
 use self::space::{ZERO_THRESHOLD, apply_force, quantised, raw, seconds};
 pub use self::space::{distance, distance_nanos, is_compatible, is_valid, raw_distance};
 
-/// Longest round trip that is believed.
+/// Maximum round-trip time that is accepted.
 pub const RTT_MAX: Duration = Duration::from_secs(10);
-/// Farthest from the origin, in seconds, that a component of a position, an adjustment or a height is believed: three times the
-/// longest round trip.
+/// Maximum accepted magnitude of a position component, an adjustment or a height, in seconds. It is three times the
+/// maximum round-trip time.
 pub const COMPONENT_MAX: f64 = 30.0;
-/// Most updates that an adjustment can be averaged over.
+/// Maximum number of updates over which the adjustment can be averaged.
 const ADJUSTMENT_WINDOW_MAX: usize = 1024;
 
-/// Settings of a [`VivaldiClient`]. Serf uses the defaults everywhere, and so must all members of one cluster.
+/// The settings of a [`VivaldiClient`]. Serf always uses the defaults, and so must all members of a cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub struct VivaldiConfig {
-    /// Dimensions of the space, without the height: 1 to 64. 8.
+    /// Number of dimensions, excluding the height, from 1 to 64. Default 8.
     pub dimensionality: usize,
-    /// Error of a member that knows nothing, and the most that an error can be. 1.5.
+    /// Maximum error, which is also a new member's initial error. Default 1.5.
     pub error_max: f64,
-    /// The weight of one observation for the error. 0.25.
+    /// The weight of one observation in the error estimate. Default 0.25.
     pub ce: f64,
-    /// The weight of one observation for the position. 0.25.
+    /// The weight of one observation in the position. Default 0.25.
     pub cc: f64,
-    /// Over how many updates the adjustment is averaged; 0 turns it off. 20.
+    /// Number of updates over which the adjustment is averaged. Zero disables the adjustment. Default 20.
     pub adjustment_window: usize,
-    /// Least height, in seconds. 10 µs.
+    /// Minimum height, in seconds. Default 10 µs.
     pub height_min: f64,
-    /// The number of a peer's last round trips of which the median is taken: 1 to [`LATENCY_SAMPLES_MAX`]. 3.
+    /// Number of a peer's recent round trips whose median is used, from 1 to [`LATENCY_SAMPLES_MAX`]. Default 3.
     pub latency_filter: usize,
-    /// How weakly the origin pulls: the distance, in seconds, at which the pull is one second an update. 150.
+    /// The distance from the origin, in seconds, at which gravity pulls by one second per update. Higher values mean
+    /// weaker gravity. Default 150.
     pub gravity_rho: f64,
 }
 
@@ -68,33 +71,33 @@ impl Default for VivaldiConfig {
     }
 }
 
-/// Why a coordinate, a round trip or a setting cannot be used. Nothing has changed then.
+/// The reason a coordinate, round-trip time or setting was rejected. The client is left unchanged.
 #[derive(Debug, Clone, PartialEq, Error)]
 #[non_exhaustive]
 pub enum CoordinateError {
-    /// The coordinate lies in a space of other dimensions.
+    /// The coordinate has a different number of dimensions.
     #[error("dimensions aren't compatible: the coordinate has {theirs} and ours has {ours}")]
     Dimensions {
-        /// The dimensions of the refused coordinate.
+        /// The number of dimensions of the rejected coordinate.
         theirs: usize,
-        /// The dimensions of this member's coordinate.
+        /// The number of dimensions of this member's coordinate.
         ours: usize,
     },
-    /// A component is infinite or not a number.
+    /// A component is infinite or NaN.
     #[error("coordinate is invalid: a component is infinite or not a number")]
     NotFinite,
-    /// A component is a number that no working member would have.
+    /// A component has a value that no working member would have.
     #[error("coordinate is invalid: its {component} of {value} is out of range")]
     OutOfRange {
-        /// Which: position, error, adjustment or height.
+        /// The component: position, error, adjustment or height.
         component: &'static str,
-        /// Its value.
+        /// The component's value.
         value: f64,
     },
     /// The round trip took longer than [`RTT_MAX`].
     #[error("round trip time of {0:?} is longer than {RTT_MAX:?}")]
     RoundTrip(Duration),
-    /// A setting of [`VivaldiConfig`] is out of its range.
+    /// A setting in [`VivaldiConfig`] is out of range.
     #[error("{0} of the coordinate settings is out of range")]
     Setting(&'static str),
 }
@@ -105,17 +108,17 @@ pub struct VivaldiClient {
     config: VivaldiConfig,
     coordinate: Coordinate,
     origin: Coordinate,
-    /// A ring: by how much the last round trips differed from the raw distance, in seconds.
+    /// A ring buffer of the differences between recent round trips and the raw distance, in seconds.
     residuals: Vec<f64>,
     next_residual: usize,
     resets: u64,
 }
 
 impl VivaldiClient {
-    /// A member at the origin that knows nothing yet.
+    /// Creates a client at the origin, with no observations.
     ///
     /// # Errors
-    /// [`CoordinateError::Setting`] for a setting out of its range.
+    /// Returns [`CoordinateError::Setting`] if a setting is out of range.
     pub fn new(config: VivaldiConfig) -> Result<Self, CoordinateError> {
         let positive = |value: f64| value.is_finite() && value > 0.0;
         for (setting, fits) in [
@@ -146,7 +149,7 @@ impl VivaldiClient {
         Self { config, coordinate: origin.clone(), origin, residuals, next_residual: 0, resets: 0 }
     }
 
-    /// The present coordinate.
+    /// Returns the current coordinate.
     pub fn coordinate(&self) -> &Coordinate {
         &self.coordinate
     }
@@ -159,19 +162,19 @@ impl VivaldiClient {
     /// Sets the coordinate.
     ///
     /// # Errors
-    /// If it is unusable. The old one stays.
+    /// Fails if the coordinate is invalid, leaving the current coordinate unchanged.
     pub fn set(&mut self, coordinate: Coordinate) -> Result<(), CoordinateError> {
         self.check(&coordinate)?;
         self.coordinate = coordinate;
         Ok(())
     }
 
-    /// Updates the coordinate from one answer of a peer: the peer's coordinate, and the round trip to it. `filter`
-    /// has that peer's last round trips. `random` returns numbers in `[0, 1)`, and is called only if both coordinates
-    /// are equal, or this one is the origin. A round trip of zero is valid. Returns the new coordinate.
+    /// Updates the coordinate from a peer's coordinate and the round-trip time to it, and returns the new coordinate.
+    /// `filter` holds that peer's recent round trips. `random` must return numbers in `[0, 1)`, and is called only if
+    /// the two coordinates are equal or this coordinate is the origin. A round-trip time of zero is valid.
     ///
     /// # Errors
-    /// If the coordinate or the round trip is unusable. Then nothing has changed, including the filter.
+    /// Fails if the coordinate or the round-trip time is invalid. Neither the client nor the filter is changed.
     pub fn update(
         &mut self,
         filter: &mut LatencyFilter,
@@ -193,7 +196,7 @@ impl VivaldiClient {
         Ok(&self.coordinate)
     }
 
-    /// Whether this can be the coordinate of a working member of the cluster.
+    /// Checks that a coordinate could belong to a working member of the cluster.
     fn check(&self, coordinate: &Coordinate) -> Result<(), CoordinateError> {
         if !is_compatible(coordinate, &self.origin) {
             let (theirs, ours) = (coordinate.vec.len(), self.origin.vec.len());
@@ -218,8 +221,8 @@ impl VivaldiClient {
         Ok(())
     }
 
-    /// Moves along the line to the peer, and further if the peer's error is small compared with this one. (Vivaldi,
-    /// figure 3.)
+    /// Moves along the line to the peer, taking a larger step if the peer's error is small compared with the local
+    /// error. (Vivaldi, figure 3.)
     fn approach(&mut self, other: &Coordinate, rtt: f64, random: &mut impl FnMut() -> f64) {
         let VivaldiConfig { ce, cc, error_max, height_min, .. } = self.config;
         let distance = quantised(&self.coordinate, other);
@@ -238,7 +241,8 @@ impl VivaldiClient {
         apply_force(&mut self.coordinate, force, other, height_min, random);
     }
 
-    /// Remembers by how much the position is wrong, and lets half of the average make up for it: the peer adds the other half.
+    /// Records the position's residual error, and sets the adjustment to half of the average. The peer adds the other
+    /// half.
     fn adjust(&mut self, other: &Coordinate, rtt: f64) {
         let window = self.residuals.len();
         if window == 0 {
@@ -253,7 +257,7 @@ impl VivaldiClient {
         self.coordinate.adjustment = sum / (2.0 * window as f64);
     }
 
-    /// Pulls a little towards the origin, so that the cluster as a whole does not drift away.
+    /// Pulls slightly toward the origin, so that the cluster as a whole does not drift.
     fn gravitate(&mut self, random: &mut impl FnMut() -> f64) {
         let ratio = quantised(&self.origin, &self.coordinate) / self.config.gravity_rho;
         let force = -(ratio * ratio);
@@ -269,7 +273,7 @@ impl VivaldiClient {
 }
 
 impl Default for VivaldiClient {
-    /// A member at the origin, with Serf's settings.
+    /// Creates a client at the origin, with Serf's settings.
     fn default() -> Self {
         Self::at_origin(VivaldiConfig::default())
     }
@@ -283,8 +287,8 @@ mod tests {
         VivaldiClient::new(VivaldiConfig { dimensionality: 3, ..VivaldiConfig::default() }).unwrap()
     }
 
-    /// Serf: `client_test.go`, `TestClient_NaN_Defense`. There every update resets again while the window has the bad
-    /// sample.
+    /// Serf: `client_test.go`, `TestClient_NaN_Defense`. In Serf, every update resets again while the bad sample is in
+    /// the window.
     #[test]
     fn a_poisoned_coordinate_begins_again_and_only_once() {
         for poison in [f64::NAN, f64::INFINITY, 1.0e300] {

@@ -1,8 +1,9 @@
 //! Anti-entropy: members compare digests, and repair what gossip missed.
 //!
-//! After news, each member compares with random others until three have the same. That costs a small packet each way. If digests differ, both
-//! talk over a stream: first about which topics, then about which messages, and then each sends what the other one lacks. Push/pull exchanges
-//! of the core begin the same way.
+//! After a change, each member compares with random peers until three have had the same digests, at the cost of one
+//! small packet each way. If the digests differ, the two members open a stream. They work out which topics differ, then
+//! which messages, and then each sends what the other is missing. The core's push/pull exchanges start the same
+//! comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,13 +22,13 @@ use crate::layer::LayerContext;
 use crate::notice::{self, Level};
 use crate::time::Time;
 
-/// Publishers that are asked for their missing messages at one time.
+/// Maximum number of publishers that are sent a request for missing messages in one pass.
 const ASKED_SENDERS_MAX: usize = 16;
 
-/// Fetches batches that do not fit a packet.
+/// Fetches batches that do not fit in a packet.
 pub(super) fn fetch(cx: &mut LayerContext<'_>, from: &str, wanted: MessageRange) {
     let turn = SyncMessage { wanted: vec![wanted], ..SyncMessage::default() };
-    // If there are too many streams, the next offer comes soon.
+    // If too many streams are open, another offer will come soon.
     _ = cx.open(from, &turn.encode());
 }
 
@@ -36,7 +37,7 @@ impl Topics {
         self.schedule.restart(cx);
     }
 
-    /// Compares with a random member, if it is time.
+    /// Compares with a random member, if a comparison is due.
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>) {
         if self.schedule.is_due(cx.now()) {
             self.ask_senders(cx);
@@ -48,7 +49,7 @@ impl Topics {
         self.schedule.schedule(cx);
     }
 
-    /// Asks publishers for their own missing messages: if anybody has these, they do.
+    /// Requests missing messages from their publishers, which are the most likely to have them.
     fn ask_senders(&mut self, cx: &mut LayerContext<'_>) {
         let missing = |(id, topic): (&u64, &Topic)| {
             let wanted = |(sender, numbers): (&Sender, Range<u64>)| {
@@ -68,7 +69,7 @@ impl Topics {
     }
 
     pub(super) fn asked_to_compare(&mut self, cx: &mut LayerContext<'_>, by: &str, theirs: Digests) {
-        // It may not have been reachable when its key arrived.
+        // The member may have been unreachable when its key arrived.
         if self.members.trust(by).is_some_and(|trust| trust != Trust::Trusted) {
             self.send_key_verdict(cx, &by.into());
         }
@@ -77,12 +78,12 @@ impl Topics {
             self.is_same(cx);
         } else {
             let turn = self.overview(theirs, false);
-            // If there are too many streams, it asks again.
+            // If too many streams are open, the member will retry.
             _ = cx.open(by, &turn.encode());
         }
     }
 
-    /// A member has the same digests.
+    /// Handles a member that has the same digests.
     pub(super) fn is_same(&mut self, cx: &mut LayerContext<'_>) {
         self.schedule.matched();
         self.release_drafts(cx);
@@ -93,7 +94,7 @@ impl Topics {
         }
     }
 
-    /// A comparison has brought nothing more to this topic.
+    /// Handles a comparison that brought no more messages for this topic.
     fn compared(&mut self, cx: &mut LayerContext<'_>, id: u64) {
         let now = cx.now();
         let Some(topic) = self.by_id.get_mut(&id) else { return };
@@ -110,11 +111,11 @@ impl Topics {
         }
     }
 
-    /// Begins a comparison with a member that has these digests.
+    /// Starts a comparison with a member that has these digests.
     fn overview(&self, [definitions, keys, messages]: Digests, comes_first: bool) -> SyncMessage {
         if self.registry.has_drafts() && !comes_first {
-            // Drafts must not hide topics of the cluster, so the other member sends its own definitions first. If it has drafts too,
-            // `has_more` tells it not to wait.
+            // Drafts must not shadow the cluster's topics, so the peer sends its definitions first. If it has drafts
+            // too, `has_more` tells it not to wait.
             return SyncMessage { digests: Some(self.digests()), has_more: true, ..SyncMessage::default() };
         }
         let [our_definitions, our_keys, our_messages] = self.digests();
@@ -128,7 +129,7 @@ impl Topics {
         }
     }
 
-    /// Answers a message of anti-entropy. `None` ends the conversation.
+    /// Responds to an anti-entropy message. Returning `None` ends the conversation.
     pub(super) fn turn(&mut self, cx: &mut LayerContext<'_>, said: &Bytes) -> Option<SyncMessage> {
         let Ok(said) = SyncMessage::decode(said) else {
             cx.drop_message("topic_turn", || {
@@ -145,14 +146,14 @@ impl Topics {
             .map(|theirs| self.overview(theirs, said.has_more && said.batches.is_empty()))
             .unwrap_or_default();
         for definition in &said.definitions {
-            // An empty topic has the digest 0.
+            // An empty topic has digest 0.
             let id = definition.id();
             let is_used = said.topics.iter().flatten().any(|(topic, digest)| *topic == id && *digest != 0);
             if self.define(cx, definition, is_used) {
                 _ = cx.spread(&super::Packet::definition(definition));
             }
         }
-        // Digests of topics come with all definitions, if these differ.
+        // If the definitions differ, topic digests arrive together with all definitions.
         let has_drafts = self.registry.has_drafts() && said.topics.is_some();
         if has_drafts || !said.definitions.is_empty() {
             answer.definitions = self.registry.later_than(&said.definitions);
@@ -162,7 +163,7 @@ impl Topics {
         }
         self.compare_keys(cx, &said, &mut answer);
         let taken = cx.counters().topic_posts_taken;
-        // A copy, since a slice would keep the whole message in memory.
+        // Copy the bytes, since a slice would keep the whole message in memory.
         let batches = said.batches.iter().map(|whole| MessageBatch::read(&Bytes::copy_from_slice(whole)));
         let batches: Vec<_> = batches.filter_map(Result::ok).map(Arc::new).collect();
         self.accept_all(cx, &batches, None, &vec![DO_NOT_FORWARD; batches.len()]);
@@ -196,16 +197,16 @@ impl Topics {
             room = room.saturating_sub(batch.whole.len());
             answer.batches.push(batch.whole.clone());
         }
-        // Begins anew as long as it brings something.
+        // Start another comparison as long as they keep bringing new messages.
         if said.has_more && cx.counters().topic_posts_taken > taken {
             answer.digests = Some(self.digests());
         }
         (!answer.is_empty()).then_some(answer)
     }
 
-    /// Merges claims of keys, and answers with those that the other member lacks.
+    /// Merges key claims, and responds with the claims that the peer is missing.
     fn compare_keys(&mut self, cx: &mut LayerContext<'_>, said: &SyncMessage, answer: &mut SyncMessage) {
-        // A new member trusts the keys that others trust.
+        // A new member trusts the keys that its peer trusts.
         let own = cx.own_name();
         let is_new = |(is_believed, claim): &(bool, Claim)| {
             let own_key = self.own_key.as_ref().filter(|_| claim.member == own);
@@ -221,7 +222,7 @@ impl Topics {
         answer.claims = self.members.others(theirs, TURN_CLAIMS_MAX);
         let ours: BTreeSet<_> = self.members.digests().into_iter().collect();
         let has_more = answer.claims.len() == TURN_CLAIMS_MAX;
-        // Claims that were refused are not asked for again.
+        // Do not request rejected claims again.
         if (said.claims.is_empty() || has_news)
             && (has_more || theirs.iter().any(|claim| !ours.contains(claim)))
         {
@@ -229,7 +230,7 @@ impl Topics {
         }
     }
 
-    /// Notes since when a topic has differed from other members.
+    /// Records when each topic started to differ from other members.
     fn note_differences(&mut self, now: Time, theirs: &[(u64, u64)]) {
         for (id, digest) in theirs {
             if let Some(topic) = self.by_id.get_mut(id) {
@@ -239,9 +240,9 @@ impl Topics {
         }
     }
 
-    /// The sequence numbers of topics whose digests differ, and of topics that the other member lacks.
+    /// Returns the known sequence numbers for topics whose digests differ or that the peer does not have.
     fn known_of_others(&self, theirs: &[(u64, u64)]) -> Vec<(u64, Vec<KnownMessages>)> {
-        /// The usual bytes of one publisher in a message.
+        /// Typical encoded size of one publisher's entry.
         const SENDER_BYTES: usize = 48;
         let theirs: BTreeMap<_, _> = theirs.iter().copied().collect();
         let mut room = TURN_BYTES_MAX;
@@ -257,7 +258,8 @@ impl Topics {
         all
     }
 
-    /// Compares one topic. Returns what the other member lacks, and adds what this one lacks to `wanted`.
+    /// Compares one topic. Returns the batches that the peer is missing, and adds the ranges missing locally to
+    /// `wanted`.
     fn compare_topic(
         &mut self,
         cx: &mut LayerContext<'_>,

@@ -1,11 +1,11 @@
-//! Archived topics: they have lost their name to another member's topic, and can be read here under a new one.
+//! Archived topics, which lost their name to another member's topic and can be read locally under a new name.
 
 use std::collections::BTreeMap;
 
 use super::limits::{ARCHIVED_MAX, NAME_BYTES_MAX};
 use super::registry::Definition;
 
-/// The setting of an archived topic that has its old name.
+/// The setting that holds an archived topic's original name.
 pub(crate) const WAS: &str = "was";
 
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ impl Archive {
         self.0.values()
     }
 
-    /// Archives a topic under a free name. `None` if there are too many.
+    /// Archives a topic under an unused name. Returns `None` if the archive is full.
     pub(super) fn add(&mut self, topic: &Definition, is_taken: impl Fn(&str) -> bool) -> Option<Definition> {
         if self.0.len() >= ARCHIVED_MAX {
             return None;

@@ -1,8 +1,8 @@
 //! The authority: a sequencer that gives the messages of some topics a total order.
 //!
-//! The authority runs beside the core, as one or more Raft groups, and speaks with it by commands. In topics with `order=total` each group is the
-//! publisher of all batches, which name the authors of the messages. From there on, gossip, signatures and anti-entropy are those of any
-//! other batch.
+//! The authority runs outside the core as one or more Raft groups, and communicates with it through commands. In topics
+//! with `order=total`, a group is the publisher of every batch it sequences, and the batch names the authors of its
+//! messages. From there on, gossip, signatures and anti-entropy work as for any other batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,19 +26,19 @@ use crate::layer::LayerContext;
 use crate::member::Member;
 use crate::time::Time;
 
-/// The first group as a publisher and as the owner of a key, and the name of the [`Card`] among the topics' definitions. Other groups have
-/// their number in the name.
+/// The first group's name as a publisher and key owner, and the name of the [`Card`] among the topic definitions. Other
+/// groups include their number in the name.
 pub const NAME: &str = "(order)";
-/// The beginning of the other groups' names.
+/// The prefix of the other groups' names.
 const OTHERS: &str = "(order ";
-/// The reserved topic of [consistent keys](crate::consistent), whose messages are commands that only the voters apply. Nobody can create or delete a topic of this name,
-/// since it has a blank, and it keeps no history.
+/// The reserved topic for [consistent keys](crate::consistent), whose messages are commands that only the voters apply.
+/// It keeps no history, and it cannot be created or deleted because its name contains a space.
 pub const KEYS: &str = "(order) keys";
-/// Its id. Its messages are ordered by the first group.
+/// The ID of the reserved topic. Its messages are ordered by the first group.
 pub const KEYS_TOPIC: u64 = 0;
-/// The most groups of an authority.
+/// Maximum number of groups in an authority.
 pub const GROUPS_MAX: u32 = 8;
-/// The most voters of an authority.
+/// Maximum number of voters in an authority.
 pub const VOTERS_MAX: usize = 9;
 
 /// The name of a group.
@@ -47,18 +47,18 @@ pub fn name(group: u32) -> String {
 }
 
 impl Sender {
-    /// A group of the authority as a publisher.
+    /// Returns the publisher that represents one of the authority's groups.
     pub(crate) fn authority(group: u32) -> Self {
         Self { member: name(group).into(), life: group }
     }
 
-    /// The number of the group; `None` for a member.
+    /// Returns the group number, or `None` if the publisher is a member.
     pub(crate) fn group(&self) -> Option<u32> {
         (*self.member == *NAME || self.member.starts_with(OTHERS)).then_some(self.life)
     }
 }
 
-/// The definition of the authority, which all members have.
+/// The authority's definition, which every member has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Card {
     /// The voters, sorted by name.
@@ -88,7 +88,7 @@ pub struct Origin {
     pub sender: Sender,
     /// The number of messages.
     pub count: u32,
-    /// The author's sequence number of the first one, if it was sent [early](Request::Ahead); otherwise 0.
+    /// The author's sequence number for the first message if it was sent [early](Request::Ahead), otherwise 0.
     pub ahead: u64,
 }
 
@@ -99,13 +99,13 @@ pub struct Batch {
     pub group: u32,
     /// The topic, as in [`Route::Ordered`].
     pub topic: u64,
-    /// The sequence number of the first message. The others follow.
+    /// The sequence number of the first message. The rest are numbered consecutively.
     pub first: u64,
-    /// When they were sequenced, in milliseconds since 1970. Later batches never have an earlier time.
+    /// When the messages were sequenced, in milliseconds since the Unix epoch. It never decreases from batch to batch.
     pub time: u64,
     /// The authors.
     pub origins: Vec<Origin>,
-    /// The messages: at least one.
+    /// The messages. There is always at least one.
     pub payloads: Vec<Bytes>,
 }
 
@@ -114,53 +114,53 @@ pub struct Batch {
 pub enum Route {
     /// Through the authority.
     Ordered {
-        /// The id of the topic.
+        /// The topic's ID.
         topic: u64,
-        /// What chooses the group.
+        /// How the group is chosen.
         shard: Shard,
-        /// Whether messages may go out without the authority.
+        /// Whether messages can be sent without the authority.
         authority: Authority,
-        /// When other members get them.
+        /// When messages start to spread to other members.
         start: Start,
     },
-    /// By this member itself.
+    /// Directly from this member.
     Direct,
-    /// Not at all, and why.
+    /// Publishing is not possible, for this reason.
     None(String),
 }
 
-/// How far this member has got with one group's messages in a topic.
+/// This member's progress through one group's messages in a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     /// Subscribers can read all messages before this number.
     pub told: u64,
-    /// All messages before this number are persisted, or need not be.
+    /// All messages before this number are persisted, or do not need to be.
     pub kept: u64,
 }
 
-/// What the cluster knows of an earlier authority.
+/// What the cluster knows about an earlier authority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Past {
-    /// Whether other members were asked, or there are none.
+    /// Whether other members have been consulted, or there are none.
     pub is_certain: bool,
     /// Whether a group has sequenced messages with a key that this member does not have.
     pub has_begun: bool,
-    /// The highest known sequence number; 0 if there is none.
+    /// The highest known sequence number, or 0 if there is none.
     pub highest: u64,
-    /// Whether it has a new key that is not trusted here, so that its messages would be dropped.
+    /// Whether the group has a new key that is not trusted here, so that its messages would be dropped.
     pub is_doubted: bool,
 }
 
-/// A request to this member, of the authority or of those that speak with it.
+/// A request to this member from the authority or its clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// How to publish to these topics, and who the authority is.
+    /// Looks up how to publish to these topics, and who the authority is.
     Routes(Vec<String>),
     /// Delivers sequenced batches.
     Release {
         /// The batches.
         batches: Vec<Batch>,
-        /// Whether this member gossips them. One voter does.
+        /// Whether this member gossips the batches. Only one voter does.
         spreads: bool,
     },
     /// Spreads messages early, while the authority sequences them.
@@ -172,95 +172,97 @@ pub enum Request {
     },
     /// Announces the authority to all members.
     Announce(Card),
-    /// Sets the keys of a group, the oldest first, each with when it was made. Each one has signed the next.
+    /// Sets a group's keys, oldest first, each with its creation time. Each key signs the next.
     Keys {
         /// The group.
         group: u32,
-        /// Its keys.
+        /// The group's keys.
         keys: Vec<(KeySeed, u64)>,
     },
-    /// The progress of topics, by group and topic.
+    /// Reports the progress for each pair of group and topic.
     Progress(Vec<(u32, u64)>),
-    /// What is known of a group from before this voter lost its disk. Members that were not asked yet are asked.
+    /// Reports what is known about a group from before this voter lost its disk, and queries any members that have not
+    /// been consulted yet.
     Past(u32),
-    /// Goes on as another publisher, if this member still is the one of `before`. Its memory was rolled back, so its next sequence numbers
-    /// are taken.
+    /// Switches to a new publisher identity, if the current identity is still `before`. The member's memory was rolled
+    /// back, so its next sequence numbers are already taken.
     Renew {
         /// The old [`Sender::life`].
         before: u32,
-        /// The new one. It is drawn outside the core, whose random numbers were rolled back, too.
+        /// The new value. It is generated outside the core, whose random number generator was rolled back too.
         life: u32,
     },
-    /// The live members with topics that cannot prove who they are.
+    /// Lists the live members that run topics but cannot prove their identity.
     Unproven,
-    /// Makes a proof of identity for a call to this member.
+    /// Creates a proof of identity for a call to the named member.
     Prove(String),
     /// Checks a caller's proof of identity.
     Check {
-        /// The name that the caller gives.
+        /// The name that the caller claims.
         by: String,
         /// The proof, as in [`Reply::Proof`].
         proof: Bytes,
     },
 }
 
-/// The answer to a [`Request`].
+/// The response to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// Done, and nothing to say.
+    /// The request succeeded and has no result.
     Done,
-    /// Done, but gossip is behind. The authority should pause.
+    /// The request succeeded, but gossip is falling behind. The authority should pause.
     Crowded,
-    /// To [`Request::Routes`].
+    /// The response to [`Request::Routes`].
     Routes {
-        /// This member as a publisher.
+        /// This member's publisher identity.
         sender: Sender,
         /// The authority, if there is one.
         card: Option<Card>,
-        /// The routes, in the order of the question.
+        /// The routes, in the order requested.
         routes: Vec<Route>,
     },
-    /// To [`Request::Progress`], in the order of the question.
+    /// The response to [`Request::Progress`], in the order requested.
     Progress(Vec<Progress>),
-    /// To [`Request::Ahead`]: the sequence number of the first message; 0 if they were not sent early.
+    /// The response to [`Request::Ahead`]: the first message's sequence number, or 0 if the messages were not sent
+    /// early.
     Ahead(u64),
-    /// To [`Request::Past`].
+    /// The response to [`Request::Past`].
     Past(Past),
-    /// To [`Request::Unproven`].
+    /// The response to [`Request::Unproven`].
     Members(Vec<String>),
-    /// To [`Request::Prove`].
+    /// The response to [`Request::Prove`].
     Proof(Bytes),
-    /// To [`Request::Check`].
+    /// The response to [`Request::Check`].
     Caller(Caller),
 }
 
 /// The result of checking a caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Caller {
-    /// It is the member that it says it is.
+    /// The caller is the member it claims to be.
     Proven,
-    /// It has a new key, which the previous one has not signed.
+    /// The caller has a new key that its previous key did not sign.
     Doubted,
-    /// It is somebody else.
+    /// The caller is not the member it claims to be.
     False,
 }
 
-/// The label of a signed proof of identity. Other signatures have other labels.
+/// The domain separation label for signed proofs of identity.
 const CALLER: &str = "thane caller 1";
-/// How many members have to agree about an earlier authority before a new one begins.
+/// Number of members that must agree about an earlier authority before a new authority starts.
 const ASKED_MAX: usize = 32;
-/// How long they have for it. In a busy cluster no two members may ever have the same digests.
+/// Time limit for that agreement. In a busy cluster, two members may never have the same digests.
 const ASKED_TIME: Duration = Duration::from_secs(5);
-/// How long a lonely member looks for others first, without and with addresses to join.
+/// How long a member that is alone looks for peers first, without and with seed addresses.
 const ALONE_TIME: Duration = Duration::from_secs(1);
 const SEEKING_TIME: Duration = Duration::from_secs(5);
 
 /// Maximum number of callers that a voter compares its keys with.
 const CALLERS_MAX: usize = 256;
-/// How long that may take. Keys are exchanged at the start of a comparison, even if messages keep differing.
+/// Time limit for that comparison. Keys are exchanged at its start, even if messages keep differing.
 const CALLER_TIME: Duration = Duration::from_secs(2);
 
-/// The comparison with a member that has called this one.
+/// The state of the comparison with a member that has called this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Comparison {
     Due,
@@ -268,20 +270,20 @@ enum Comparison {
     Done,
 }
 
-/// A voter with an empty disk asks others for an earlier authority.
+/// The search of a voter with an empty disk for an earlier authority.
 #[derive(Debug, Default)]
 pub(super) struct Inquiry {
-    /// When the first of them was asked.
+    /// When the first member was queried.
     since: Option<Time>,
-    /// Members with the same digests as this one.
+    /// Members with the same digests as this node.
     same: BTreeSet<String>,
-    /// The key with which each of this voter's groups began.
+    /// The first key of each of this voter's groups.
     first_keys: BTreeMap<u32, PublicKey>,
     callers: BTreeMap<String, Comparison>,
 }
 
 impl Inquiry {
-    /// A member has the same digests.
+    /// Records that a member has the same digests.
     pub(super) fn is_same(&mut self, member: &str) {
         if self.since.is_some() && self.same.len() < ASKED_MAX {
             self.same.insert(member.to_owned());
@@ -366,7 +368,7 @@ impl Topics {
         Past { is_certain, has_begun, highest, is_doubted: self.members.is_doubted(&sender.member) }
     }
 
-    /// Whether this member has compared with every member that has called it. The remaining ones are asked.
+    /// Returns whether this member has compared with every member that has called it, and queries those that remain.
     fn has_asked_callers(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let unconfirmed = self.inquiry.unconfirmed_callers(cx.now());
         for member in unconfirmed.iter().take(ASKED_MAX) {
@@ -375,7 +377,7 @@ impl Topics {
         unconfirmed.is_empty()
     }
 
-    /// Whether enough others have the same digests. Those that have not answered are asked.
+    /// Returns whether enough members have the same digests, and queries those that have not responded.
     fn has_asked(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let (now, own) = (cx.now(), cx.own_name());
         let others: Vec<Member> = cx.members().into_iter().filter(|it| it.name != own).collect();
@@ -395,16 +397,16 @@ impl Topics {
         open.is_empty()
     }
 
-    // ---- identity of callers ----
+    // ---- caller identity ----
 
-    /// Signs both names, so that the callee cannot use the proof at another member.
+    /// Creates a proof of identity. It signs both names, so that the callee cannot replay it to another member.
     fn proof_for(&mut self, cx: &mut LayerContext<'_>, to: &str) -> Bytes {
         if self.own_key.is_none() {
-            // Without a key of the application, one for this process will do.
+            // If the application has set no key, a temporary key for this process is enough.
             let mut seed = KeySeed::default();
             seed.as_chunks_mut::<4>().0.iter_mut().for_each(|it| *it = cx.random().to_le_bytes());
             let made = self.epoch + cx.now().since_start().as_millis() as u64;
-            // If it fails, the callee refuses the call and says why.
+            // If this fails, the callee rejects the call and gives the reason.
             _ = self.take_key(cx, seed, made, false);
         }
         let signed = |own: &OwnKey| Some((own.sign(&calling(&cx.own_name(), to))?, own.claim.clone()));
@@ -415,7 +417,7 @@ impl Topics {
         out.into()
     }
 
-    /// The proof has the key, since the caller may be new here.
+    /// Verifies a proof of identity. The proof includes the key, since this member may not know the caller's key yet.
     fn check_caller(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -464,14 +466,14 @@ impl Topics {
 
     fn release(&mut self, cx: &mut LayerContext<'_>, batch: Batch, spreads: bool) -> Result<(), Error> {
         let Batch { group, topic, first, time, origins, payloads } = batch;
-        // The log of a voter may have such names from earlier versions. No other member would read the batch.
+        // A voter's log may contain such names from older releases. No other member could decode the batch.
         if !origins.iter().all(|origin| origin.sender.has_a_name()) {
             return Err(Error::invalid("a publisher's name is empty or too long"));
         }
         let sender = Sender::authority(group);
         let (token, previous_digest) = match self.by_id.get(&topic) {
             Some(it) => (it.settings.token, it.log.digest_before(&sender, first)),
-            // Its definition may be on its way. Until then no other member asks for the batch.
+            // The topic's definition may still be in flight. Until it arrives, no other member requests the batch.
             None => (Token::Ed25519, Bytes::new()),
         };
         let own_key = self.authority.get(&group);
@@ -525,7 +527,8 @@ impl Topics {
             if last.is_none() {
                 self.inquiry.first_keys.insert(group, key.claim.key);
             }
-            // Gossip brings it to most members before the first message. If packets are too short for it, anti-entropy does.
+            // Gossip delivers the claim to most members before the first message. If it does not fit in a packet,
+            // anti-entropy delivers it.
             _ = cx.spread(&Packet::claim(&key.claim));
             last = Some(key);
         }
@@ -536,7 +539,7 @@ impl Topics {
     }
 
     fn progress(&self, group: u32, topic: u64) -> Progress {
-        // Nothing of a deleted topic has to be persisted.
+        // Nothing needs to be persisted for a deleted topic.
         let Some(topic) = self.by_id.get(&topic) else { return Progress { told: 0, kept: u64::MAX } };
         let sender = Sender::authority(group);
         let kept = topic.log.kept_until(&sender);
@@ -547,7 +550,7 @@ impl Topics {
     }
 }
 
-/// What a caller signs.
+/// Returns the bytes that a caller signs.
 fn calling(by: &str, to: &str) -> Vec<u8> {
     let mut out = Vec::new();
     Writer::rpc(&mut out).str(CALLER).str(by).str(to);
@@ -591,7 +594,7 @@ wire! {
     enum Caller { 0 Proven, 1 Doubted, 2 False }
 }
 
-/// The authors of a batch, which has no more messages than others accept.
+/// Encodes a batch's authors. Decoding fails if they add up to more messages than a batch may hold.
 pub(super) struct Origins;
 
 impl Form<Vec<Origin>> for Origins {

@@ -1,4 +1,4 @@
-//! Batches: consecutive messages of one publisher, which travel and are signed together.
+//! Batches: consecutive messages from one publisher, which are sent and signed together.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,19 +19,19 @@ use super::settings::Token;
 use crate::config;
 use crate::digest::mix;
 
-/// The label for deriving token keys from a key of the cluster. Other uses of that key have other labels.
+/// The domain separation label for deriving token keys from a gossip key.
 const TOKEN_KEY: &[u8] = b"thane topic token 1";
 
-/// A publisher: a member, in one process of its. After a restart its sequence numbers begin anew.
+/// A publisher: one process of a member. Its sequence numbers start over after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sender {
     /// The member's name.
     pub member: Arc<str>,
-    /// A random number for the process, so that no message id comes twice.
+    /// A random number that identifies the process, so that message IDs are never reused.
     pub life: u32,
 }
 
-/// A short id of a message, for causal dependencies: a hash of its publisher, and its sequence number.
+/// A compact message ID for causal dependencies: a hash of the publisher, and a sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ShortId {
     pub(crate) sender: u32,
@@ -58,7 +58,7 @@ wire! {
     struct BatchHeader { id, time, previous_digest, proof, size, origins: Origins } => is_possible
 }
 
-/// The id of a batch. No two batches of one publisher overlap.
+/// A batch's ID. Batches from one publisher never overlap.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct BatchId {
     pub(crate) topic: u64,
@@ -70,11 +70,11 @@ pub(crate) struct BatchId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MessageBatch {
     pub(crate) id: BatchId,
-    /// When it was published, in milliseconds since 1970 by the clock of the publisher's application.
+    /// When the batch was published, in milliseconds since the Unix epoch on the publishing application's clock.
     pub(crate) time: u64,
-    /// Direct causal dependencies. Transitive ones, and the publisher's own earlier messages, are implied.
+    /// Direct causal dependencies. Transitive dependencies and the publisher's own earlier messages are implied.
     pub(crate) causal_deps: Vec<ShortId>,
-    /// The messages. A batch without any only joins dependencies, where a message has too many.
+    /// The messages. An empty batch only carries dependencies, for a message that has too many.
     pub(crate) payloads: Vec<Bytes>,
     /// The [digest](MessageBatch::digest) of the publisher's previous batch, in signed topics. This hash chain lets one signature prove all
     /// batches before it.
@@ -94,7 +94,7 @@ pub(crate) struct Content {
     pub(crate) origins: Vec<Origin>,
 }
 
-/// What a token is made with.
+/// The inputs needed to create a token.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Proof<'a> {
     pub(crate) token: Token,
@@ -102,7 +102,7 @@ pub(crate) struct Proof<'a> {
     pub(crate) own_key: Option<&'a OwnKey>,
 }
 
-/// A batch without its messages, all of which were sent early: see [`super::optimistic`].
+/// A batch without its messages, all of which were sent early. See [`super::optimistic`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
     pub(crate) id: BatchId,
@@ -111,7 +111,7 @@ pub(crate) struct BatchHeader {
     pub(crate) origins: Vec<Origin>,
     /// The token of the whole batch.
     proof: Bytes,
-    /// The bytes of the whole batch.
+    /// The size of the whole batch in bytes.
     pub(crate) size: u32,
 }
 
@@ -151,7 +151,7 @@ impl MessageBatch {
         })
     }
 
-    /// Its sequence numbers. A batch without messages has one, too.
+    /// The batch's sequence numbers. An empty batch uses one number too.
     pub(crate) fn numbers(&self) -> Range<u64> {
         self.id.first..self.id.first + self.payloads.len().max(1) as u64
     }
@@ -168,7 +168,7 @@ impl MessageBatch {
         &self.id.sender
     }
 
-    /// Encodes a batch with the token that its topic asks for. `None`: there is no key for that.
+    /// Encodes a batch with the token that its topic requires. Returns `None` if the necessary key is missing.
     pub(crate) fn write(
         id: BatchId,
         time: u64,
@@ -221,7 +221,7 @@ impl MessageBatch {
     pub(crate) fn read(whole: &Bytes) -> Result<Self, DecodeError> {
         let (body, _token) = parts(whole)?;
         let mut r = Reader::new(body);
-        // Later versions may add fields.
+        // Later releases may add fields.
         let fields = r.array("batch")?.unwrap_or_default();
         if fields < 8 {
             return Err(DecodeError::Malformed("a batch has too few fields"));
@@ -235,7 +235,7 @@ impl MessageBatch {
         if !rest.is_empty() || names.len() > CAUSAL_DEPS_MAX || count > BATCH_MESSAGES_MAX {
             return Err(DecodeError::Malformed("a batch names or has too many messages"));
         }
-        // Causal dependencies have four bytes for the number.
+        // Causal dependencies have only four bytes for the number.
         let most = if sender.group().is_some() { NUMBER_MAX } else { u32::MAX.into() };
         if !(1..most - BATCH_MESSAGES_MAX as u64).contains(&first) {
             return Err(DecodeError::OutOfRange { field: "number" });
@@ -268,7 +268,8 @@ impl MessageBatch {
         Ok(Self { id, time, causal_deps, payloads, previous_digest, origins, whole: whole.clone() })
     }
 
-    /// Renews an HMAC token with the cluster's primary key. Members that join after a key rotation do not have the key of the old one.
+    /// Recomputes an HMAC token with the cluster's primary key, since members that join after a key rotation do not
+    /// have the old key.
     pub(crate) fn vouched(self: Arc<Self>, token: Token, keyring: &Keyring) -> Arc<Self> {
         if token != Token::Hmac || keyring.primary().is_none_or(|key| self.has_key(key)) {
             return self;
@@ -295,20 +296,20 @@ impl MessageBatch {
         if is_proven { Signed::Yes } else { Signed::No }
     }
 
-    /// Whether its HMAC is by this key.
+    /// Returns whether the batch's HMAC was made with this key.
     fn has_key(&self, key: &Key) -> bool {
         parts(&self.whole).is_ok_and(|(body, proof)| hmac::verify(&token_key(key), body, proof).is_ok())
     }
 
-    /// The digest by which the publisher's next batch names this one.
+    /// The digest by which the publisher's next batch refers to this batch.
     pub(crate) fn digest(&self) -> Bytes {
         let body = parts(&self.whole).map(|(body, _)| body).unwrap_or_default();
         Bytes::copy_from_slice(digest(&SHA256, body).as_ref())
     }
 }
 
-/// Checks the tokens of several batches. One that a later batch of the same publisher names is proven with it, which saves its signature's
-/// check.
+/// Verifies the tokens of several batches. A batch that a later verified batch from the same publisher refers to is
+/// verified by the hash chain, which saves a signature check.
 pub(crate) fn proofs(
     batches: &[Arc<MessageBatch>],
     mut proof: impl FnMut(&MessageBatch) -> Signed,
@@ -328,7 +329,7 @@ pub(crate) fn proofs(
     proofs
 }
 
-/// What is signed of a batch. The authority signs large batches, and hashes them first, which is faster.
+/// Returns the bytes to sign. The authority's batches are large, so it signs their hash, which is faster.
 fn signed<'a>(sender: &Sender, body: &'a [u8]) -> Cow<'a, [u8]> {
     match sender.group() {
         None => Cow::Borrowed(body),
@@ -348,7 +349,7 @@ fn parts(whole: &[u8]) -> Result<(&[u8], &[u8]), DecodeError> {
     Ok((r.bytes("batch")?.unwrap_or_default(), r.bytes("token")?.unwrap_or_default()))
 }
 
-/// The HMAC key for tokens, derived from one of the cluster's.
+/// Derives the HMAC key for tokens from a gossip key.
 fn token_key(key: &Key) -> hmac::Key {
     let derived = hmac::sign(&hmac::Key::new(HMAC_SHA256, key.as_bytes()), TOKEN_KEY);
     hmac::Key::new(HMAC_SHA256, derived.as_ref())

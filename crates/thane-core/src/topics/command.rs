@@ -1,4 +1,4 @@
-//! The commands of an application, and the answers.
+//! The application's commands to the topics layer, and their results.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,14 +21,14 @@ pub use self::TopicAnswer as Answer;
 #[deprecated(note = "renamed to TopicCommand")]
 pub use self::TopicCommand as Command;
 
-/// A command of the application to topics.
+/// A command from the application to the topics layer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopicCommand {
-    /// Creates a topic on all members. If it exists with the same settings, nothing happens.
+    /// Creates a topic on all members. Does nothing if it already exists with the same settings.
     Create {
         /// The topic's name.
         name: String,
-        /// Its settings. Others have their defaults.
+        /// The topic's settings. Omitted settings take their defaults.
         settings: Words,
     },
     /// Deletes a topic and its messages on all members.
@@ -42,71 +42,71 @@ pub enum TopicCommand {
     Publish {
         /// The topic's name.
         topic: String,
-        /// Now, in milliseconds since 1970.
+        /// The current time, in milliseconds since the Unix epoch.
         time: u64,
         /// The messages.
         payloads: Vec<Bytes>,
     },
-    /// Lists the keys of members.
+    /// Lists the members' signing keys.
     Keys,
-    /// Trusts a key of a member.
+    /// Trusts a member's key.
     Trust {
         /// The member's name.
         member: String,
-        /// The key; `None` for the newest one that is not trusted.
+        /// The key, or `None` for the newest untrusted key.
         key: Option<PublicKey>,
     },
-    /// Trusts a key of a member no longer.
+    /// Stops trusting a member's key.
     Distrust {
         /// The member's name.
         member: String,
         /// The key.
         key: PublicKey,
     },
-    /// Sets the clock. It is the first command of all.
+    /// Sets the clock. This must be the first command.
     Begin {
-        /// The time at the driver's time zero, in milliseconds since 1970.
+        /// The wall-clock time of the driver's time zero, in milliseconds since the Unix epoch.
         epoch: u64,
     },
-    /// Restores rows of the store, in the order of their keys. It follows [`TopicCommand::Begin`].
+    /// Restores rows from storage, in key order. Must follow [`TopicCommand::Begin`].
     Restore {
         /// Keys and values.
         rows: Vec<(Bytes, Bytes)>,
     },
-    /// The application has a store, and carries out [`crate::Output::Keep`] from now on.
+    /// Enables persistence. The application must handle [`crate::Output::Keep`] from now on.
     Keep,
-    /// Sets the key pair of this member. The previous key signs the new one.
+    /// Sets this member's key pair. The previous key signs the new key.
     Key {
         /// 32 random bytes.
         seed: KeySeed,
-        /// Now, in milliseconds since 1970.
+        /// The current time, in milliseconds since the Unix epoch.
         made: u64,
-        /// Whether it replaces a key that is there.
+        /// Whether to replace an existing key.
         renews: bool,
     },
     /// Reads messages, and gaps between them.
     Read {
         /// The topic's name.
         topic: String,
-        /// Where to begin.
+        /// Where to start reading.
         from: StartAt,
-        /// The most items.
+        /// Maximum number of items.
         count: u32,
-        /// The most bytes. The first message may have more.
+        /// Maximum number of bytes, which the first message may exceed.
         bytes: u32,
     },
-    /// Publishes to a topic with a total order while nobody can give one.
+    /// Publishes to a totally ordered topic without ordering, while the authority is unavailable.
     PublishUnordered {
         /// The topic's name.
         topic: String,
-        /// Now, in milliseconds since 1970.
+        /// The current time, in milliseconds since the Unix epoch.
         time: u64,
         /// The messages.
         payloads: Vec<Bytes>,
     },
-    /// A request of the authority, or to it.
+    /// A request from the authority or one of its clients.
     Authority(Request),
-    /// Translates a cursor of any member into one of this member.
+    /// Translates any member's cursor into a local cursor.
     Locate {
         /// The topic's name.
         topic: String,
@@ -115,139 +115,141 @@ pub enum TopicCommand {
     },
     /// Lists the members that do not trust this member's key.
     Doubters {
-        /// Only if this topic is signed; `None` in any case.
+        /// If set, members are listed only if this topic is signed.
         topic: Option<String>,
     },
-    /// Reads on from the cursor of any member, without what was read there.
+    /// Resumes reading from any member's cursor, skipping what was already read there.
     Resume {
         /// The topic's name.
         topic: String,
-        /// Where the last read has ended.
+        /// Where the last read ended.
         from: PortableCursor,
-        /// The most items. With 0 it only translates the cursor.
+        /// Maximum number of items. With 0, the command only translates the cursor.
         count: u32,
-        /// The most bytes. The first message may have more.
+        /// Maximum number of bytes, which the first message may exceed.
         bytes: u32,
     },
 }
 
-/// Why a cursor is not exact here. All that its owner has not read comes, unless a variant says otherwise, and some of the rest comes again.
+/// The reason a cursor is not exact on this member. Unless a variant notes otherwise, every unread message is
+/// delivered, and some messages are delivered again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Moved {
-    /// It is of another member. It goes by time: messages of [`OVERLAP`] before it come again, and older ones that the other member did not
-    /// have yet are left out.
+    /// The cursor comes from another member, so it is resolved by time. Messages within [`OVERLAP`] before it are
+    /// delivered again, and older messages that the other member did not have yet are skipped.
     OtherMember,
-    /// It is of another topic, or of one that was deleted and created again. The whole history comes.
+    /// The cursor belongs to a different topic, or the topic was deleted and re-created. The whole history is
+    /// delivered.
     OtherTopic,
-    /// This member was restored from a backup. All that it got since then comes.
+    /// This member was restored from a backup. Everything it has received since the backup is delivered.
     Restored,
 }
 
-/// Where a subscription begins.
+/// Where a subscription starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum StartAt {
-    /// With new messages.
+    /// At the next new message.
     #[default]
     Now,
-    /// With the oldest message in the history.
+    /// At the oldest message in the history.
     Oldest,
-    /// With the oldest message that came while this member ran, without the history that it got from others.
+    /// At the oldest message that arrived while this member was running, skipping history fetched from other members.
     Fresh,
-    /// Behind what was read with this cursor.
+    /// After the messages that this cursor has read.
     Cursor(Cursor),
 }
 
-/// A place in a topic's log at one member.
+/// A position in one member's log of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cursor {
-    /// Identifies the topic and the generation of the log that gave the cursor.
+    /// Identifies the topic and the generation of the log that issued the cursor.
     pub log: u32,
-    /// The position in that log. Its higher bits identify the topic for other members.
+    /// The position in that log. The high bits identify the topic for other members.
     pub position: u64,
-    /// When the newest message before it was written, in milliseconds since 1970. Other members go by this, unless the cursor comes with a
-    /// [version vector](super::PortableCursor).
+    /// When the newest message before the cursor was written, in milliseconds since the Unix epoch. Other members
+    /// resume from this time, unless the cursor has a [version vector](super::PortableCursor).
     pub time: u64,
 }
 
-/// The overlap when a cursor is used at another member, in milliseconds.
+/// How far a cursor is moved back when it is used on another member, in milliseconds.
 pub const OVERLAP: u64 = 10_000;
 
-/// The state of a topic at one member.
+/// The state of a topic on one member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Summary {
     /// The topic's name.
     pub name: String,
-    /// The member that has created it.
+    /// The member that created the topic.
     pub by: String,
-    /// All its settings.
+    /// All of the topic's settings.
     pub settings: Words,
     /// The number of messages in the history.
     pub messages: u64,
-    /// Their bytes in memory.
+    /// The memory used by those messages, in bytes.
     pub bytes: u64,
-    /// Batches that wait for a dependency.
+    /// The number of batches waiting for a dependency.
     pub waiting: u64,
-    /// For how many seconds the topic has differed from other members, without anything new.
+    /// How long the topic has differed from other members without receiving anything new, in seconds.
     pub differs: u64,
 }
 
-/// The answer to a [`TopicCommand`].
+/// The result of a [`TopicCommand`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopicAnswer {
-    /// Done, and nothing to say.
+    /// The command succeeded and has no result.
     Done,
-    /// To [`TopicCommand::List`].
+    /// The result of [`TopicCommand::List`].
     Topics(Vec<Summary>),
-    /// To [`TopicCommand::Keys`].
+    /// The result of [`TopicCommand::Keys`].
     Keys(Vec<MemberKey>),
-    /// To [`TopicCommand::Trust`] and [`TopicCommand::Key`]: the key in use.
+    /// The result of [`TopicCommand::Trust`] and [`TopicCommand::Key`]: the key in use.
     Key(PublicKey),
-    /// To [`TopicCommand::Publish`].
+    /// The result of a successful [`TopicCommand::Publish`].
     Published {
-        /// The publisher: this member, in this process.
+        /// The publisher, which is this member's current process.
         sender: Sender,
-        /// The sequence number of the first message. The others follow.
+        /// The sequence number of the first message. The rest are numbered consecutively.
         first: u64,
     },
-    /// To [`TopicCommand::Publish`]: back-pressure. Nothing was published, since gossip is behind.
+    /// Backpressure on [`TopicCommand::Publish`]: nothing was published, because gossip is falling behind.
     Busy,
-    /// To [`TopicCommand::Read`].
+    /// The result of [`TopicCommand::Read`].
     Read {
         /// Messages and gaps.
         items: Vec<Delivery>,
-        /// Where to read on.
+        /// The cursor for the next read.
         next: Cursor,
     },
-    /// To [`TopicCommand::Publish`]: nothing was published, since the authority sequences this topic.
+    /// [`TopicCommand::Publish`] published nothing, because the authority sequences this topic.
     Ordered,
-    /// To [`TopicCommand::Authority`].
+    /// The result of [`TopicCommand::Authority`].
     Authority(Reply),
-    /// To [`TopicCommand::Locate`].
+    /// The result of [`TopicCommand::Locate`].
     Located {
-        /// The same place here.
+        /// The equivalent local cursor.
         cursor: Cursor,
-        /// Why it is not exactly the same place; `None` if it is.
+        /// The reason the position is not exact, or `None` if it is exact.
         moved: Option<Moved>,
     },
-    /// To [`TopicCommand::Doubters`].
+    /// The result of [`TopicCommand::Doubters`].
     Doubters {
         /// The members' names.
         members: Vec<String>,
-        /// Whether these are all other members that take part in topics.
+        /// Whether the list includes every other member that runs topics.
         are_all: bool,
-        /// Whether members are still to answer what they think of a key that is new. Ask again in a moment then.
+        /// Whether some members have yet to give their verdict on a new key. If so, retry in a moment.
         awaits_more: bool,
     },
-    /// To [`TopicCommand::Resume`].
+    /// The result of [`TopicCommand::Resume`].
     Resumed {
-        /// The same place here, with a version vector as soon as the history is complete.
+        /// The equivalent local cursor, with a version vector once the history is complete.
         start: PortableCursor,
-        /// Why some messages may come again; `None` if none will.
+        /// The reason some messages may be delivered again, or `None` if none will be.
         moved: Option<Moved>,
-        /// What was not read yet, each item with the cursor behind it.
+        /// The unread items, each with the cursor that follows it.
         items: Vec<(Delivery, Cursor)>,
-        /// Where to read on.
+        /// The cursor for the next read.
         next: Cursor,
     },
 }
@@ -296,7 +298,7 @@ wire! {
 }
 
 impl TopicCommand {
-    /// Encodes it for [`crate::Node::command_layer`].
+    /// Encodes the command for [`crate::Node::command_layer`].
     pub fn encode(&self) -> Bytes {
         wire::encode(self).into()
     }
@@ -304,23 +306,23 @@ impl TopicCommand {
     /// Decodes a command.
     ///
     /// # Errors
-    /// If the bytes are not a command.
+    /// Fails if the bytes are not a valid command.
     pub fn decode(command: &Bytes) -> Result<Self, DecodeError> {
         wire::decode(command)
     }
 }
 
 impl TopicAnswer {
-    /// Decodes an answer of [`crate::Node::command_layer`].
+    /// Decodes the result of [`crate::Node::command_layer`].
     ///
     /// # Errors
-    /// If the bytes are not an answer of topics.
+    /// Fails if the bytes are not a result from the topics layer.
     pub fn decode(answer: &Bytes) -> Result<Self, DecodeError> {
         wire::decode(answer)
     }
 }
 
-/// The form in files: a version, three numbers, and a word if the cursor skips history.
+/// The format used in files: a version, three numbers, and a suffix if the cursor skips history.
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { log, position, time } = self;
@@ -344,7 +346,7 @@ impl FromStr for Cursor {
     }
 }
 
-/// The prefix of a cursor. [`PortableCursor`] has another one.
+/// The prefix of a cursor. [`PortableCursor`] uses a different prefix.
 const VERSION: &str = "v1.";
 /// The suffix of a cursor that skips history.
 const NEW: &str = ".new";
@@ -362,7 +364,7 @@ mod tests {
         ] {
             assert_eq!(cursor.to_string().parse(), Ok(cursor));
         }
-        // As in files of users.
+        // This format exists in users' files.
         assert_eq!("v1.7.3.9".parse(), Ok(Cursor { log: 7, position: 3, time: 9 }));
         assert_eq!("v1.7.3.9.new".parse(), Ok(Cursor { log: 7, position: 3 | WITHOUT_HISTORY, time: 9 }));
         for wrong in [

@@ -1,4 +1,4 @@
-//! Executes the [commands](super::command) of the application.
+//! Execution of the application's [commands](super::command).
 
 use bytes::Bytes;
 
@@ -109,7 +109,7 @@ impl Topics {
                 .to_words()
                 .into_iter()
                 .filter(|(setting, value)| theirs.get(setting) != Some(value))
-                // A setting may exist in one of the orders only.
+                // Some settings exist only for one kind of order.
                 .filter_map(|(setting, _)| Some(format!("{setting}={}", theirs.get(&setting)?)))
                 .collect();
             if differing.is_empty() {
@@ -133,7 +133,7 @@ impl Topics {
         if self.knows_others && !others.is_empty() {
             self.announce(cx, &definition);
         } else {
-            // A draft, since the cluster may have a topic of this name.
+            // Create it as a draft, since the cluster may already have a topic with this name.
             self.define(cx, &definition, false);
             self.registry.is_a_draft(&definition.name);
             for other in &others {
@@ -166,7 +166,7 @@ impl Topics {
 
     pub(super) fn announce(&mut self, cx: &mut LayerContext<'_>, definition: &Definition) {
         self.define(cx, definition, false);
-        // If packets are too short for it, anti-entropy spreads it.
+        // If it does not fit in a packet, anti-entropy spreads it.
         _ = cx.spread(&Packet::definition(definition));
     }
 
@@ -180,7 +180,7 @@ impl Topics {
         let name = member.into();
         self.persistence.member_changed(&name);
         self.send_key_verdict(cx, &name);
-        // Anti-entropy brings the messages that were refused.
+        // Anti-entropy fetches the messages that were rejected.
         self.has_news(cx);
         self.retry_unresolved(cx);
         Ok(TopicAnswer::Key(key))
@@ -272,7 +272,7 @@ impl Topics {
             causal_deps = topic.log.causal_frontier(&sender);
         }
         while causal_deps.len() > CAUSAL_DEPS_MAX {
-            // A batch without messages joins the first dependencies, and the next message implies them.
+            // An empty batch carries the first dependencies, and the next message then implies them.
             let tied = causal_deps.drain(..CAUSAL_DEPS_MAX).collect();
             self.send(cx, &sender, id, time, tied, Vec::new())?;
         }
@@ -319,7 +319,8 @@ impl Topics {
         if token == Token::Ed25519 {
             it.last = batch.digest();
             if let Some(own_key) = self.own_key.as_ref().filter(|_| !self.own_key_is_announced) {
-                // Gossip brings it to most members before the message. If packets are too short for it, anti-entropy does.
+                // Gossip delivers the claim to most members before the message. If it does not fit in a packet,
+                // anti-entropy delivers it.
                 _ = cx.spread(&Packet::claim(&own_key.claim));
                 self.own_key_is_announced = true;
             }
@@ -328,7 +329,7 @@ impl Topics {
         Ok(())
     }
 
-    /// The id of a topic that this version can read and write.
+    /// Returns the ID of a topic that this release can read and write.
     pub(super) fn id_to_use(&self, name: &str) -> Result<u64, Error> {
         let definition = self.definition(name).ok_or_else(|| no_such(name))?;
         if self.by_id.contains_key(&definition.id()) {
@@ -338,7 +339,7 @@ impl Topics {
         Err(Error::disabled(format!("topic {name:?} is for later versions: {problem}")))
     }
 
-    /// The id of a topic that is about to be read, without its expired messages.
+    /// Returns the ID of a topic that is about to be read, after trimming its expired messages.
     fn id_to_read(&mut self, cx: &mut LayerContext<'_>, name: &str) -> Result<u64, Error> {
         if self.generations.ordinal().is_none() {
             self.begin_generation(cx);
@@ -374,7 +375,7 @@ impl Topics {
         Ok(TopicAnswer::Read { items, next: self.generations.cursor(id, next, time) })
     }
 
-    /// Reads on from the cursor of any member, without what its version vector has.
+    /// Resumes reading from any member's cursor, skipping the messages in its version vector.
     fn resume(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -394,18 +395,18 @@ impl Topics {
         let mut missed = 0;
         if let Some(read) = &mut read {
             if moved.is_some() {
-                // If this member's clock is behind, no message is too old.
+                // If this member's clock is behind, do not skip any message as too old.
                 let since =
                     if cursor.time > clock + OVERLAP { 0 } else { cursor.time.saturating_sub(OVERLAP) };
                 let is_exact;
                 (position, is_exact) = log.first_unread(read, since);
                 (missed, moved) = (log.skip_trimmed(read), moved.filter(|_| !is_exact));
             } else if position < log.front() && read.is_complete() {
-                // Some of what was trimmed since may have been read at another member.
+                // Some of the messages trimmed since then may have been read on another member.
                 (missed, position) = (log.skip_trimmed(read), log.front());
             }
         }
-        // What was trimmed is neither read nor known as a gap until something is read.
+        // Trimmed messages count as neither read nor reported as a gap until a read takes place.
         let can_begin = count > 0 || position >= log.front();
         if read.is_none() && can_begin && position & WITHOUT_HISTORY == 0 {
             read = Some(log.version_vector(position));
@@ -423,7 +424,7 @@ impl Topics {
         Ok(TopicAnswer::Resumed { start, moved, items, next })
     }
 
-    /// Translates a cursor into one of this member.
+    /// Translates a cursor into a local cursor.
     fn locate(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -443,7 +444,7 @@ impl Topics {
     }
 }
 
-/// Copies messages out of buffers that they share with other data, which the history would keep in memory.
+/// Copies messages out of shared buffers, so that the history does not keep unrelated data in memory.
 pub(super) fn detached(payloads: &[Bytes]) -> Vec<Bytes> {
     let (whole, mut end) = (Bytes::from(payloads.concat()), 0);
     let copy = |payload: &Bytes| {
@@ -453,7 +454,8 @@ pub(super) fn detached(payloads: &[Bytes]) -> Vec<Bytes> {
     payloads.iter().map(copy).collect()
 }
 
-/// The position for a cursor. If the cursor is not valid here, that is one before which its owner has read everything.
+/// Resolves a cursor to a position. If the cursor is not valid here, returns a position before which its owner has read
+/// everything.
 fn find_position(
     generations: &Generations,
     topic: u64,
@@ -466,7 +468,7 @@ fn find_position(
     }
     let position = generations::position(cursor);
     if let Some(generation) = generations.generation_of(cursor, topic) {
-        // What was restored counts as history as well, so the mark holds only while the same process runs.
+        // Restored entries also count as history, so the flag is valid only within the same process.
         let is_same = generations.ordinal() == Some(generation);
         let history = if is_same { position & WITHOUT_HISTORY } else { 0 };
         let (position, end) = (position & !WITHOUT_HISTORY, log.end_of_generation(generation));

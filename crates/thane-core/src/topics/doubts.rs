@@ -1,4 +1,5 @@
-//! Feedback for publishers whose key others do not trust. Without it, an application would not notice that its messages are dropped.
+//! Feedback for publishers whose key other members do not trust. Without it, an application would not notice that its
+//! messages are being dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,40 +14,40 @@ use crate::layer::LayerContext;
 use crate::notice::{self, Level};
 use crate::time::Time;
 
-/// The least time between two of these messages to one member.
+/// Minimum time between two of these messages to one member.
 const GAP: Duration = Duration::from_secs(1);
-/// Members that are remembered. One that was forgotten hears of it again with its next message.
+/// Maximum number of members remembered. An evicted member is notified again with its next message.
 const MEMBERS_MAX: usize = 256;
-/// Members that are asked for their first verdict on a key.
+/// Number of members queried for their initial verdict on a key.
 const JUDGES: usize = 8;
-/// How long a publisher waits for the first verdicts. Members of older versions give none.
+/// How long a publisher waits for the initial verdicts. Older releases do not send any.
 const FIRST_VERDICTS: Duration = Duration::from_secs(1);
-/// After this time a judge is asked again. A packet may have been lost.
+/// Time after which a member is queried again, in case a packet was lost.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
 pub(super) struct Doubts {
     /// Members that do not trust this member's key.
     by: BTreeMap<Arc<str>, Time>,
-    /// Members that know that their key is not trusted here.
+    /// Members that have been notified that their key is not trusted here.
     told: BTreeMap<Arc<str>, Time>,
-    /// When the doubters were last asked whether they still doubt.
+    /// When the members in `by` were last queried for an updated verdict.
     asked: Option<Time>,
-    /// `None` until somebody first asks who doubts.
+    /// `None` until the application first lists the members that distrust this key.
     first_verdicts: Option<FirstVerdicts>,
 }
 
-/// What others think of a key that this member has just begun to use. Without it, the first message after a restart with a new key would
-/// seem to reach everybody.
+/// Other members' verdicts on a key that this member has just started to use. Without them, the first message after a
+/// restart with a new key would appear to reach every member.
 #[derive(Debug)]
 struct FirstVerdicts {
     since: Time,
     asked: Time,
-    /// Members that have not answered yet.
+    /// Members that have not responded yet.
     awaited: BTreeSet<Arc<str>>,
 }
 
-/// Remembers a member, in the place of the oldest one if there are too many.
+/// Remembers a member, evicting the oldest if there are too many.
 fn note(members: &mut BTreeMap<Arc<str>, Time>, member: &Arc<str>, now: Time) {
     if members.len() >= MEMBERS_MAX && !members.contains_key(member) {
         let oldest = members.iter().min_by_key(|(_, since)| **since).map(|(member, _)| Arc::clone(member));
@@ -56,7 +57,7 @@ fn note(members: &mut BTreeMap<Arc<str>, Time>, member: &Arc<str>, now: Time) {
 }
 
 impl Topics {
-    /// Tells a member whether its latest key is trusted here, if that has changed.
+    /// Notifies a member whether its latest key is trusted here, if that has changed.
     pub(super) fn send_key_verdict(&mut self, cx: &mut LayerContext<'_>, member: &Arc<str>) {
         if let Some(key) = self.members.latest(member) {
             self.judge(cx, member, &key);
@@ -80,7 +81,7 @@ impl Topics {
         say(cx, member, &[Part::Key { verdict, key: *key }]);
     }
 
-    /// Handles what a member says about a key of this member, or asks about one of its own.
+    /// Handles a peer's verdict on this member's key, or its request for a verdict on its own key.
     pub(super) fn receive_key_verdict(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -97,7 +98,7 @@ impl Topics {
             return;
         }
         if self.own_key.as_ref().is_none_or(|own| own.claim.key != *key) {
-            // It is about a key that this member no longer signs with.
+            // The verdict is about a key that this member no longer uses.
             return;
         }
         if let Some(first) = &mut self.doubts.first_verdicts {
@@ -115,7 +116,7 @@ impl Topics {
         note(&mut self.doubts.by, &by, cx.now());
     }
 
-    /// Asks some members for their verdict on this member's key. Returns whether answers are still to come.
+    /// Queries a few members for their verdict on this member's key. Returns whether responses are still outstanding.
     fn awaits_verdicts(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let Some(own_key) = &self.own_key else { return false };
         let (now, claim) = (cx.now(), Packet::claim(&own_key.claim));
@@ -134,7 +135,7 @@ impl Topics {
         if now.since(first.asked) >= ASK_AGAIN {
             first.asked = now;
             for member in &first.awaited {
-                // Only a key that is known can be judged.
+                // Send the claim first, since a member can only judge a key that it knows.
                 _ = cx.send(member, &claim);
                 say(cx, member, std::slice::from_ref(&question));
             }
@@ -142,7 +143,7 @@ impl Topics {
         !first.awaited.is_empty()
     }
 
-    /// Members that do not trust this member's key. They are asked whether that still holds.
+    /// Lists the members that do not trust this member's key, and queries them for an updated verdict.
     pub(super) fn doubters(&mut self, cx: &mut LayerContext<'_>, topic: Option<&str>) -> TopicAnswer {
         let is_signed = |name| self.topic(name).is_some_and(|it| it.settings.token == Token::Ed25519);
         if topic.is_some_and(|name| !is_signed(name)) {

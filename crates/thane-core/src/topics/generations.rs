@@ -1,10 +1,11 @@
-//! Generations of a log's positions: they decide whether a cursor is still valid.
+//! Generations of a log's positions, which determine whether a cursor is still valid.
 //!
-//! A position is valid in the log of one member only. It becomes invalid when the topic is deleted, or when a backup or a snapshot of a virtual
-//! machine is restored. So each process begins a generation with a random number. A cursor names the generation and the
-//! topic.
+//! A position is valid only in one member's log. It becomes invalid when the topic is deleted, or when a backup or
+//! virtual machine snapshot is restored. Each process therefore starts a generation with a random number, and a cursor
+//! identifies both the generation and the topic.
 //!
-//! Generations also tell the age of persisted messages. What counts is how long the member ran, since its clock may have been set meanwhile.
+//! Generations also determine the age of persisted messages. Age is measured in the member's running time, since its
+//! clock may have been changed between runs.
 
 use thane_wire::DecodeError;
 use thane_wire::msgpack::{Reader, Writer};
@@ -13,41 +14,41 @@ use super::command::Cursor;
 use super::log::WITHOUT_HISTORY;
 use crate::digest::mix;
 
-/// Generations that are remembered. Cursors of older ones count as those of other members.
+/// Maximum number of generations remembered. Cursors from older generations are treated like another member's.
 const GENERATIONS_MAX: usize = 64;
-/// The bits of a position in a cursor. The topic's mark is above them.
+/// Number of bits for the position in a cursor. The topic's mark uses the bits above them.
 const POSITION_BITS: u32 = 40;
 const POSITION: u64 = (1 << POSITION_BITS) - 1;
-/// The number of different marks of topics.
+/// Number of distinct topic marks.
 const MARKS: u64 = (1 << 22) - 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Generation {
-    /// Counts the generations. Entries of logs name it.
+    /// The generation's sequence number, which log entries refer to.
     ordinal: u32,
-    /// The random number that cursors name.
+    /// The random number that cursors refer to.
     number: u32,
-    /// When it began and when it last ran, as Unix time in milliseconds by its own clock.
+    /// When the generation started and when it last ran, as Unix time in milliseconds on its own clock.
     began: u64,
     last: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Generations {
-    /// The latest one is the last.
+    /// Oldest first.
     all: Vec<Generation>,
-    /// The ordinal of the next one.
+    /// The ordinal of the next generation.
     next: u32,
-    /// Whether the latest one belongs to this process, so that its clock is the current one.
+    /// Whether the latest generation belongs to this process, and therefore uses the current clock.
     is_running: bool,
 }
 
-/// The mark of a topic in cursors; never 0.
+/// Returns a topic's mark in cursors, which is never 0.
 fn mark(topic: u64) -> u64 {
     (mix(topic) % MARKS + 1) << POSITION_BITS
 }
 
-/// The number in cursors of one generation in one topic.
+/// Returns the number that identifies a generation and topic in cursors.
 fn log(number: u32, topic: u64) -> u32 {
     mix(topic ^ u64::from(number)) as u32
 }
@@ -58,7 +59,7 @@ pub(super) fn position(cursor: &Cursor) -> u64 {
 }
 
 impl Generations {
-    /// Begins a generation, and returns its ordinal.
+    /// Starts a generation and returns its ordinal.
     pub(super) fn begin(&mut self, number: u32, clock: u64) -> u32 {
         // The last generation of an earlier process had a different clock, which may have been days behind.
         if std::mem::replace(&mut self.is_running, true) {
@@ -73,38 +74,38 @@ impl Generations {
         ordinal
     }
 
-    /// The ordinal of the latest one.
+    /// The ordinal of the latest generation.
     pub(super) fn ordinal(&self) -> Option<u32> {
         self.all.last().map(|generation| generation.ordinal)
     }
 
-    /// The latest one still runs. Its clock never goes back.
+    /// Records that the latest generation is still running. Its clock never goes backward.
     fn runs_at(&mut self, clock: u64) {
         if let Some(generation) = self.all.last_mut() {
             generation.last = generation.last.max(clock);
         }
     }
 
-    /// Makes all cursors invalid.
+    /// Invalidates all cursors.
     pub(super) fn forget(&mut self) {
         self.all.clear();
     }
 
     // ---- cursors ----
 
-    /// A cursor of the latest generation.
+    /// Creates a cursor in the latest generation.
     pub(super) fn cursor(&self, topic: u64, position: u64, time: u64) -> Cursor {
         let number = self.all.last().map_or(0, |generation| generation.number);
         Cursor { log: log(number, topic), position: position | mark(topic), time }
     }
 
-    /// Whether a cursor may be of this topic. Those of the first version do not say.
+    /// Returns whether a cursor could belong to this topic. Cursors in the first format do not identify their topic.
     pub(super) fn is_of(cursor: &Cursor, topic: u64) -> bool {
         let theirs = cursor.position & !(POSITION | WITHOUT_HISTORY);
         theirs == 0 || theirs == mark(topic)
     }
 
-    /// The generation of this member that gave a cursor.
+    /// Returns the local generation that issued a cursor.
     pub(super) fn generation_of(&self, cursor: &Cursor, topic: u64) -> Option<u32> {
         let is_first_form = cursor.position & !(POSITION | WITHOUT_HISTORY) == 0;
         let gave = |generation: &&Generation| {
@@ -115,7 +116,7 @@ impl Generations {
 
     // ---- age ----
 
-    /// How long this member ran between a time in one generation and the beginning of the latest one.
+    /// Returns how long this member ran between a time in one generation and the start of the latest generation.
     pub(super) fn age(&self, ordinal: u32, at: u64) -> u64 {
         let before = self.all.split_last().map_or(&[][..], |(_latest, before)| before);
         let since = before.iter().filter(|generation| generation.ordinal >= ordinal).map(|generation| {
@@ -125,7 +126,7 @@ impl Generations {
         since.sum()
     }
 
-    /// The ordinal of the one that ran at this time.
+    /// Returns the ordinal of the generation that was running at this time.
     pub(super) fn at(&self, at: u64) -> u32 {
         let began = |generation: &&Generation| generation.began <= at;
         self.all.iter().rev().find(began).map_or(0, |generation| generation.ordinal)
@@ -133,13 +134,13 @@ impl Generations {
 
     // ---- persistence ----
 
-    /// The latest number, which the first version puts into all cursors.
+    /// The latest generation's number, which the first format puts in all cursors.
     pub(super) fn first_form(&self) -> Option<u32> {
         self.all.last().map(|generation| generation.number)
     }
 
     pub(super) fn restore_first_form(&mut self, number: u32) {
-        // The entries of logs say when it ran.
+        // The log entries show when it ran.
         self.all = vec![Generation { ordinal: 0, number, began: 0, last: 0 }];
         self.next = 1;
     }
@@ -163,12 +164,12 @@ impl Generations {
         Ok(())
     }
 
-    /// The latest one ran at least until then.
+    /// Records that the latest generation ran at least until this time.
     pub(super) fn restore_last(&mut self, clock: u64) {
         self.runs_at(clock);
     }
 
-    /// A generation was running at this time.
+    /// Records that a generation was running at this time.
     pub(super) fn ran_at(&mut self, ordinal: u32, at: u64) {
         self.next = self.next.max(ordinal.saturating_add(1));
         if let Some(generation) = self.all.iter_mut().find(|generation| generation.ordinal == ordinal) {
@@ -192,7 +193,7 @@ mod tests {
         generations.begin(8, 2000);
         assert_eq!(generations.generation_of(&cursor, 1), Some(0));
         assert_eq!(generations.generation_of(&generations.cursor(1, 5, 9), 1), Some(1));
-        // As of 6973862, which had one number for all topics.
+        // The format of commit 6973862, which had one number for all topics.
         let first_form = Cursor { log: 7, position: 5, time: 9 };
         assert_eq!(
             (Generations::is_of(&first_form, 2), generations.generation_of(&first_form, 2)),
@@ -221,7 +222,7 @@ mod tests {
     #[test]
     fn age_is_how_long_the_member_ran() {
         let mut generations = Generations::default();
-        // The clock of the second generation had lost the time, and that of the third one is a year ahead.
+        // The second generation's clock was reset to zero, and the third generation's is a year ahead.
         for (number, (began, last)) in
             [(100_000, 160_000), (0, 5_000), (31_536_000_000, 31_536_000_000)].into_iter().enumerate()
         {

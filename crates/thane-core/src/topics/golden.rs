@@ -1,4 +1,4 @@
-//! The bytes of the messages and commands of topics, held by hashes: members of other versions and recordings have them.
+//! Pins the encoding of topic messages and commands by hash, since other releases and recordings depend on it.
 
 use bytes::Bytes;
 use thane_wire::{Keyring, wire};

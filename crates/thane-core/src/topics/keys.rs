@@ -1,8 +1,8 @@
-//! The signing keys of members, by which others know who has published a message.
+//! Members' signing keys, which let other members verify who published a message.
 //!
-//! Each member has an Ed25519 key pair, and announces its public key in a claim. Others trust the first key that they see (trust on first
-//! use). They trust a later one if the previous key has signed it, or if an operator says so. So nobody can publish in another member's name
-//! by joining later, or by having the cluster's keys.
+//! Each member has an Ed25519 key pair, and announces its public key in a claim. Other members trust the first key that
+//! they see (trust on first use). They trust a later key only if the previous key signed it or an operator approves it.
+//! A node therefore cannot publish in another member's name by joining later or by holding the gossip keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,7 +16,7 @@ use thane_wire::wire::{self, Maybe, Nested, Reader, Wire, Writer, wire};
 use super::limits::{BELIEVED_MAX, CLAIMS_MAX, MEMBERS_MAX};
 use crate::config;
 
-/// The label of a signed claim. Other signatures have other labels.
+/// The domain separation label for signed claims.
 const CLAIM: &str = "thane member key 1";
 
 /// An Ed25519 public key.
@@ -30,7 +30,7 @@ type Signature = [u8; 64];
 pub(crate) struct Claim {
     pub(crate) member: Arc<str>,
     pub(crate) key: PublicKey,
-    /// When the key was made, in milliseconds since 1970.
+    /// When the key was created, in milliseconds since the Unix epoch.
     pub(crate) made: u64,
     /// The previous key, and its signature.
     pub(crate) before: Option<(PublicKey, Signature)>,
@@ -46,7 +46,7 @@ impl Claim {
         out
     }
 
-    /// Whether both keys have signed it.
+    /// Verifies the claim's signatures: by its own key, and by the previous key if there is one.
     fn is_true(&self) -> bool {
         let Self { member, key, made, before, signature } = self;
         let statement = Self::statement(member, key, *made, before.as_ref().map(|(key, _)| key));
@@ -88,7 +88,7 @@ impl fmt::Debug for OwnKey {
 }
 
 impl OwnKey {
-    /// Derives a key pair from its seed. The previous one signs it, so that others trust it.
+    /// Derives a key pair from its seed. The previous key signs it, so that other members trust it.
     pub(crate) fn new(seed: KeySeed, member: &Arc<str>, made: u64, before: Option<&Self>) -> Option<Self> {
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).ok()?;
         let key = public(&pair)?;
@@ -105,13 +105,13 @@ impl OwnKey {
         self.pair.sign(what).as_ref().try_into().ok()
     }
 
-    /// Encodes it for the disk.
+    /// Encodes the key pair for storage.
     pub(crate) fn write(&self, w: &mut Writer<'_>) {
         w.array(2).bytes(&self.seed);
         self.claim.write(w);
     }
 
-    /// Decodes it. If the member has another name now, it claims the same key again.
+    /// Decodes a key pair. If the member has been renamed, it claims the same key under the new name.
     pub(crate) fn read(r: &mut Reader<'_>, member: &Arc<str>) -> Result<Self, DecodeError> {
         if r.array("own key")?.is_none_or(|fields| fields < 2) {
             return Err(DecodeError::Malformed("a member's own key has too few fields"));
@@ -130,13 +130,13 @@ fn public(pair: &Ed25519KeyPair) -> Option<PublicKey> {
 /// The result of merging a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Claimed {
-    /// It is known, or there are enough newer ones.
+    /// The claim is already known, or there are enough newer claims.
     Again,
-    /// The key is trusted: it is the member's first one, or the previous one has signed it.
+    /// The key is trusted, because it is the member's first or the previous key signed it.
     Believed,
-    /// The member had another key, which has not signed this one.
+    /// The member had a different key, which did not sign this key.
     Doubted,
-    /// A signature is wrong.
+    /// A signature is invalid.
     False,
 }
 
@@ -145,9 +145,9 @@ pub(crate) enum Claimed {
 pub(crate) enum Signed {
     Yes,
     No,
-    /// It is by a key that is not trusted.
+    /// The signature was made with an untrusted key.
     Doubted,
-    /// No key of this member is known.
+    /// No key is known for this member.
     Unknown,
 }
 
@@ -158,20 +158,20 @@ pub struct MemberKey {
     pub member: String,
     /// The key.
     pub key: PublicKey,
-    /// When it was made, in milliseconds since 1970; 0 if only an operator has named it.
+    /// When the key was created, in milliseconds since the Unix epoch, or 0 if it is known only from an operator.
     pub made: u64,
-    /// Whether messages with its signature are accepted here.
+    /// Whether this node accepts messages signed with the key.
     pub trust: Trust,
 }
 
 /// Whether this member trusts a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
-    /// Messages with its signature are accepted.
+    /// Messages signed with the key are accepted.
     Trusted,
-    /// It is new, and neither an operator nor a trusted key has confirmed it.
+    /// The key is new, and neither an operator nor a trusted key has confirmed it.
     Doubted,
-    /// An operator has revoked it here.
+    /// An operator has revoked the key on this node.
     Distrusted,
 }
 
@@ -192,16 +192,17 @@ pub(crate) struct KeyDirectory(BTreeMap<Arc<str>, Keys>);
 /// The keys of one member.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Keys {
-    /// Trusted keys, the latest last.
+    /// Trusted keys, oldest first.
     believed: Vec<PublicKey>,
     /// Revoked keys.
     refused: Vec<PublicKey>,
-    /// The latest claims, the newest first. They are the same at all members.
+    /// The latest claims, newest first. They are the same on all members.
     claims: Vec<Claim>,
 }
 
 impl Keys {
-    /// Extends trust along the chain of signatures: a key and its successor name each other, so both are of one member.
+    /// Extends trust along the chain of signatures. A key and its successor both sign the claim that links them, so
+    /// they belong to the same member.
     fn follow(&mut self) {
         loop {
             let next = self.claims.iter().find_map(|claim| {
@@ -226,7 +227,7 @@ impl Keys {
     fn believe(&mut self, key: PublicKey) {
         self.refused.retain(|it| *it != key);
         if !self.believed.contains(&key) {
-            // The key that was trusted first makes room.
+            // Evict the key that was trusted first.
             if self.believed.len() == BELIEVED_MAX {
                 self.believed.remove(0);
             }
@@ -237,7 +238,7 @@ impl Keys {
 }
 
 impl KeyDirectory {
-    /// Merges a claim. `present` gives the live members: if there are too many keys, others make room.
+    /// Merges a claim. `present` returns the live members; if the directory is full, an absent member is evicted.
     pub(crate) fn take(&mut self, claim: &Claim, present: impl FnOnce() -> BTreeSet<Arc<str>>) -> Claimed {
         let digest = claim.digest();
         let known = self.0.get(&claim.member);
@@ -273,10 +274,10 @@ impl KeyDirectory {
         oldest.is_some_and(|member| self.0.remove(&member).is_some())
     }
 
-    /// Trusts a key of a member, by default the newest doubted one. Returns it.
+    /// Trusts a member's key, by default its newest untrusted key. Returns that key.
     ///
     /// # Errors
-    /// If there is no such key.
+    /// Fails if there is no such key.
     pub(crate) fn believe(&mut self, member: &str, key: Option<PublicKey>) -> Result<PublicKey, Error> {
         let known = self.0.get(member);
         let doubted = known.and_then(|Keys { believed, claims, .. }| {
@@ -299,10 +300,10 @@ impl KeyDirectory {
         Ok(key)
     }
 
-    /// Revokes a key of a member.
+    /// Revokes a member's key.
     ///
     /// # Errors
-    /// If the key is not trusted.
+    /// Fails if the key is not trusted.
     pub(crate) fn refuse(&mut self, member: &str, key: PublicKey) -> Result<(), Error> {
         let keys = self.0.get_mut(member);
         let keys = keys
@@ -315,7 +316,7 @@ impl KeyDirectory {
         Ok(())
     }
 
-    /// Whether no other member has ever sent a key of this one.
+    /// Returns whether no peer has ever sent a key for this member.
     pub(crate) fn is_new(&self, member: &str, own_key: Option<&OwnKey>) -> bool {
         self.0.get(member).is_none_or(|keys| own_key.is_some_and(|own| keys.claims == [own.claim.clone()]))
     }
@@ -343,17 +344,17 @@ impl KeyDirectory {
         if others.any(|key| is_signed(key, what, signature)) { Signed::Doubted } else { Signed::No }
     }
 
-    /// Whether a member's latest key is trusted; `None` if it has none.
+    /// Returns the trust in a member's latest key, or `None` if it has no key.
     pub(crate) fn trust(&self, member: &str) -> Option<Trust> {
         self.trust_in(member, &self.latest(member)?)
     }
 
-    /// Whether this key of a member is trusted; `None` if no key of the member is known.
+    /// Returns the trust in one of a member's keys, or `None` if no key is known for the member.
     pub(crate) fn trust_in(&self, member: &str, key: &PublicKey) -> Option<Trust> {
         self.0.get(member).map(|keys| keys.trust(key))
     }
 
-    /// The key that a member has made last.
+    /// The member's most recently created key.
     pub(crate) fn latest(&self, member: &str) -> Option<PublicKey> {
         Some(self.0.get(member)?.claims.first()?.key)
     }
@@ -383,7 +384,7 @@ impl KeyDirectory {
         self.0.values().flat_map(|keys| &keys.claims)
     }
 
-    /// A digest of all claims. Trust is each member's own, so it is not in it.
+    /// A digest of all claims. Trust is a local decision, so it is not included.
     pub(crate) fn digest(&self) -> u64 {
         self.claims().map(|claim| crate::digest::mix(claim.digest())).fold(0, u64::wrapping_add)
     }

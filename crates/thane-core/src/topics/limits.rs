@@ -1,57 +1,60 @@
-//! Limits of topics: what they may take of memory, disk and network.
+//! Limits on the memory, disk and network that topics can use.
 
 use std::time::Duration;
 
-/// Topics in a cluster, with the tombstones of deleted ones. The oldest tombstones make room.
+/// Maximum number of topics in a cluster, including the tombstones of deleted topics. The oldest tombstones are evicted
+/// first.
 pub const TOPICS_MAX: usize = 1024;
-/// Archived topics at one member.
+/// Maximum number of archived topics on one member.
 pub const ARCHIVED_MAX: usize = 64;
-/// Bytes of a topic's name.
+/// Maximum length of a topic's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
-/// Bytes of an encoded definition. All definitions together fit one message of anti-entropy.
+/// Maximum size of an encoded definition, in bytes. All definitions together fit in one anti-entropy message.
 pub const DEFINITION_BYTES_MAX: usize = 768;
-/// Bytes of one message.
+/// Maximum size of a message, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
-/// Messages in one batch.
+/// Maximum number of messages in a batch.
 pub const BATCH_MESSAGES_MAX: usize = 4096;
-/// The highest sequence number. Nobody gets there.
+/// Maximum sequence number, which is never reached in practice.
 pub const NUMBER_MAX: u64 = crate::interval_set::NUMBER_MAX;
-/// Direct causal dependencies of one batch. If a message has more, batches without messages join them first.
+/// Maximum number of direct causal dependencies per batch. If a message has more, empty batches carry the excess first.
 pub const CAUSAL_DEPS_MAX: usize = 32;
-/// Publishers that a topic remembers. Each restart of a member makes another one.
+/// Maximum number of publishers that a topic remembers. Each restart of a member creates a new publisher.
 pub const SENDERS_MAX: usize = 4096;
-/// Batches of one topic that may wait for dependencies. Further ones are dropped, and anti-entropy brings them after the missing ones.
+/// Maximum number of a topic's batches that can wait for dependencies. Any more are dropped, and anti-entropy fetches
+/// them again after the missing batches.
 pub const WAITING_MAX: usize = 4096;
-/// Batches in the gossip queue. The oldest are left to anti-entropy.
+/// Maximum number of batches in the gossip queue. Beyond it, the oldest are left to anti-entropy.
 pub const SPREADING_MAX: usize = crate::replication::HOT_MAX;
-/// This member's own batches in the gossip queue. With more, publishing has to wait.
+/// Maximum number of this member's own batches in the gossip queue. Beyond it, publishing must wait.
 pub const OURS_MAX: usize = 512;
-/// The bytes of these.
+/// Maximum total size of this member's own batches in the gossip queue, in bytes.
 pub const OURS_BYTES_MAX: usize = 16 << 20;
-/// Batches whose topic or publisher's key is not known yet.
+/// Maximum number of held batches whose topic or publisher key is not known yet.
 pub const UNRESOLVED_MAX: usize = 256;
-/// How long these are kept.
+/// Maximum time that such a batch is held.
 pub const UNRESOLVED_TIME: Duration = Duration::from_secs(10);
-/// Bytes of batches in one message of anti-entropy. A single batch may exceed it.
+/// Maximum total size of the batches in one anti-entropy message, in bytes. A single batch may exceed it.
 pub const TURN_BYTES_MAX: usize = 512 << 10;
-/// The highest `keep-bytes` of a topic.
+/// Maximum value of a topic's `keep-bytes` setting.
 pub const KEEP_BYTES_MAX: u64 = 1 << 30;
-/// Gaps in the sequence numbers of one publisher. With more, the oldest is given up.
+/// Maximum number of gaps in one publisher's sequence numbers. Beyond it, the oldest gap is abandoned.
 pub const GAPS_MAX: usize = crate::interval_set::GAPS_MAX;
-/// Comparisons in a row without any missing message until these are given up. Their publisher was asked too.
+/// Maximum number of consecutive comparisons that find none of the missing messages before they are declared lost.
+/// Their publisher is queried too.
 pub const FRUITLESS_MAX: u32 = 8;
-/// The least time between two comparisons that count.
+/// Minimum time between comparisons that count toward that limit.
 pub const FRUITLESS_GAP: Duration = Duration::from_secs(1);
-/// What a message costs beyond its bytes, for the limits of the history.
+/// Per-message overhead that counts toward the history limits, in bytes.
 pub const MESSAGE_COST: u64 = 64;
-/// Members whose keys are known. If there are more, absent ones are forgotten.
+/// Maximum number of members whose keys are stored. Beyond it, absent members are evicted.
 pub const MEMBERS_MAX: usize = 4096;
-/// The latest keys of one member that are known. A member without a disk makes a new one at each start, and others still have messages that
-/// are signed with the old ones.
+/// Maximum number of recent keys stored per member. A member without a disk creates a new key at each start, and other
+/// members still have messages signed with its old keys.
 pub const CLAIMS_MAX: usize = 16;
-/// Trusted keys of one member.
+/// Maximum number of trusted keys per member.
 pub const BELIEVED_MAX: usize = 16;
-/// Keys in one message of anti-entropy. To check one takes some 50 microseconds.
+/// Maximum number of keys in one anti-entropy message. Verifying a key takes about 50 microseconds.
 pub const TURN_CLAIMS_MAX: usize = 128;
 
 #[deprecated(note = "renamed to BATCH_MESSAGES_MAX")]

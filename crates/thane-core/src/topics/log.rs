@@ -1,6 +1,8 @@
-//! The log of one topic at one member: it delivers batches in the topic's order, and keeps them for subscribers and for anti-entropy.
+//! One member's log of one topic. It delivers batches in the topic's order, and retains them for subscribers and
+//! anti-entropy.
 //!
-//! Batches that arrive before what they depend on wait, as in causal broadcast. Each delivered entry gets a position, which cursors name.
+//! A batch that arrives before its dependencies waits, as in causal broadcast. Each delivered entry gets a position,
+//! which cursors refer to.
 
 mod anti_entropy;
 pub(crate) mod disk;
@@ -22,12 +24,13 @@ use super::settings::{Keep, Order, Settings};
 use crate::interval_set::IntervalSet;
 use crate::time::Time;
 
-/// A flag in positions: the subscriber skips history that this member fetches from others.
+/// A flag in a position, meaning that the subscriber skips history that this member fetches from peers.
 pub(crate) const WITHOUT_HISTORY: u64 = 1 << 63;
 
-/// How long trimmed messages stay for subscribers and members that are just getting them. They take as much memory as the history at most.
+/// How long trimmed messages remain for subscribers and members that are in the middle of fetching them. They use at
+/// most as much memory as the history.
 const LINGER: Duration = Duration::from_secs(10);
-/// Ranges of trimmed positions that are remembered as history.
+/// Maximum number of ranges of trimmed positions that are remembered as history.
 const HISTORY_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -42,54 +45,55 @@ pub(crate) struct Log {
     first: u64,
     /// The position of the next entry.
     next: u64,
-    /// Entries at the front that are trimmed but still readable. New subscribers begin behind them.
+    /// The number of leading entries that are trimmed but still readable. New subscribers start after them.
     lingering: usize,
     lingering_bytes: u64,
-    /// The bytes and the number of all other messages.
+    /// The total bytes and count of the remaining messages.
     held: (u64, u64),
     /// Positions of trimmed messages that were history here.
     trimmed_history: IntervalSet,
-    /// The generation of new entries: see [`super::generations`].
+    /// The generation of new entries. See [`super::generations`].
     generation: u32,
-    /// Batches that wait for a dependency, by one that is missing.
+    /// Batches waiting for a dependency, indexed by one of their missing dependencies.
     blocked: BTreeMap<ShortId, Vec<BlockedBatch>>,
     waiting: usize,
     waiting_bytes: u64,
-    /// How long the last delivered batches waited, for the measurements.
+    /// How long recently delivered batches waited, for measurements.
     waited: Vec<Duration>,
-    /// Missing dependencies that were given up, of publishers that are not known here.
+    /// Dependencies that were declared lost and whose publishers are unknown here.
     lost_deps: BTreeSet<ShortId>,
     /// The last message of each publisher that no other message depends on.
     causal_frontier: BTreeMap<u32, u64>,
-    /// Comparisons in a row that brought none of the missing messages.
+    /// The number of consecutive comparisons that brought none of the missing messages.
     fruitless: u32,
     /// When the last fruitless comparison was counted.
     counted: Option<Time>,
-    /// Whether a comparison was completed since this process began. Messages that others had trimmed before are no gap.
+    /// Whether a comparison has completed since this process started. Messages that peers trimmed before then are not
+    /// reported as a gap.
     has_compared: bool,
-    /// An earlier process of this member had the topic.
+    /// Whether a previous run of this member had the topic.
     is_restored: bool,
-    /// What is inserted now is history that another member sends.
+    /// Whether the batches being inserted are history sent by another member.
     takes_history: bool,
     /// The Unix time of [`Time::ZERO`], in milliseconds.
     epoch: u64,
-    /// When this member got the topic's definition, as Unix time in milliseconds.
+    /// When this member received the topic's definition, as Unix time in milliseconds.
     since: u64,
     disk: Disk,
 }
 
-/// What is known of one publisher.
+/// The state of one publisher.
 #[derive(Debug, Default)]
 struct PublisherState {
     /// The sequence numbers that arrived, or that were trimmed elsewhere.
     known: IntervalSet,
-    /// Numbers that were given up. Others are not told, since they may still have these messages.
+    /// Numbers that were declared lost. Peers are not notified, since they may still have these messages.
     lost: IntervalSet,
     /// All messages before this number were delivered, unless the topic has no order.
     delivered: u64,
     /// Batches in the history, by their first number.
     batches: BTreeMap<u64, Arc<MessageBatch>>,
-    /// When its newest message was written.
+    /// When the publisher's newest message was written.
     newest: u64,
 }
 
@@ -104,11 +108,12 @@ struct Entry {
     position: u64,
     /// When the entry was added, as Unix time in milliseconds on the clock of its generation.
     at: u64,
-    /// The same on today's clock, which may have been set since. Time in which the member did not run does not count.
+    /// The same time on the current clock, which may have been changed since. Time during which the member was not
+    /// running does not count.
     arrived: i64,
-    /// The generation that has added the entry.
+    /// The generation that added the entry.
     generation: u32,
-    /// Whether this member fetched it with the history that was there when it joined.
+    /// Whether this member fetched the entry as part of the history that existed when it joined.
     is_history: bool,
     what: EntryKind,
 }
@@ -116,7 +121,7 @@ struct Entry {
 #[derive(Debug)]
 enum EntryKind {
     Batch(Arc<MessageBatch>),
-    /// A batch that arrived after it had been given up. It is not delivered, but others can fetch it.
+    /// A batch that arrived after it was declared lost. It is not delivered, but other members can fetch it.
     Late(Arc<MessageBatch>),
     Gap {
         sender: Option<Sender>,
@@ -125,15 +130,15 @@ enum EntryKind {
     },
 }
 
-/// What became of a batch.
+/// The result of inserting a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Insertion {
-    /// It was delivered, perhaps with others that waited for it.
+    /// The batch was delivered, possibly along with batches that were waiting for it.
     Delivered,
-    /// It waits for this message.
+    /// The batch is waiting for this message.
     Blocked(ShortId),
     Duplicate,
-    /// It would have to wait, and too many do already. It was dropped, and anti-entropy brings it again.
+    /// The batch was dropped because too many are already waiting. Anti-entropy fetches it again.
     TooEarly,
 }
 
@@ -143,7 +148,7 @@ impl PublisherState {
         self.batches.first_key_value().map_or(self.known.end(), |(first, _)| *first)
     }
 
-    /// The first missing numbers before others that have arrived.
+    /// The first range of missing numbers that is followed by numbers that have arrived.
     fn first_gap(&self) -> Option<Range<u64>> {
         let all: IntervalSet = self.known.ranges().iter().chain(self.lost.ranges()).cloned().collect();
         let first = all.first_missing();
@@ -151,7 +156,7 @@ impl PublisherState {
         Some(first..next.start)
     }
 
-    /// Moves past numbers that will not come.
+    /// Advances past numbers that will never arrive.
     fn skip_given_up(&mut self) {
         loop {
             let mut ranges = self.known.ranges().iter().chain(self.lost.ranges());
@@ -169,7 +174,7 @@ impl PublisherState {
 }
 
 impl Entry {
-    /// How many positions the entry has.
+    /// The number of positions that the entry occupies.
     fn length(&self) -> u64 {
         match &self.what {
             EntryKind::Batch(batch) => batch.payloads.len() as u64,
@@ -230,23 +235,23 @@ impl Log {
         self.keep = keep;
     }
 
-    /// Entries belong to this generation from now on.
+    /// Sets the generation for new entries.
     pub(crate) fn is_written_in(&mut self, generation: u32) {
         self.generation = generation;
     }
 
-    /// Whether anybody is known to have published.
+    /// Returns whether any member is known to have published.
     pub(crate) fn is_used(&self) -> bool {
         !self.senders.is_empty()
     }
 
-    /// Delivers what waits, since nothing more will come.
+    /// Delivers all waiting batches, since nothing more will arrive.
     pub(crate) fn close(&mut self, now: Time) {
         self.give_up_all(now);
         self.trim(now);
     }
 
-    /// All batches: the delivered ones in order, then those that wait.
+    /// Returns all batches: the delivered batches in order, then the waiting batches.
     pub(crate) fn into_batches(self) -> Vec<Arc<MessageBatch>> {
         let delivered = self.entries.into_iter().filter_map(|entry| match entry.what {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch),
@@ -255,27 +260,27 @@ impl Log {
         delivered.chain(self.blocked.into_values().flatten().map(|waiting| waiting.batch)).collect()
     }
 
-    /// The position behind the last entry.
+    /// The position after the last entry.
     pub(crate) fn end(&self) -> u64 {
         self.next
     }
 
-    /// Where a subscriber begins that wants only new messages.
+    /// The starting position for a subscriber that wants only new messages.
     pub(crate) fn now(&self) -> u64 {
         if self.has_compared { self.next } else { self.next | WITHOUT_HISTORY }
     }
 
-    /// The topic was created here, so no other member has any history.
+    /// Notes that the topic was created here, so no other member has any history.
     pub(crate) fn begins_here(&mut self) {
         self.has_compared = true;
     }
 
-    /// Whether the next batches are history that another member sends.
+    /// Sets whether the next batches are history sent by another member.
     pub(crate) fn takes_history(&mut self, is_history: bool) {
         self.takes_history = is_history && !self.has_compared;
     }
 
-    /// The messages in the history, their bytes, and the batches that wait.
+    /// The number of messages in the history, their size in bytes, and the number of waiting batches.
     pub(crate) fn held(&self) -> (u64, u64, u64) {
         (self.held.1.min(self.keep.messages), self.held.0, self.waiting as u64)
     }
@@ -290,7 +295,7 @@ impl Log {
 
     // ---- delivery ----
 
-    /// Inserts a batch, and delivers all whose dependencies are complete.
+    /// Inserts a batch, and delivers every batch whose dependencies are now satisfied.
     pub(crate) fn insert(&mut self, batch: &Arc<MessageBatch>, now: Time) -> Insertion {
         self.make_room(&batch.id.sender);
         let order = self.order;
@@ -311,7 +316,7 @@ impl Log {
         self.changed(&batch.id.sender);
         let publisher = self.sender(&batch.id.sender);
         if order != Order::None && batch.id.first < publisher.delivered {
-            // It was given up, and later messages are delivered. Other members may still want it.
+            // The batch was declared lost, and later messages have been delivered. Other members may still want it.
             publisher.batches.insert(batch.id.first, Arc::clone(batch));
             self.append(EntryKind::Late(Arc::clone(batch)), now);
             return Insertion::Duplicate;
@@ -345,7 +350,8 @@ impl Log {
             .or_insert_with(|| PublisherState { delivered: 1, ..PublisherState::default() })
     }
 
-    /// If there are too many publishers, forgets the one that was silent longest. By the publishers' own clocks all members choose the same.
+    /// If there are too many publishers, evicts the publisher that has been silent longest. Using the publishers' own
+    /// clocks makes all members evict the same publisher.
     fn make_room(&mut self, new: &Sender) {
         if self.senders.len() < SENDERS_MAX || self.senders.contains_key(new) {
             return;
@@ -363,7 +369,7 @@ impl Log {
         }
     }
 
-    /// A dependency of this batch that is not delivered yet.
+    /// Returns a dependency of this batch that has not been delivered yet.
     fn missing(&self, batch: &MessageBatch) -> Option<ShortId> {
         if self.order == Order::None {
             return None;
@@ -383,13 +389,13 @@ impl Log {
         self.lost_deps.contains(&id) || self.of(id.sender).any(|publisher| publisher.delivered > id.number)
     }
 
-    /// Whether a message has arrived. It may still wait.
+    /// Returns whether a message has arrived, even if it is still waiting.
     fn is_here(&self, ShortId { sender, number }: ShortId) -> bool {
         let numbers = number..number + 1;
         self.of(sender).any(|publisher| publisher.known.has_all(&numbers))
     }
 
-    /// The publishers with this short name: nearly always one.
+    /// The publishers with this short name. There is almost always just one.
     fn of(&self, sender: u32) -> impl Iterator<Item = &PublisherState> {
         let same: &[Sender] = self.by_short.get(&sender).map_or(&[], Vec::as_slice);
         same.iter().filter_map(|it| self.senders.get(it))
@@ -406,7 +412,7 @@ impl Log {
         self.waiting_bytes -= cost(batch);
     }
 
-    /// Delivers a batch, and then those that waited only for it.
+    /// Delivers a batch, followed by any batches that it unblocks.
     fn deliver(&mut self, batch: &Arc<MessageBatch>, now: Time) {
         let mut ready = VecDeque::from([Arc::clone(batch)]);
         while let Some(batch) = ready.pop_front() {
@@ -423,7 +429,8 @@ impl Log {
         }
     }
 
-    /// Transitive dependencies are implied: the next message need not name what this batch names.
+    /// Updates the causal frontier. Transitive dependencies are implied, so the next message need not repeat this
+    /// batch's dependencies.
     fn advance_frontier(&mut self, batch: &MessageBatch) {
         if self.order != Order::Causal {
             return;
@@ -437,7 +444,7 @@ impl Log {
         self.causal_frontier.entry(short).and_modify(|it| *it = last.max(*it)).or_insert(last);
     }
 
-    /// Batches that can be delivered, now that these messages are delivered or given up.
+    /// Returns the batches that can be delivered now that these messages have been delivered or declared lost.
     fn unblock(&mut self, sender: u32, numbers: &Range<u64>, now: Time) -> Vec<Arc<MessageBatch>> {
         if self.blocked.is_empty() || numbers.is_empty() {
             return Vec::new();
@@ -458,14 +465,14 @@ impl Log {
         ready
     }
 
-    /// How long batches waited that were delivered since the last call.
+    /// Returns how long the batches delivered since the last call had waited.
     pub(crate) fn take_waited(&mut self) -> Vec<Duration> {
         std::mem::take(&mut self.waited)
     }
 
     fn append(&mut self, what: EntryKind, now: Time) {
         let at = self.clock(now);
-        // A message that was written after this member got the topic is no history, even if gossip has missed it.
+        // A message written after this member received the topic is not history, even if gossip missed it.
         let is_old = match &what {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => batch.time < self.since,
             EntryKind::Gap { .. } => true,
@@ -481,12 +488,12 @@ impl Log {
 
     // ---- gaps ----
 
-    /// Gives up missing messages, so that nothing waits for them any longer.
+    /// Gives up on missing messages, so that nothing waits for them any longer.
     fn give_up(&mut self, sender: &Sender, numbers: Range<u64>, why: GapReason, now: Time) {
         let (count, short) = (numbers.end - numbers.start, sender.short());
         let publisher = self.sender(sender);
         let is_delivered = publisher.lost.has_all(&numbers);
-        // If this member got earlier messages, it was there when these were published.
+        // If this member received earlier messages, it was present when these were published.
         let has_earlier = publisher.known.ranges().first().is_some_and(|range| range.start < numbers.start);
         let gone = if why == GapReason::Lost { &mut publisher.lost } else { &mut publisher.known };
         gone.add(numbers.clone());
@@ -502,7 +509,7 @@ impl Log {
         }
     }
 
-    /// True if there was a gap.
+    /// Gives up on a publisher's first gap. Returns whether there was a gap.
     fn give_up_first_gap(&mut self, sender: &Sender, now: Time) -> bool {
         let gap = self.senders.get(sender).and_then(PublisherState::first_gap);
         if let Some(gap) = gap.clone() {
@@ -511,13 +518,14 @@ impl Log {
         gap.is_some()
     }
 
-    /// Gives up all that is missing, and delivers what waited for it.
+    /// Gives up on all missing messages, and delivers the batches that were waiting for them.
     fn give_up_all(&mut self, now: Time) {
         let senders: Vec<_> = self.senders.keys().cloned().collect();
         for sender in &senders {
             while self.give_up_first_gap(sender, now) {}
         }
-        // The rest depends on publishers that are unknown here, or on each other in a cycle, which only a forger makes.
+        // The remaining batches depend on unknown publishers, or on each other in a cycle, which only a forger can
+        // create.
         while let Some(missing) =
             self.blocked.keys().find(|id| !self.is_here(**id)).or_else(|| self.blocked.keys().next()).copied()
         {
@@ -541,14 +549,14 @@ impl Log {
         self.senders.iter().filter_map(|(sender, publisher)| Some((sender, publisher.first_gap()?)))
     }
 
-    /// Counts a comparison that has ended. True if it was the last try, and messages were given up.
+    /// Counts a finished comparison. Returns true if it was the last attempt and messages were declared lost.
     pub(crate) fn compared(&mut self, now: Time) -> bool {
         self.has_compared = true;
         if !self.is_incomplete() {
             self.fruitless = 0;
             return false;
         }
-        // Several members may answer at once, and the one that has the messages may just be away.
+        // Several members may respond at the same time, while the member that has the messages is only briefly away.
         if self.counted.is_some_and(|last| now.since(last) < FRUITLESS_GAP) {
             return false;
         }
@@ -565,8 +573,9 @@ impl Log {
 
     // ---- retention ----
 
-    /// Trims what exceeds the topic's limits. Age counts from the arrival here, since the clocks of publishers may be wrong. If a single
-    /// batch exceeds the limit of messages, new subscribers get only [its last ones](Log::first_position). True if something was removed.
+    /// Trims messages that exceed the topic's limits, and returns whether anything was removed. Age is measured from
+    /// local arrival, since publishers' clocks may be wrong. If a single batch exceeds the message limit, new
+    /// subscribers get only [its last messages](Log::first_position).
     pub(crate) fn trim(&mut self, now: Time) -> bool {
         let (now, Keep { messages, bytes, .. }) = (self.clock(now).cast_signed(), self.keep);
         let age = self.age();
@@ -611,7 +620,7 @@ impl Log {
         i64::try_from(self.keep.age.as_millis()).unwrap_or(i64::MAX)
     }
 
-    /// How long it takes until the next message expires.
+    /// The time until the next message expires.
     pub(crate) fn expires_in(&self, now: Time) -> Option<Duration> {
         let now = self.clock(now).cast_signed();
         let left = |entry: &Entry, age: i64| {
@@ -630,7 +639,7 @@ impl Log {
 
     // ---- for publishers ----
 
-    /// The digest of the batch before this number, if it is here.
+    /// The digest of the batch that precedes this number, if it is in the log.
     pub(crate) fn digest_before(&self, sender: &Sender, first: u64) -> Bytes {
         let before =
             self.senders.get(sender).and_then(|publisher| publisher.batches.range(..first).next_back());
@@ -638,16 +647,17 @@ impl Log {
         before.map(|(_, batch)| batch.digest()).unwrap_or_default()
     }
 
-    /// The causal dependencies of the next message: the last messages that no other one names, without those of `own`.
+    /// The causal dependencies of the next message: the latest messages that nothing else depends on, excluding those
+    /// from `own`.
     pub(crate) fn causal_frontier(&self, own: &Sender) -> Vec<ShortId> {
         let own = own.short();
         let others = self.causal_frontier.iter().filter(|(sender, _)| **sender != own);
         others.map(|(sender, number)| ShortId { sender: *sender, number: *number }).collect()
     }
 
-    /// Other batches under the same sequence numbers. Only a publisher that was rolled back makes them.
+    /// Returns different batches with the same sequence numbers, which only a rolled-back publisher can create.
     pub(crate) fn others_than(&self, batch: &Arc<MessageBatch>) -> Vec<Arc<MessageBatch>> {
-        // Nearly always it is a duplicate.
+        // Fast path: it is almost always an exact duplicate.
         let kept =
             self.senders.get(&batch.id.sender).and_then(|publisher| publisher.batches.get(&batch.id.first));
         if kept.is_some_and(|it| it.whole == batch.whole) {
@@ -659,7 +669,7 @@ impl Log {
         others
     }
 
-    /// Replaces batches by the one that all other members have under these numbers. It is too late to deliver it.
+    /// Replaces batches with the batch that all other members have under these numbers. It is too late to deliver it.
     pub(crate) fn replace(&mut self, others: &[Arc<MessageBatch>], batch: &Arc<MessageBatch>, now: Time) {
         let publisher = self.sender(&batch.id.sender);
         for other in others {

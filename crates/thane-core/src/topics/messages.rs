@@ -1,6 +1,6 @@
-//! The wire format between members: packets of gossip, and the messages of anti-entropy.
+//! The wire format between members: gossip packets and anti-entropy messages.
 //!
-//! Later versions may add fields at the end. Parts of an unknown kind are skipped.
+//! Later releases may append fields. Parts of an unknown kind are skipped.
 
 use std::ops::Range;
 
@@ -15,10 +15,10 @@ use super::limits::{CLAIMS_MAX, MEMBERS_MAX, SENDERS_MAX, TOPICS_MAX, TURN_CLAIM
 use super::log::KnownMessages;
 use super::registry::Definition;
 
-/// The hops of a batch that its receiver must not gossip on.
+/// The hop count that marks a batch that the receiver must not forward.
 pub(crate) const DO_NOT_FORWARD: u32 = 255;
 
-/// Digests of all definitions, all claims of keys, and all messages.
+/// Digests of all definitions, all key claims, and all messages.
 pub(crate) type Digests = [u64; 3];
 
 /// A packet.
@@ -30,7 +30,7 @@ pub(crate) enum Packet {
     Claim(Claim),
     /// Several parts for one member.
     Parcel {
-        /// The member that sends it, and that can be asked back.
+        /// The sending member, to which requests can be sent.
         by: String,
         parts: Vec<Part>,
     },
@@ -38,30 +38,30 @@ pub(crate) enum Packet {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// A batch, and how many members it has passed.
+    /// A batch, with its hop count.
     Batch { hops: u32, whole: Bytes },
-    /// Offers a batch, with the number of its messages and its bytes.
+    /// An offer of a batch, with its message count and size in bytes.
     Offer { hops: u32, id: BatchId, count: u32, size: u32 },
     /// The header of a batch whose messages were sent early.
     Release { hops: u32, header: BatchHeader },
-    /// Asks for messages.
+    /// A request for messages.
     Ask(MessageRange),
-    /// Asks the receiver to compare digests.
+    /// A request to compare digests.
     Compare(Digests),
     /// The digests are the same.
     Same,
-    /// About a key of the sender or of the receiver.
+    /// A verdict on the receiver's key, or a request for a verdict on the sender's key.
     Key { verdict: KeyVerdict, key: PublicKey },
 }
 
-/// What a member says about another one's signing key.
+/// A message about a member's signing key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyVerdict {
-    /// Asks whether the receiver trusts this key of the sender.
+    /// Asks whether the receiver trusts the sender's key.
     Asked,
-    /// The sender does not trust this key of the receiver.
+    /// The sender does not trust the receiver's key.
     Doubted,
-    /// The sender trusts this key of the receiver.
+    /// The sender trusts the receiver's key.
     Trusted,
 }
 
@@ -119,7 +119,7 @@ impl Packet {
         out
     }
 
-    /// The head of a packet with parts, which are appended to it.
+    /// Encodes a parcel's header, to which the parts are appended.
     pub(crate) fn parcel(by: &str) -> Vec<u8> {
         let mut out = vec![kind::PARCEL];
         Writer::rpc(&mut out).str(by);
@@ -142,28 +142,28 @@ impl Packet {
     }
 }
 
-/// A message of anti-entropy. Two members send them in turn until one has nothing to add.
+/// An anti-entropy message. Two members alternate until one has nothing to add.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct SyncMessage {
     /// The sender's digests, which begin a comparison.
     pub(crate) digests: Option<Digests>,
-    /// Definitions that the receiver lacks.
+    /// Definitions that the receiver is missing.
     pub(crate) definitions: Vec<Definition>,
     /// The digest of each topic's messages.
     pub(crate) topics: Option<Vec<(u64, u64)>>,
-    /// Sequence numbers that are known, of topics whose digests differ.
+    /// The known sequence numbers of topics whose digests differ.
     pub(crate) known: Vec<(u64, Vec<KnownMessages>)>,
     pub(crate) wanted: Vec<MessageRange>,
     pub(crate) batches: Vec<Bytes>,
-    /// There are more batches than fit this message.
+    /// Whether there are more batches than fit in this message.
     pub(crate) has_more: bool,
-    /// The digests of all claims of keys.
+    /// The digests of all key claims.
     pub(crate) known_claims: Option<Vec<u64>>,
-    /// Claims that the receiver lacks, each behind whether the sender trusts it.
+    /// Claims that the receiver is missing, each preceded by whether the sender trusts it.
     pub(crate) claims: Vec<(bool, Claim)>,
 }
 
-/// Bound on lists that have one element for each message.
+/// Maximum length of lists that have one element per message.
 const LIST_MAX: usize = 1 << 16;
 
 impl SyncMessage {
@@ -223,7 +223,7 @@ mod tests {
         for part in &parts {
             wire::write_part(part, &mut bytes);
         }
-        // A kind of a later version.
+        // A kind from a later release.
         Writer::rpc(&mut bytes).array(2).uint(200_u32).str("news");
         let parcel = Packet::Parcel { by: "ben".into(), parts };
         assert_eq!(Packet::read(&bytes.into()), Ok(parcel));

@@ -1,7 +1,8 @@
-//! Optimistic dissemination, in topics with `start=optimistic`: messages spread while the authority still orders them, and members hold them
-//! back. When they have their numbers, only a header has to spread, so a long message is delivered as soon as it is ordered.
+//! Optimistic dissemination for topics with `start=optimistic`. Messages spread while the authority is still ordering
+//! them, and members hold them back. Once they have sequence numbers, only a header has to spread, so even a large
+//! message is delivered as soon as it is ordered.
 //!
-//! This is only faster. Who lacks an early message fetches the whole batch.
+//! This is purely an optimization. A member that is missing an early message fetches the whole batch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,9 +18,9 @@ use super::{Topic, Topics};
 use crate::layer::LayerContext;
 use crate::time::Time;
 
-/// Marks the topic in the ids of early batches.
+/// Combined with the topic ID to mark the IDs of early batches.
 const AHEAD: u64 = 0x6f70_7469_6d69_7374;
-/// Bounds on what is held back: batches, bytes and time. The oldest go first.
+/// Maximum count, total size and age of held batches. The oldest are evicted first.
 const HELD_MAX: usize = 4096;
 const HELD_BYTES_MAX: usize = 64 << 20;
 const HELD_TIME: Duration = Duration::from_secs(30);
@@ -29,7 +30,7 @@ pub(super) struct EarlyBatches {
     /// The sequence number of this member's last early message.
     last: u64,
     batches: BTreeMap<BatchId, Arc<MessageBatch>>,
-    /// Their ids, in order of arrival.
+    /// The batches' IDs, in order of arrival.
     since: Vec<(Time, BatchId)>,
     bytes: usize,
 }
@@ -54,7 +55,7 @@ impl EarlyBatches {
 }
 
 impl Topics {
-    /// The topic of an early batch; `None` for any other batch.
+    /// Returns the topic of an early batch, or `None` for any other batch.
     pub(super) fn optimistic_topic(&self, id: &BatchId) -> Option<&Topic> {
         self.by_id.get(&(id.topic ^ AHEAD)).filter(|it| it.settings.start == Start::Optimistic)
     }
@@ -63,7 +64,7 @@ impl Topics {
         self.early.batches.contains_key(id)
     }
 
-    /// Spreads messages early. Returns the number of the first one, or 0 if the topic does not want that.
+    /// Spreads messages early. Returns the first message's number, or 0 if the topic is not optimistic.
     pub(super) fn send_early(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -78,7 +79,7 @@ impl Topics {
         let time = self.epoch + cx.now().since_start().as_millis() as u64;
         let proof = Proof { token, keyring: cx.keyring(), own_key: self.own_key.as_ref() };
         let content = Content { payloads, ..Content::default() };
-        // Without a key, they travel with the ordered batch.
+        // Without a key, the messages are sent with the ordered batch instead.
         let Some(batch) = MessageBatch::write(id, time, content, proof) else { return Reply::Ahead(0) };
         self.early.last = batch.numbers().end - 1;
         let first = batch.id.first;
@@ -87,7 +88,7 @@ impl Topics {
         Reply::Ahead(first)
     }
 
-    /// Holds back an early batch that was checked, and gossips it on.
+    /// Holds back a verified early batch, and forwards it.
     pub(super) fn accept_early(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -108,7 +109,7 @@ impl Topics {
         }
     }
 
-    /// Batches with these numbers, early ones too.
+    /// Returns the batches with these numbers, including early batches.
     pub(super) fn wanted(
         &self,
         MessageRange { topic, sender, numbers }: &MessageRange,
@@ -125,7 +126,7 @@ impl Topics {
         of_topic.map(|(_, batch)| batch).filter(is_wanted).cloned().collect()
     }
 
-    /// Joins a header with its early messages, if all are here.
+    /// Combines a header with its early messages, if all of them have arrived.
     pub(super) fn complete(&self, header: BatchHeader) -> Option<MessageBatch> {
         let mut payloads = Vec::new();
         for Origin { sender, count, ahead } in &header.origins {

@@ -1,4 +1,4 @@
-//! Persistence: topics, their logs and keys as rows of the application's store. After a restart they are all there again.
+//! Persistence: storing topics, logs and keys as rows in the application's storage, so that they survive a restart.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,38 +18,38 @@ use crate::layer::LayerContext;
 use crate::notice::{self, Level};
 use crate::replication::{Journal, Notices, RECORD_BYTES_MAX, VERSION_ROW};
 
-/// With more unwritten changes than this, rows of deleted topics stay on the disk, and are skipped when they are restored.
+/// Maximum backlog of unwritten changes. Beyond it, deleted topics' rows stay on disk and are skipped on restore.
 const BACKLOG_MAX: usize = 16 * TOPICS_MAX;
 const NOTICES: Notices = Notices { what: "topics", failed: "topic_disk", recovered: "topic_disk_again" };
 
-/// The first bytes of keys. Logs have [more](super::log::disk).
+/// The first byte of each kind of key. Logs have [more](super::log::disk).
 mod row {
     pub(super) const DEFINITION: u8 = b'd';
     /// The keys of a member.
     pub(super) const MEMBER: u8 = b'm';
     pub(super) const OWN_KEY: u8 = b'o';
-    /// The random number in cursors as the first version reads it, which had one for all topics.
+    /// The random number in cursors for the first format, which had one number for all topics.
     pub(super) const PLACES: u8 = b'p';
-    /// A topic that has lost its name to another one.
+    /// A topic that has lost its name to another topic.
     pub(super) const ARCHIVED: u8 = b'a';
     /// A topic that other members do not know yet.
     pub(super) const DRAFT: u8 = b'f';
     /// See [`super::super::generations`].
     pub(super) const LIVES: u8 = b'q';
-    /// Until when the latest generation ran.
+    /// When the latest generation last ran.
     pub(super) const CLOCK: u8 = b't';
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
-    /// The generations, and the key pair of this member.
+    /// The generations and this member's key pair.
     Own,
-    /// A deleted topic. Another one may have its id since, so this comes before [`Item::Log`].
+    /// A deleted topic. Another topic may have taken its ID since, so this sorts before [`Item::Log`].
     Gone(u64),
     Definition(String),
     Member(Arc<str>),
     Log(u64),
-    /// The time is in each record, but it is a reason for one only if it `is_due`.
+    /// The time is included in every record, but triggers a record of its own only if it `is_due`.
     Clock {
         is_due: bool,
     },
@@ -58,7 +58,7 @@ enum Item {
 #[derive(Debug, Default)]
 pub(super) struct Persistence {
     journal: Journal<Item>,
-    /// Topics with a damaged entry.
+    /// Topics with a corrupt entry.
     damaged: BTreeSet<u64>,
 }
 
@@ -67,7 +67,7 @@ impl Persistence {
         self.journal.is_on()
     }
 
-    /// Whether subscribers wait until a message is on the disk. They do not while it fails.
+    /// Returns whether subscribers wait until a message is on disk. They do not while the disk is failing.
     pub(super) fn is_awaited(&self) -> bool {
         self.journal.is_on() && self.journal.is_healthy()
     }
@@ -109,11 +109,11 @@ fn key(kind: u8, name: &str) -> Vec<u8> {
 }
 
 impl Topics {
-    /// Persists changes from now on.
+    /// Starts persisting changes.
     pub(super) fn start_persistence(&mut self, cx: &mut LayerContext<'_>) {
         let damaged = std::mem::take(&mut self.persistence.damaged);
         if !damaged.is_empty() {
-            // Other messages will get the positions of the damaged ones.
+            // The corrupt entries' positions will be reused for other messages.
             self.generations.forget();
         }
         let generations = &self.generations;
@@ -122,7 +122,7 @@ impl Topics {
             self.generations.ran_at(generation, at);
         }
         self.persistence.journal.turn_on();
-        // Persisted before it is in any cursor.
+        // Persist the generation before it appears in any cursor.
         self.begin_generation(cx);
         let (now, generations) = (cx.now(), &self.generations);
         self.by_id
@@ -139,7 +139,7 @@ impl Topics {
         }
     }
 
-    /// Writes a record with all changes, unless one is being written.
+    /// Writes a record with all changes, unless one is already in flight.
     pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>) {
         let clock = self.clock(cx.now());
         let Self { persistence, generations, own_key, registry, archive, members, by_id, .. } = self;
@@ -186,7 +186,7 @@ impl Topics {
         });
     }
 
-    /// A record was written, or not.
+    /// Handles the result of writing a record.
     pub(super) fn persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
         let was_healthy = self.persistence.journal.is_healthy();
         if let Some(items) = self.persistence.journal.written(cx, result, &NOTICES) {
@@ -204,7 +204,7 @@ impl Topics {
         }
         cx.counters().topic_writes_failed += 1;
         if was_healthy {
-            // Subscribers go on without the disk. A restart would give these positions to other messages.
+            // Subscribers continue without the disk, and a restart would reuse these positions for other messages.
             self.begin_generation(cx);
         }
         for (id, topic) in &mut self.by_id {
@@ -220,7 +220,7 @@ impl Topics {
     fn restore_archived(&mut self, cx: &mut LayerContext<'_>, definition: Definition) {
         let mut settings = definition.settings.clone();
         settings.remove(archive::WAS);
-        // They were valid when they were written.
+        // The settings were valid when they were written.
         let Ok(settings) = Settings::from_words(&settings) else { return };
         let topic = Topic { is_archived: true, ..self.new_topic(cx, &definition.name, settings) };
         self.by_id.insert(definition.id(), topic);
@@ -253,14 +253,14 @@ impl Topics {
                     .inspect_err(|_damage| _ = self.persistence.damaged.insert(topic))
             }),
             SENDER => disk::sender_of(name).ok_or(DecodeError::Truncated).and_then(|(topic, sender)| {
-                // This row would count messages as known that were left out. Other members still have them.
+                // This row would mark dropped messages as known. Skip it, so that they are fetched from other members.
                 let it = self.by_id.get_mut(&topic).filter(|_| !self.persistence.damaged.contains(&topic));
                 it.map_or(Ok(()), |it| it.log.restore_sender(&sender, value))
             }),
             NEXT => disk::topic_of(name)
                 .ok_or(DecodeError::Truncated)
                 .and_then(|topic| self.by_id.get_mut(&topic).map_or(Ok(()), |it| it.log.restore_next(value))),
-            // Later versions still write all rows that this one reads.
+            // Ignore unknown rows, since later releases still write every row that this release reads.
             _ => Ok(()),
         };
         let Err(error) = restored else { return Ok(()) };
@@ -270,7 +270,7 @@ impl Topics {
                 "the row {row:?} is damaged ({error}); move the data away, and this member starts without its history and with a new key"
             ));
         }
-        // No reason not to start, since other members have it too.
+        // This need not prevent startup, since other members have the same data.
         cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_row_damaged", || {
             format!("left out the row {row:?} of what topics have kept, which is damaged: {error}")
         });

@@ -1,8 +1,9 @@
-//! The registry of topics, which members merge without coordination, as a CRDT. Of two definitions of one name the later version wins. If
-//! both have the same version, the one whose topic has messages wins, and otherwise the same one everywhere.
+//! The topic registry, a CRDT that members merge without coordination. When two definitions have the same name, the
+//! later version wins. If the versions are equal, the definition whose topic has messages wins, and otherwise a
+//! deterministic tiebreak decides.
 //!
-//! Earlier versions of Thane compare only the encoded bytes ([`Definition::rank`]). So a winner is raised above the loser: it is encoded in
-//! other bytes with the same meaning, until earlier versions choose it too.
+//! Older Thane releases compare only the encoded bytes ([`Definition::rank`]). The winner is therefore *raised* above
+//! the loser: it is re-encoded, without changing its meaning, until older releases choose it too.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,25 +17,26 @@ use super::limits::{DEFINITION_BYTES_MAX, TOPICS_MAX};
 use super::settings::{Settings, Token, Words};
 use crate::digest::mix;
 
-/// Settings in a definition. Later versions may have more than this one.
+/// Maximum number of settings in a definition. Later releases may have more settings than this release.
 const SETTINGS_MAX: usize = 64;
-/// Settings with numbers, which all versions read with leading zeros.
+/// The numeric settings, in which all releases accept leading zeros.
 const NUMBERS: [&str; 3] = ["keep", "keep-bytes", "keep-seconds"];
-/// The most leading zeros. This gives a definition 32,768 encodings, of which one nearly always ranks above the other definition.
+/// Limit on leading zeros per setting. This gives a definition 32,768 encodings, one of which almost always outranks
+/// the other definition.
 const ZEROS_MAX: usize = 32;
-/// The setting of a tombstone that has the time of deletion, in milliseconds since 1970.
+/// The tombstone setting that holds the time of deletion, in milliseconds since the Unix epoch.
 const DELETED: &str = "deleted";
 
 /// The definition of a topic, or its tombstone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Definition {
     pub(crate) name: String,
-    /// Grows each time that a topic of this name is created or deleted.
+    /// Incremented each time a topic with this name is created or deleted.
     pub(crate) version: u32,
-    /// The member that has created or deleted it.
+    /// The member that created or deleted the topic.
     pub(crate) by: String,
     pub(crate) is_deleted: bool,
-    /// As they were given, since other versions may understand more of them.
+    /// The settings verbatim, since other releases may understand more of them.
     pub(crate) settings: Words,
 }
 
@@ -45,19 +47,20 @@ impl Definition {
         Self { name: self.name.clone(), version: self.version + 1, by, is_deleted: true, settings }
     }
 
-    /// The id of the topic in messages. A topic that is created again has another one.
+    /// The topic's ID in messages. A re-created topic gets a different ID.
     pub(crate) fn id(&self) -> u64 {
         mix(digest(self.name.as_bytes()) ^ u64::from(self.version))
     }
 
-    /// What earlier versions compare: the version, and then a hash.
+    /// The ordering that older releases use: by version, then by hash.
     fn rank(&self) -> (u32, u64) {
         let mut bytes = Vec::new();
         self.write(&mut Writer::rpc(&mut bytes));
         (self.version, digest(&bytes))
     }
 
-    /// The settings in a normal form, with all defaults. What this version does not understand stays as it is.
+    /// The settings in normal form, including all defaults. Settings that this release cannot parse are returned
+    /// unchanged.
     pub(crate) fn meaning(&self) -> Words {
         Settings::from_words(&self.settings).map_or_else(|_unknown| self.settings.clone(), Settings::to_words)
     }
@@ -66,13 +69,13 @@ impl Definition {
         Settings::from_words(&self.settings).is_ok_and(|settings| settings.token == Token::Ed25519)
     }
 
-    /// Whether it was raised above another definition, which means that its topic has messages.
+    /// Returns whether this definition was raised above another, which implies that its topic has messages.
     fn is_raised(&self) -> bool {
         NUMBERS.iter().any(|name| self.settings.get(*name).is_some_and(|value| value.starts_with('0')))
     }
 
-    /// Decides between two topics that both have messages. A signed one wins, since anybody can make an unsigned one. The hash does not
-    /// depend on the encoding.
+    /// The tiebreak between two topics that both have messages. A signed topic wins, since any member can create an
+    /// unsigned topic. The hash does not depend on the encoding.
     fn merit(&self) -> (bool, u64) {
         let mut bytes = Vec::new();
         let mut w = Writer::rpc(&mut bytes);
@@ -82,7 +85,7 @@ impl Definition {
         (self.is_signed(), digest(&bytes))
     }
 
-    /// The same definition, encoded so that it ranks above another one; `None` if there is no such encoding.
+    /// Re-encodes the definition so that it outranks `other`. Returns `None` if no encoding does.
     fn raised_above(&self, other: &Self) -> Option<Self> {
         let (meaning, other) = (self.meaning(), other.rank());
         (1..ZEROS_MAX.pow(NUMBERS.len() as u32)).find_map(|spelling| {
@@ -96,12 +99,12 @@ impl Definition {
         })
     }
 
-    /// When the topic was deleted; 0 if an earlier version has done it.
+    /// When the topic was deleted, or 0 if an older release deleted it.
     fn deleted_at(&self) -> u64 {
         self.settings.get(DELETED).and_then(|time| time.parse().ok()).unwrap_or_default()
     }
 
-    /// Whether it is short enough for other members to accept it.
+    /// Returns whether the encoding is short enough for other members to accept.
     pub(crate) fn is_short(&self) -> bool {
         let mut bytes = Vec::new();
         self.write(&mut Writer::rpc(&mut bytes));
@@ -109,7 +112,7 @@ impl Definition {
     }
 }
 
-/// By hand, since members compare the hash of these bytes, and since their number is bounded.
+/// Implemented by hand, because members compare the hash of these bytes and their size is limited.
 impl Wire for Definition {
     fn write(&self, w: &mut Writer<'_>) {
         let Self { name, version, by, is_deleted, settings } = self;
@@ -133,7 +136,7 @@ impl Wire for Definition {
         for _ in 0..count {
             settings.insert(r.str("setting")?.to_owned(), r.str("value")?.to_owned());
         }
-        // Nobody gets to such a version honestly, and there must be one after it.
+        // No honest member reaches such a version, and there must always be a next version.
         if r.position() - begin > DEFINITION_BYTES_MAX || version > u32::MAX / 2 {
             return Err(DecodeError::Malformed(
                 "a definition of a topic is too long, or has an impossible version",
@@ -146,29 +149,29 @@ impl Wire for Definition {
 /// Which of two definitions are known to have messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Used {
-    /// The one in this registry.
+    /// Whether the definition in this registry has messages.
     pub(crate) ours: bool,
-    /// The one that has arrived.
+    /// Whether the incoming definition has messages.
     pub(crate) theirs: bool,
 }
 
 /// The result of merging a definition.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// Nothing has changed: it is older, or known, or there are too many topics.
+    /// Nothing changed, because the definition is older or already known, or there are too many topics.
     None,
-    /// It is new, or a later version.
+    /// The definition is new, or is a later version.
     Later,
-    /// It replaces this one, which has the same version and other settings.
+    /// The definition replaced this one, which had the same version but different settings.
     Instead(Definition),
-    /// The one in this registry stays, and was raised above it. Other members must get it.
+    /// The local definition won, and was raised above the incoming definition. It must be sent to other members.
     Stays,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     all: BTreeMap<String, Definition>,
-    /// Topics that were created here before other members' topics were known. Others do not get them yet.
+    /// Topics that were created here before other members' topics were known. They are not sent to other members yet.
     drafts: BTreeSet<String>,
 }
 
@@ -181,12 +184,12 @@ impl Registry {
         self.all.values()
     }
 
-    /// Whether there is no room for another topic. Tombstones make room.
+    /// Returns whether the registry cannot hold another topic, even by evicting a tombstone.
     pub(crate) fn is_full(&self) -> bool {
         self.all.len() >= TOPICS_MAX && self.oldest_tombstone().is_none()
     }
 
-    /// The tombstone that is forgotten first, the same one at all members.
+    /// The next tombstone to evict, which is the same on all members.
     fn oldest_tombstone(&self) -> Option<(u64, Reverse<&str>)> {
         let deleted = self.all.values().filter(|it| it.is_deleted);
         deleted.map(|it| (it.deleted_at(), Reverse(it.name.as_str()))).min()
@@ -210,7 +213,8 @@ impl Registry {
         !self.drafts.is_empty()
     }
 
-    /// Holds a new topic back from others, since they may have one of the same name.
+    /// Marks a new topic as a draft, which is withheld from other members because they may have a topic with the same
+    /// name.
     pub(crate) fn is_a_draft(&mut self, name: &str) {
         self.drafts.insert(name.to_owned());
     }
@@ -283,7 +287,7 @@ impl Registry {
         self.all.values().map(|it| mix(it.rank().1)).fold(0, u64::wrapping_add)
     }
 
-    /// Definitions that rank above these, or are not among them.
+    /// Returns the definitions that outrank the peer's, or that the peer does not have.
     pub(crate) fn later_than(&self, theirs: &[Definition]) -> Vec<Definition> {
         let theirs: BTreeMap<_, _> = theirs.iter().map(|it| (it.name.as_str(), it)).collect();
         let is_later =
@@ -333,7 +337,7 @@ mod tests {
         assert!(matches!(changes, [Change::Later, Change::Instead(_) | Change::None]), "{changes:?}");
     }
 
-    /// How earlier versions choose.
+    /// Chooses a definition as older releases do.
     fn old_member<'a>(heard: impl IntoIterator<Item = &'a Definition>) -> &'a Definition {
         heard.into_iter().max_by_key(|it| it.rank()).unwrap()
     }
@@ -349,13 +353,13 @@ mod tests {
             assert_eq!(stays.meaning(), used.meaning());
             assert_eq!(old_member([&used, &made, &stays]), &stays);
             assert_eq!(change == Change::Stays, made.rank() > used.rank());
-            // So does a member that got the other one first.
+            // A member that received the other definition first makes the same choice.
             let mut other = Registry::default();
             other.take(&made, UNUSED);
             other.take(&stays, Used { ours: false, theirs: true });
             let theirs = other.find("deploys").unwrap();
             assert_eq!(theirs.meaning(), used.meaning());
-            // And so do both when they exchange what they have.
+            // Both still agree after they exchange definitions.
             holder.take(&theirs.clone(), Used { ours: true, theirs: false });
             assert_eq!(holder.digest(), other.digest());
         }
@@ -414,7 +418,7 @@ mod tests {
         let mut members = [Registry::default(), Registry::default()];
         for at in 0..2 * TOPICS_MAX {
             for (member, registry) in members.iter_mut().enumerate() {
-                // One member gets only the tombstones of some topics.
+                // For some topics, one member receives only the tombstone.
                 if member == 0 || at % 3 > 0 {
                     assert_eq!(registry.take(&topic(at), UNUSED), Change::Later, "{at}");
                     registry.prune();

@@ -1,8 +1,9 @@
-//! Rollback of a publisher: a virtual machine that goes back to a snapshot of its memory gives sequence numbers to new messages that others
-//! know for older ones. They would drop the new messages as duplicates.
+//! Publisher rollback. A virtual machine that is restored from a memory snapshot reuses sequence numbers that other
+//! members have already seen, so they would drop its new messages as duplicates.
 //!
-//! A member that hears of a message of its own which it does not remember goes on as another publisher, and publishes again what it has sent
-//! since the rollback. A member that gets two batches under one number shows the publisher the first one.
+//! A member that learns of one of its own messages that it does not remember switches to a new publisher identity, and
+//! republishes what it has sent since the rollback. A member that receives two batches with the same number sends the
+//! first back to the publisher.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use super::{PACKET_BESIDE, Topics, say};
 use crate::layer::LayerContext;
 use crate::notice::{self, Level};
 
-/// How many of its latest messages the publisher compares with those that others have.
+/// Number of its most recent messages that the publisher compares with other members' copies.
 const CHECKED: u64 = 1024;
 
 impl Topics {
@@ -23,13 +24,14 @@ impl Topics {
         self.life != 0 && sender.life == self.life && sender.member == cx.own_name()
     }
 
-    /// Begins new sequence numbers, as after a restart.
+    /// Starts a new sequence, as after a restart.
     pub(super) fn renew_publisher(&mut self) {
         self.life = 0;
         self.by_id.values_mut().for_each(|topic| (topic.next, topic.last) = (1, Bytes::new()));
     }
 
-    /// Detects a rollback: another member has messages of this one up to `end`. Returns what to fetch and compare.
+    /// Detects a rollback, given that a peer has this member's messages up to `end`. Returns the range to fetch and
+    /// compare.
     pub(super) fn detect_rollback(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -50,7 +52,7 @@ impl Topics {
         (!numbers.is_empty()).then(|| MessageRange { topic: id, sender: sender.short(), numbers })
     }
 
-    /// Compares a duplicate with the batch that is here, to detect a publisher that has given a number twice.
+    /// Compares a duplicate with the stored batch, to detect a publisher that has used a number twice.
     pub(super) fn compare_duplicate(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -60,12 +62,12 @@ impl Topics {
         let sender = &batch.id.sender;
         let topic = self.by_id.get(&batch.id.topic).filter(|_| sender.group().is_none());
         let others = topic.map(|topic| topic.log.others_than(batch)).unwrap_or_default();
-        // An identical duplicate needs no check of its signature.
+        // An identical duplicate does not need its signature checked.
         if others.is_empty() || self.proof(cx, batch) != Signed::Yes {
             return;
         }
         if sender.member != cx.own_name() {
-            // Only the publisher itself sends a batch that nobody else has accepted.
+            // Only the publisher itself sends a batch that no other member has accepted.
             if by == Some(&*sender.member) {
                 for first in &others {
                     show(cx, &sender.member, first);
@@ -85,7 +87,7 @@ impl Topics {
         for MessageBatch { time, payloads, .. } in
             others.iter().map(|it| &**it).filter(|it| !it.payloads.is_empty())
         {
-            // It fitted the limits once, so it does again.
+            // The batch was within the limits before, so this cannot fail.
             _ = self.send(cx, &own, batch.id.topic, *time, Vec::new(), payloads.clone());
         }
     }
@@ -96,7 +98,7 @@ fn show(cx: &mut LayerContext<'_>, to: &str, batch: &Arc<MessageBatch>) {
     if batch.whole.len() + PACKET_BESIDE <= cx.room() {
         say(cx, to, &[Part::Batch { hops: DO_NOT_FORWARD, whole: batch.whole.clone() }]);
     } else {
-        // If there are too many streams, the next duplicate comes soon.
+        // If too many streams are open, another duplicate will come soon.
         _ = cx
             .open(to, &SyncMessage { batches: vec![batch.whole.clone()], ..SyncMessage::default() }.encode());
     }

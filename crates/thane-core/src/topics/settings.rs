@@ -10,71 +10,71 @@ use super::stop::{self, Rule};
 /// The delivery order of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Order {
-    /// None: each message is delivered when it arrives.
+    /// No ordering: each message is delivered when it arrives.
     None,
-    /// FIFO order: the messages of each publisher as it has sent them.
+    /// FIFO order: each publisher's messages are delivered in the order in which it sent them.
     #[default]
     Sender,
-    /// Causal order: no message before those that its publisher had seen.
+    /// Causal order: a message is delivered after all messages that its publisher had seen.
     Causal,
-    /// Total order: the same for all members, by the authority.
+    /// Total order: the authority assigns an order that is the same on all members.
     Total,
 }
 
-/// Whether a topic with a total order needs the authority to publish.
+/// Whether publishing to a totally ordered topic requires the authority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Authority {
-    /// No: if it is away, messages go out at once, and are marked as unordered.
+    /// If the authority is unavailable, messages are sent immediately and marked as unordered.
     Preferred,
-    /// Yes: if it is away, publishing fails.
+    /// If the authority is unavailable, publishing fails.
     #[default]
     Required,
 }
 
-/// When messages of a total order spread.
+/// When totally ordered messages start to spread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Start {
-    /// When they are committed.
+    /// Once they are committed.
     #[default]
     Committed,
-    /// Optimistically, while the authority decides. Members hold them back until then.
+    /// While the authority is still ordering them. Members hold them back until they are ordered.
     Optimistic,
 }
 
-/// What chooses the group of the authority that sequences a message. The order is total within a group.
+/// How to choose the group that sequences a message. The order is total within each group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Shard {
-    /// The topic: all its messages have one order.
+    /// By topic, so all of the topic's messages are totally ordered.
     #[default]
     Topic,
-    /// The publisher.
+    /// By publisher.
     Sender,
-    /// A key that the publisher gives, as the partition key in Kafka.
+    /// By a key that the publisher supplies, like a partition key in Kafka.
     Key,
 }
 
-/// How members check a message.
+/// How members verify a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Token {
-    /// Not at all.
+    /// No verification.
     None,
-    /// By a hash: it was not damaged.
+    /// A hash, which shows that the message is not corrupt.
     #[default]
     Hash,
-    /// By an HMAC: a member with the cluster's keys has sent it.
+    /// An HMAC, which shows that the sender has the gossip key.
     Hmac,
-    /// By a signature: this member has sent it.
+    /// A signature, which shows which member sent the message.
     Ed25519,
 }
 
-/// How much history a topic keeps. The first limit that is reached counts, and the oldest messages go.
+/// How much history a topic retains. When any limit is reached, the oldest messages are removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keep {
-    /// The number of messages.
+    /// Maximum number of messages.
     pub messages: u64,
-    /// Their bytes.
+    /// Maximum total size in bytes.
     pub bytes: u64,
-    /// Their age since they arrived.
+    /// Maximum age, measured from arrival.
     pub age: Duration,
 }
 
@@ -84,22 +84,22 @@ impl Default for Keep {
     }
 }
 
-/// The settings of a topic, the same at all members.
+/// A topic's settings, which are the same on all members.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Settings {
     /// The delivery order.
     pub order: Order,
-    /// How messages are checked.
+    /// How messages are verified.
     pub token: Token,
-    /// The rule that ends gossip of a message; `None` for one that suits its size.
+    /// The stopping rule for gossip, or `None` to choose a rule by message size.
     pub stop: Option<&'static dyn Rule>,
     /// How much history is kept.
     pub keep: Keep,
-    /// Whether publishing needs the authority. This and the settings below are for a total order.
+    /// Whether publishing requires the authority. This field and those below apply only to a total order.
     pub authority: Authority,
     /// When messages spread.
     pub start: Start,
-    /// Which messages have one order.
+    /// Which messages share a total order.
     pub shard: Shard,
 }
 
@@ -112,19 +112,19 @@ impl PartialEq for Settings {
 
 impl Eq for Settings {}
 
-/// Settings by name, as text. So members of different versions agree about them.
+/// Settings as name-value strings, so that members running different releases agree on them.
 pub type Words = BTreeMap<String, String>;
 
 impl Settings {
-    /// Reads settings. Those that are missing have their defaults.
+    /// Parses settings. Omitted settings take their defaults.
     ///
     /// # Errors
-    /// Names the setting, and what it can be.
+    /// Returns a message that names the invalid setting and its allowed values.
     pub fn from_words(words: &Words) -> Result<Self, String> {
         let mut settings = Self::default();
         let is_total = words.get("order").is_some_and(|order| order == "total");
         if is_total {
-            // Otherwise every member with the cluster's keys could write in the authority's name.
+            // Otherwise any member with the gossip key could publish in the authority's name.
             settings.token = Token::Ed25519;
         }
         for (name, value) in words {
@@ -162,7 +162,7 @@ impl Settings {
         Ok(settings)
     }
 
-    /// All settings as text, with the defaults.
+    /// Returns all settings as strings, including defaults.
     pub fn to_words(self) -> Words {
         let Self { order, token, stop, keep: Keep { messages, bytes, age }, authority, start, shard } = self;
         let of_total = [
@@ -170,7 +170,7 @@ impl Settings {
             ("start", name_of(&start, &STARTS)),
             ("shard", name_of(&shard, &SHARDS)),
         ];
-        // Earlier versions do not know these settings, and refuse a topic that has them.
+        // Older releases do not know these settings, and reject a topic that has them.
         let of_total = of_total.into_iter().filter(|_| order == Order::Total);
         let words = [
             ("order", order.to_string()),
@@ -185,7 +185,7 @@ impl Settings {
     }
 }
 
-/// Chooses the rule by the size of the message.
+/// The value of `stop` that chooses the rule by message size.
 pub const AUTO: &str = "auto";
 const ORDERS: [(&str, Order); 4] =
     [("none", Order::None), ("sender", Order::Sender), ("causal", Order::Causal), ("total", Order::Total)];
@@ -196,7 +196,7 @@ const SHARDS: [(&str, Shard); 3] = [("topic", Shard::Topic), ("sender", Shard::S
 const TOKENS: [(&str, Token); 4] =
     [("none", Token::None), ("hash", Token::Hash), ("hmac", Token::Hmac), ("ed25519", Token::Ed25519)];
 
-/// The value with this name, or else all names.
+/// Looks up a value by name. The error lists all valid names.
 fn one_of<T: Copy>(name: &str, all: &[(&str, T)]) -> Result<T, String> {
     let found = all.iter().find(|(known, _)| *known == name);
     found.map(|(_, value)| *value).ok_or_else(|| {

@@ -1,7 +1,8 @@
-//! The version vector of a subscriber: which messages of each publisher it has read.
+//! A subscriber's version vector, which records the messages it has read from each publisher.
 //!
-//! A position in a topic's log means something at one member only, since each member has the messages in an order of its own. With this vector, another
-//! member gives a subscriber exactly what it has not read yet, whenever that arrived there. See [`PortableCursor`].
+//! A position in a topic's log is meaningful on only one member, since each member stores messages in its own order.
+//! With this vector, another member can give a subscriber exactly the messages it has not read, regardless of when they
+//! arrived there. See [`PortableCursor`].
 
 use std::fmt;
 use std::ops::Range;
@@ -15,21 +16,22 @@ use super::command::Cursor;
 use super::log::{Delivery, SequencedBy};
 use crate::interval_set::{IntervalSet, NUMBER_MAX};
 
-/// Publishers in one vector. The one that was not read for longest makes room.
+/// Maximum number of publishers in a vector. The least recently read is evicted first.
 const PUBLISHERS_MAX: usize = 64;
-/// Ranges of sequence numbers for one publisher. With more, the oldest gap counts as read.
+/// Maximum number of sequence number ranges per publisher. Beyond it, the oldest gap counts as read.
 const RANGES_MAX: usize = 16;
 
-/// The version vector of a subscriber: which messages of each publisher it has read.
+/// A subscriber's version vector, which records the messages it has read from each publisher.
 ///
-/// Its size is bounded. For publishers without an entry, the time in the [cursor](Cursor) decides.
+/// Its size is bounded. For publishers without an entry, the time in the [cursor](Cursor) is used instead.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VersionVector {
-    /// By a hash of the publisher, the one that was read last at the end.
+    /// Keyed by a hash of the publisher, ordered from least to most recently read.
     publishers: Vec<(u64, IntervalSet)>,
-    /// Whether each publisher's messages are read in order, so that one implies all before it.
+    /// Whether each publisher's messages are read in order, so that reading one implies reading all earlier messages.
     is_ordered: bool,
-    /// When the newest message was written that was read of publishers without an entry, in milliseconds since 1970; 0 if all have one.
+    /// The write time of the newest message read from any publisher without an entry, in milliseconds since the Unix
+    /// epoch. 0 if every publisher has an entry.
     others_until: u64,
 }
 
@@ -42,13 +44,13 @@ pub(crate) enum Seen {
     Unknown,
 }
 
-/// 48 bits, so that a cursor stays short.
+/// Hashes a publisher to 48 bits, to keep cursors short.
 fn hash(publisher: &Sender) -> u64 {
     publisher.digest() >> 16
 }
 
 impl VersionVector {
-    /// `read` has each publisher, when its newest message was written, and what was read.
+    /// `read` lists each publisher with the write time of its newest message and the numbers that were read.
     pub(crate) fn new(is_ordered: bool, mut read: Vec<(&Sender, u64, IntervalSet)>) -> Self {
         read.retain(|(_, _, numbers)| !numbers.ranges().is_empty());
         read.sort_by_key(|(publisher, newest, _)| (*newest, hash(publisher)));
@@ -73,12 +75,13 @@ impl VersionVector {
         self.publishers.iter().rev().find(|(it, _)| *it == hash).map(|(_, numbers)| numbers)
     }
 
-    /// Whether all publishers have an entry of which anything was read.
+    /// Returns whether every publisher that has been read from has an entry.
     pub(crate) fn is_complete(&self) -> bool {
         self.others_until == 0
     }
 
-    /// Counts messages as read, since the subscriber gets them as a gap. Returns how many were not read before; 0 if that is unknown.
+    /// Marks messages as read because the subscriber receives them as a gap. Returns how many were unread, or 0 if that
+    /// is unknown.
     pub(crate) fn skip(&mut self, publisher: &Sender, numbers: &IntervalSet) -> u64 {
         if self.of(publisher).is_none() && !self.is_complete() {
             return 0;
@@ -90,9 +93,9 @@ impl VersionVector {
         unread.iter().map(|range| range.end - range.start).sum()
     }
 
-    /// Adds a message. All that was read before was written until `time`.
+    /// Marks a message as read. Everything read before it was written no later than `time`.
     fn add(&mut self, publisher: &Sender, number: u64, time: u64) {
-        // A publisher without an entry may have had one, and then its earlier messages were read.
+        // The publisher's entry may have been evicted, in which case its earlier messages were read.
         let has_earlier = self.is_ordered || !self.is_complete() && self.of(publisher).is_none();
         let first = if has_earlier { 1 } else { number };
         self.extend(publisher, std::iter::once(first..number + 1), time);
@@ -139,7 +142,7 @@ fn bounded(numbers: IntervalSet) -> IntervalSet {
     std::iter::once(start..end).chain(numbers.ranges()[surplus + 1..].iter().cloned()).collect()
 }
 
-/// A cursor with a version vector, which is exact at every member.
+/// A cursor with a version vector, which makes it exact on every member.
 ///
 /// ```
 /// # use thane_core::topics::PortableCursor;
@@ -150,9 +153,10 @@ fn bounded(numbers: IntervalSet) -> IntervalSet {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PortableCursor {
-    /// The place at the member that gave it.
+    /// The position on the member that issued the cursor.
     pub cursor: Cursor,
-    /// What was read before it. Without it, other members go by time, with an [overlap](super::command::OVERLAP).
+    /// The messages read before the cursor. Without this, other members resume by time, with an
+    /// [overlap](super::command::OVERLAP).
     pub read: Option<VersionVector>,
 }
 
@@ -163,7 +167,7 @@ impl From<Cursor> for PortableCursor {
 }
 
 impl PortableCursor {
-    /// Moves behind an item that was read. `cursor` is the place there.
+    /// Advances past an item that was read. `cursor` is the position after the item.
     pub fn advance(&mut self, item: &Delivery, cursor: Cursor) {
         self.cursor = cursor;
         let (Delivery::Message { sender, number, placed, .. }, Some(read)) = (item, &mut self.read) else {
@@ -194,11 +198,12 @@ impl Wire for PortableCursor {
     }
 }
 
-/// The prefix of a cursor with a version vector. Without one it has the form of a [`Cursor`], which earlier versions read.
+/// The prefix of a cursor with a version vector. Without a vector, the format is a plain [`Cursor`], which older
+/// releases can read.
 const VERSION: &str = "v2.";
 
-/// After the cursor come `_o` (in order) or `_u`, with the time for publishers without an entry. Each publisher follows as `_`, its hash, and
-/// the bounds of its ranges. The first bound is left out if it is 1.
+/// The cursor is followed by `_o` (ordered) or `_u`, and the time for publishers without an entry. Each publisher
+/// follows as `_`, its hash, and the bounds of its ranges. The first bound is omitted if it is 1.
 impl fmt::Display for PortableCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cursor = self.cursor.to_string();
@@ -304,7 +309,7 @@ mod tests {
             let cursor = after(is_ordered, &read);
             assert_eq!(cursor.to_string().parse(), Ok(cursor));
         }
-        // As from earlier versions.
+        // The format of older releases.
         assert_eq!("v1.7.3.9".parse(), Ok(PortableCursor::from(Cursor { log: 7, position: 3, time: 9 })));
     }
 
@@ -345,7 +350,7 @@ mod tests {
             [1, 3, 4].map(|it| seen(&in_no_order, 1, it, 0)),
             [Seen::No, Seen::Yes, Seen::No].map(Some)
         );
-        // The first publisher makes room. What it has written since then cannot have been read.
+        // The first publisher is evicted. Anything it has written since then cannot have been read.
         let read = (1..=PUBLISHERS_MAX as u32 + 1).map(|life| (life, 1)).collect::<Vec<_>>();
         let full = after(true, &read);
         assert_eq!([0, 1_000].map(|time| seen(&full, 1, 1, time)), [Seen::Unknown, Seen::No].map(Some));

@@ -1,20 +1,20 @@
-//! The latency filter: the median of a peer's last round trips, so that a single slow answer does not move the
-//! coordinate.
+//! The latency filter, which takes the median of a peer's recent round trips so that a single slow ack does not move
+//! the coordinate.
 
-/// The most round trips of one peer that a filter can keep. Serf keeps 3.
+/// Maximum number of round trips that a filter can keep. Serf keeps 3.
 pub const LATENCY_SAMPLES_MAX: usize = 5;
 
-/// The last round trips to one peer. Keep one beside each peer, and drop it with the peer, or when the peer moves.
+/// The recent round trips to one peer. Keep one filter per peer, and drop it when the peer is removed or moves.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LatencyFilter {
-    /// In seconds, the oldest first.
+    /// In seconds, oldest first.
     samples: [f64; LATENCY_SAMPLES_MAX],
     len: u8,
 }
 
 impl LatencyFilter {
-    /// Adds a round trip in seconds, forgets what goes beyond `size`, and gives the median of what is kept; of an even number the
-    /// upper one. (Serf: `client.go`, latencyFilter.)
+    /// Adds a round trip in seconds, keeps the last `size` samples, and returns their median (the upper median for an
+    /// even count). (Serf: `client.go`, latencyFilter.)
     pub(super) fn push(&mut self, sample: f64, size: usize) -> f64 {
         debug_assert!((1..=LATENCY_SAMPLES_MAX).contains(&size), "the configuration was checked");
         let mut len = usize::from(self.len);

@@ -1,41 +1,43 @@
-//! The space that coordinates lie in: distances, and forces that move a point.
+//! The geometry of coordinates: distances, and forces that move a point.
 //!
-//! The order of every operation is part of the protocol: with the same inputs the results equal Serf's on amd64 bit for bit, so
-//! nothing here may be rearranged or fused.
+//! The order of operations is part of the protocol. Given the same inputs, the results match Serf's on amd64 bit for
+//! bit, so nothing here may be rearranged or fused.
 
 use std::time::Duration;
 
 use thane_wire::coordinate::Coordinate;
 
-/// Below this, in seconds, two points lie on each other, and a round trip took no time at all.
+/// Threshold in seconds below which two points coincide and a round trip counts as zero.
 pub(super) const ZERO_THRESHOLD: f64 = 1.0e-6;
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-/// Whether two coordinates lie in one space: they have the same number of dimensions.
+/// Returns whether two coordinates have the same number of dimensions.
 pub fn is_compatible(a: &Coordinate, b: &Coordinate) -> bool {
     a.vec.len() == b.vec.len()
 }
 
-/// Whether no component is infinite or not a number.
+/// Returns whether every component is finite.
 pub fn is_valid(coordinate: &Coordinate) -> bool {
     let Coordinate { vec, error, adjustment, height } = coordinate;
     vec.iter().chain([error, adjustment, height]).all(|component| component.is_finite())
 }
 
-/// Distance in seconds by position and height alone, without the adjustments. `None` for coordinates of different spaces.
+/// Returns the distance in seconds from position and height alone, without the adjustments, or `None` if the dimensions
+/// differ.
 pub fn raw_distance(a: &Coordinate, b: &Coordinate) -> Option<f64> {
     is_compatible(a, b).then(|| raw(a, b))
 }
 
-/// The estimated round trip between two members in whole nanoseconds, cut toward zero. An adjustment that would make it
-/// negative is left out. `None` for coordinates of different spaces. (Serf: `coordinate.go`, `DistanceTo`.)
+/// Returns the estimated round-trip time between two members in nanoseconds, truncated toward zero, or `None` if the
+/// dimensions differ. The adjustments are ignored if they would make it negative. (Serf: `coordinate.go`,
+/// `DistanceTo`.)
 ///
-/// Coordinates with a negative height, which a client refuses, can have a negative distance.
+/// Coordinates with a negative height, which a client rejects, can have a negative distance.
 pub fn distance_nanos(a: &Coordinate, b: &Coordinate) -> Option<i64> {
     is_compatible(a, b).then(|| nanos(a, b))
 }
 
-/// The estimated round trip between two members. `None` for coordinates of different spaces.
+/// Returns the estimated round-trip time between two members, or `None` if the dimensions differ.
 pub fn distance(a: &Coordinate, b: &Coordinate) -> Option<Duration> {
     distance_nanos(a, b).map(|nanos| Duration::from_nanos(u64::try_from(nanos).unwrap_or(0)))
 }
@@ -53,23 +55,23 @@ fn nanos(a: &Coordinate, b: &Coordinate) -> i64 {
     let raw = raw(a, b);
     let adjusted = raw + a.adjustment + b.adjustment;
     let seconds = if adjusted > 0.0 { adjusted } else { raw };
-    // Beyond the range this stays at its end, where Go's conversion on amd64 gives the least number.
+    // This saturates on overflow, whereas Go's conversion on amd64 yields the minimum value.
     (seconds * NANOS_PER_SECOND as f64) as i64
 }
 
-/// Distance in seconds after it was cut to whole nanoseconds, which is what the algorithm works with.
+/// The distance in seconds, truncated to whole nanoseconds as the algorithm requires.
 pub(super) fn quantised(a: &Coordinate, b: &Coordinate) -> f64 {
     seconds(nanos(a, b))
 }
 
-/// Seconds of a count of nanoseconds, rounded as Go's `Duration.Seconds` does.
+/// Converts nanoseconds to seconds, rounding as Go's `Duration.Seconds` does.
 pub(super) fn seconds(nanos: i64) -> f64 {
     let (whole, rest) = (nanos / NANOS_PER_SECOND, nanos % NANOS_PER_SECOND);
     whole as f64 + rest as f64 / NANOS_PER_SECOND as f64
 }
 
-/// Moves `point` away from `from` by `force` seconds, or towards it if the force is negative. Two that lie on each other part in a
-/// random direction, for which as many numbers in `[0, 1)` are drawn as there are dimensions.
+/// Moves `point` away from `from` by `force` seconds, or toward it if the force is negative. Coincident points separate
+/// in a random direction, which draws one number in `[0, 1)` per dimension.
 pub(super) fn apply_force(
     point: &mut Coordinate,
     force: f64,

@@ -1,4 +1,4 @@
-//! Anti-entropy for one log: compares the sequence numbers that two members have, and finds what each of them lacks.
+//! Anti-entropy for one log: comparing two members' sequence numbers to find what each is missing.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use crate::time::Time;
 use crate::topics::batch::{MessageBatch, Sender};
 use crate::topics::limits::SENDERS_MAX;
 
-/// The version vector's entry of one publisher, with what is still kept of it.
+/// One publisher's entry in a version vector, and how much of it is still retained.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KnownMessages {
     pub(crate) sender: Sender,
@@ -43,7 +43,7 @@ impl Log {
         self.senders.iter().map(known).collect()
     }
 
-    /// Compares this log with another member's. Returns what that one keeps and this one lacks.
+    /// Compares this log with a peer's. Returns the ranges that the peer retains and this log is missing.
     pub(crate) fn compare(&mut self, theirs: &[KnownMessages], now: Time) -> Vec<(Sender, Range<u64>)> {
         let mut wanted = Vec::new();
         for KnownMessages { sender, numbers, kept_from } in theirs {
@@ -70,7 +70,7 @@ impl Log {
         self.senders.get(sender).is_some_and(|publisher| numbers.start < publisher.known.end())
     }
 
-    /// Batches that another member lacks, the oldest first.
+    /// Returns the batches that a peer is missing, oldest first.
     pub(crate) fn lacking(&self, theirs: &[KnownMessages]) -> Vec<Arc<MessageBatch>> {
         let theirs = by_sender(theirs);
         let mut batches = Vec::new();
@@ -84,7 +84,8 @@ impl Log {
         batches
     }
 
-    /// Whether another member lacks messages that are trimmed here. It has to know, or it would wait for them.
+    /// Returns whether a peer is missing messages that were trimmed here. The peer needs to know, or it would wait for
+    /// them.
     pub(crate) fn has_trimmed(&self, theirs: &[KnownMessages]) -> bool {
         let theirs = by_sender(theirs);
         self.senders.iter().any(|(sender, publisher)| {
@@ -93,17 +94,17 @@ impl Log {
         })
     }
 
-    /// The first number of a publisher that is neither delivered nor given up.
+    /// A publisher's first number that has been neither delivered nor declared lost.
     pub(crate) fn delivered_until(&self, sender: &Sender) -> u64 {
         self.senders.get(sender).map_or(1, |publisher| publisher.delivered)
     }
 
-    /// The number behind the last known message of a publisher.
+    /// The number after a publisher's last known message.
     pub(crate) fn end_of(&self, sender: &Sender) -> u64 {
         self.senders.get(sender).map_or(1, |publisher| publisher.known.end())
     }
 
-    /// Batches with these numbers, of a publisher by its short name.
+    /// Returns the batches with these numbers from the publisher with this short name.
     pub(crate) fn batches_of(&self, sender: u32, numbers: &Range<u64>) -> Vec<Arc<MessageBatch>> {
         let same: &[Sender] = self.by_short.get(&sender).map_or(&[], Vec::as_slice);
         same.iter().flat_map(|it| self.batches(it, numbers)).collect()

@@ -1,7 +1,7 @@
-//! Persistence of a log: its entries as rows of the application's store.
+//! Log persistence: storing entries as rows in the application's storage.
 //!
-//! Subscribers read only what is on the disk. So a position means the same after a crash, and whoever goes on there misses nothing and reads
-//! nothing twice.
+//! Subscribers read only what is on disk. A position therefore means the same after a crash, and a subscriber that
+//! resumes from it misses nothing and reads nothing twice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,17 +16,17 @@ use crate::layer::rows::Changes;
 use crate::time::Time;
 use crate::topics::batch::{MessageBatch, Sender};
 
-/// How far the log is on the disk.
+/// How much of the log is on disk.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
     is_there: bool,
-    /// Whether subscribers wait for the disk. They do not while it fails.
+    /// Whether subscribers wait for the disk. They do not while it is failing.
     is_awaited: bool,
     /// Entries before this index are persisted.
     has: u64,
     /// Entries before this index are persisted or being written.
     given: u64,
-    /// Entries before this index are deleted on the disk, or being deleted.
+    /// Entries before this index have been deleted from disk, or are being deleted.
     removed: u64,
     /// Publishers whose state has changed.
     changed: BTreeSet<Sender>,
@@ -39,13 +39,13 @@ mod kind {
     pub(super) const LOST: u8 = 3;
 }
 
-/// The generation of entries whose rows do not name it, since the first version has written them.
+/// The placeholder generation for rows in the first format, which did not store a generation.
 const UNNAMED: u32 = u32::MAX;
 
 /// The first byte of a row's key.
 pub(in crate::topics) const ENTRY: u8 = b'e';
 pub(in crate::topics) const SENDER: u8 = b's';
-/// The next position of an empty log.
+/// The row that holds an empty log's next position.
 pub(in crate::topics) const NEXT: u8 = b'n';
 
 fn entry_key(topic: u64, number: u64) -> Vec<u8> {
@@ -123,13 +123,13 @@ impl Entry {
             _ => return Err(DecodeError::Malformed("topics have no such entry")),
         };
         let generation = if fields > 5 { r.u32("life")? } else { UNNAMED };
-        // New subscribers skip what was there before the restart.
+        // New subscribers skip entries from before the restart.
         Ok(Self { position, at, arrived: at.cast_signed(), generation, is_history: true, what })
     }
 }
 
 impl PublisherState {
-    /// Batches that still wait are left out, and are fetched again after a restart.
+    /// Encodes the state. Waiting batches are omitted, and are fetched again after a restart.
     fn write(&self, order: Order) -> Vec<u8> {
         let told = if order == Order::None {
             self.known.clone()
@@ -147,12 +147,12 @@ impl PublisherState {
 }
 
 impl Log {
-    /// Persists entries from now on. `is_awaited`: subscribers read them only when they are on the disk.
+    /// Starts persisting entries. With `is_awaited`, subscribers can read an entry only once it is on disk.
     pub(in crate::topics) fn keep_on_disk(&mut self, is_awaited: bool) {
         (self.disk.is_there, self.disk.is_awaited) = (true, is_awaited);
     }
 
-    /// Writes the whole log again.
+    /// Marks the whole log to be rewritten.
     pub(in crate::topics) fn write_anew(&mut self) {
         let Self { disk, senders, first, .. } = self;
         (disk.has, disk.given, disk.removed) = (*first, *first, *first);
@@ -170,14 +170,14 @@ impl Log {
         if self.disk.is_awaited { self.kept() } else { self.entries.len() }
     }
 
-    /// The number of entries on the disk.
+    /// The number of entries on disk.
     fn kept(&self) -> usize {
         usize::try_from(self.disk.has.saturating_sub(self.first))
             .unwrap_or(usize::MAX)
             .min(self.entries.len())
     }
 
-    /// Appends what is not persisted yet, up to about `room` bytes. True if that was all.
+    /// Adds unpersisted entries to `changes`, up to about `room` bytes. Returns whether all were added.
     pub(in crate::topics) fn write(&mut self, topic: u64, changes: &mut Changes, room: usize) -> bool {
         if self.disk.removed < self.first {
             changes.remove(&entry_key(topic, 0), &entry_key(topic, self.first));
@@ -197,7 +197,7 @@ impl Log {
             changes.put(&entry_key(topic, self.disk.given), &entry.write());
             self.disk.given += 1;
         }
-        // Publishers may count messages of these entries, so they are written with the last one.
+        // A publisher's state may refer to these entries, so write it together with the last entry.
         for sender in std::mem::take(&mut self.disk.changed) {
             let key = sender_key(topic, &sender);
             match self.senders.get(&sender) {
@@ -208,9 +208,9 @@ impl Log {
         true
     }
 
-    /// All messages of a publisher before this number are delivered and persisted.
+    /// Returns the number before which all of a publisher's messages are delivered and persisted.
     pub(in crate::topics) fn kept_until(&self, sender: &Sender) -> u64 {
-        // While the disk fails, subscribers go on without it. The authority must not.
+        // While the disk is failing, subscribers continue without it, but the authority must not.
         let kept = if self.disk.is_there { self.kept() } else { self.entries.len() };
         let unread = self.entries.range(kept..);
         let first = unread.filter_map(|entry| match &entry.what {
@@ -220,21 +220,21 @@ impl Log {
         first.min().unwrap_or_else(|| self.delivered_until(sender))
     }
 
-    /// The last record is on the disk. True if subscribers can read more now.
+    /// Notes that the last record is on disk. Returns whether subscribers can now read more.
     pub(in crate::topics) fn written(&mut self) -> bool {
         let before = self.readable();
         (self.disk.has, self.disk.is_awaited) = (self.disk.given, true);
         self.readable() > before
     }
 
-    /// The last record failed. Subscribers no longer wait for the disk.
+    /// Notes that the last record failed, so that subscribers stop waiting for the disk.
     pub(in crate::topics) fn not_written(&mut self) {
         let Self { disk, senders, .. } = self;
         (disk.given, disk.removed, disk.is_awaited) = (disk.has, 0, false);
         disk.changed = senders.keys().cloned().collect();
     }
 
-    /// Restores an entry. They come in order.
+    /// Restores an entry. Entries must be restored in order.
     pub(in crate::topics) fn restore(&mut self, number: u64, value: &Bytes) -> Result<(), DecodeError> {
         let entry = Entry::read(value)?;
         if self.entries.is_empty() {
@@ -265,7 +265,7 @@ impl Log {
     /// Restores the next position of an empty log.
     pub(in crate::topics) fn restore_next(&mut self, value: &Bytes) -> Result<(), DecodeError> {
         let next = Reader::new(value).u64("position")?;
-        // An earlier version leaves this row as it is, and numbers its entries without it.
+        // An older release does not update this row, and numbers its entries without it.
         if self.entries.is_empty() {
             self.next = self.next.max(next);
         }
@@ -273,14 +273,15 @@ impl Log {
         Ok(())
     }
 
-    /// Names the generation of entries that the first version has written. `at` gives the one that ran at a time.
+    /// Assigns generations to entries in the first format. `at` returns the generation that was running at a given
+    /// time.
     pub(in crate::topics) fn name_generations(&mut self, at: impl Fn(u64) -> u32) {
         for entry in self.entries.iter_mut().filter(|entry| entry.generation == UNNAMED) {
             entry.generation = at(entry.at);
         }
     }
 
-    /// Sets when restored entries arrived. `age` gives the age of what a generation did at a time on its clock.
+    /// Sets the arrival times of restored entries. `age` returns the age of a time on a given generation's clock.
     pub(in crate::topics) fn ages(&mut self, now: Time, age: impl Fn(u32, u64) -> u64) {
         let now = self.clock(now).cast_signed();
         for entry in &mut self.entries {
@@ -293,7 +294,7 @@ impl Log {
         self.entries.iter().map(|entry| (entry.generation, entry.at))
     }
 
-    /// Restores the state of a publisher, beyond what the entries show.
+    /// Restores the parts of a publisher's state that the entries do not show.
     pub(in crate::topics) fn restore_sender(
         &mut self,
         sender: &Sender,

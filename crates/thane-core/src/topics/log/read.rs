@@ -1,4 +1,4 @@
-//! Reads by subscribers, from a position or a time, and what a subscriber takes along to another member.
+//! Subscriber reads from a position or a time, and the state that a subscriber carries to another member.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,49 +12,49 @@ use crate::topics::batch::{MessageBatch, Sender};
 use crate::topics::settings::Order;
 use crate::topics::version_vector::{Seen, VersionVector};
 
-/// What a subscriber gets: a message, or a gap in its place.
+/// An item that a subscriber receives: a message, or a gap in place of missing messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Delivery {
     /// A message.
     Message {
         /// The publisher.
         sender: Sender,
-        /// Its sequence number, among those of its publisher or in the total order. See [`SequencedBy::id`].
+        /// The sequence number, per publisher or in the total order. See [`SequencedBy::id`].
         number: u64,
-        /// When it was published, in milliseconds since 1970 by its publisher's clock.
+        /// When the message was published, in milliseconds since the Unix epoch on the publisher's clock.
         time: u64,
         /// The payload.
         payload: Bytes,
-        /// Who has given the sequence number.
+        /// Who assigned the sequence number.
         placed: SequencedBy,
     },
-    /// Messages that will not come.
+    /// Messages that will never be delivered.
     Gap {
-        /// Their publisher; `None` if they are of several.
+        /// The messages' publisher, or `None` if there are several.
         sender: Option<Sender>,
-        /// How many.
+        /// The number of missing messages.
         count: u64,
-        /// Why they are missing.
+        /// The reason they are missing.
         why: GapReason,
     },
 }
 
-/// Who gives a message its sequence number.
+/// The source of a message's sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SequencedBy {
     /// The publisher itself.
     BySender,
-    /// A group of the authority: it is the message's place in the total order.
+    /// One of the authority's groups. The number is the message's position in the total order.
     ByAuthority {
-        /// The number of the group.
+        /// The group's number.
         group: u32,
     },
-    /// The publisher, in a topic with a total order that nobody could give at the time.
+    /// The publisher, because the topic is totally ordered but the authority was unavailable.
     Nowhere,
 }
 
 impl SequencedBy {
-    /// An id that no other message of the topic ever has.
+    /// Returns an ID that is unique among all messages ever published to the topic.
     pub fn id(self, Sender { member, life }: &Sender, number: u64) -> String {
         match self {
             Self::ByAuthority { group } => format!("{}/{number}", authority::name(group)),
@@ -63,26 +63,27 @@ impl SequencedBy {
     }
 }
 
-/// Why messages are missing.
+/// The reason messages are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GapReason {
-    /// They are older than what the topic keeps.
+    /// They are older than the topic's retained history.
     Trimmed,
-    /// No member has them any more.
+    /// No member has them anymore.
     Lost,
 }
 
-/// An item with its place in the log.
+/// An item with its position in the log.
 pub(crate) struct Found {
     pub(crate) item: Delivery,
-    /// The position behind it.
+    /// The position after the item.
     pub(crate) end: u64,
-    /// When it was written, or came if that was earlier: the clock of its publisher may be ahead. 0 for a gap.
+    /// When the message was written or arrived, whichever is earlier, since the publisher's clock may be ahead. 0 for a
+    /// gap.
     pub(crate) time: u64,
 }
 
 impl Entry {
-    /// Whether a message was written at this time or later, or arrived then. Of history it counts only when it was written.
+    /// Returns whether a message was written or arrived at or after this time. For history, only the write time counts.
     fn is_since(&self, time: u64) -> bool {
         match &self.what {
             EntryKind::Batch(batch) if self.is_history => batch.time >= time,
@@ -93,7 +94,8 @@ impl Entry {
 }
 
 impl Log {
-    /// Where a subscriber of another member begins that has read until this time and has no version vector.
+    /// The starting position for a subscriber from another member that has read up to this time and has no version
+    /// vector.
     pub(crate) fn position_of_time(&self, time: u64) -> u64 {
         let is_message =
             |entry: &&Entry| matches!(&entry.what, EntryKind::Batch(batch) if !batch.payloads.is_empty());
@@ -101,7 +103,8 @@ impl Log {
         entry.map_or(self.next, |entry| entry.position)
     }
 
-    /// When the newest of these messages was written, but no later than it arrived: the clocks of publishers may be ahead.
+    /// When the newest of these messages was written, capped at its arrival time because publishers' clocks may be
+    /// ahead.
     pub(crate) fn latest_time(&self, positions: &Range<u64>) -> Option<u64> {
         let start = self.entries.partition_point(|entry| entry.position + entry.length() <= positions.start);
         let entries = self.entries.range(start..).take_while(|entry| entry.position < positions.end);
@@ -112,13 +115,13 @@ impl Log {
         times.max()
     }
 
-    /// The end of a generation's positions. Later ones may have another meaning than its cursors assume.
+    /// The end of a generation's positions. Later positions may not mean what that generation's cursors assume.
     pub(crate) fn end_of_generation(&self, generation: u32) -> u64 {
         let later = self.entries.partition_point(|entry| entry.generation <= generation);
         self.entries.get(later).map_or(self.next, |entry| entry.position)
     }
 
-    /// Where a subscriber begins that wants the whole history.
+    /// The starting position for a subscriber that wants the whole history.
     pub(crate) fn first_position(&self) -> u64 {
         let first = self.entries.get(self.lingering).map_or(self.next, |entry| entry.position);
         first.max(self.next.saturating_sub(self.keep.messages))
@@ -129,7 +132,8 @@ impl Log {
         self.entries.front().map_or(self.next, |entry| entry.position)
     }
 
-    /// Reads up to `count` items, and no more than `bytes` unless the first one is longer. Also returns the next position.
+    /// Reads up to `count` items and `bytes` bytes, although the first item may exceed `bytes`. Also returns the next
+    /// position.
     pub(crate) fn read(&self, from: u64, count: usize, bytes: usize) -> (Vec<Delivery>, u64) {
         if from & WITHOUT_HISTORY == 0 {
             return self.read_all(from, count, bytes);
@@ -149,7 +153,7 @@ impl Log {
         let start = self.entries.partition_point(|entry| entry.position + entry.length() <= at);
         let history = self.entries.range(start..).take_while(|entry| entry.is_history);
         at = history.map(|entry| entry.position + entry.length()).max().unwrap_or(at);
-        // Stops before the next piece of history.
+        // Stop before the next run of history.
         let after = self.entries.partition_point(|entry| entry.position + entry.length() <= at);
         let until = self.entries.range(after..).find(|entry| entry.is_history).map(|entry| entry.position);
         let most = until.map_or(u64::MAX, |until| until - at);
@@ -164,7 +168,7 @@ impl Log {
         (items, next)
     }
 
-    /// As [`Log::read`], but skips what the subscriber has read at another member, and says where each item is.
+    /// Like [`Log::read`], but skips what the subscriber has read on another member, and returns each item's position.
     pub(crate) fn read_unread(
         &self,
         from: u64,
@@ -189,7 +193,7 @@ impl Log {
         (items, next)
     }
 
-    /// Passes each item to `take`, with the position behind it and when it was written. Returns the next position.
+    /// Passes each item to `take`, with the position after it and its write time. Returns the next position.
     fn scan(
         &self,
         from: u64,
@@ -243,9 +247,9 @@ impl Log {
         at
     }
 
-    // ---- subscribers that change members ----
+    // ---- subscribers that switch members ----
 
-    /// What a subscriber at this position has read of each publisher.
+    /// Returns what a subscriber at this position has read from each publisher.
     pub(crate) fn version_vector(&self, position: u64) -> VersionVector {
         let is_ordered = self.order != Order::None;
         let mut unread = BTreeMap::<&Sender, IntervalSet>::new();
@@ -265,7 +269,7 @@ impl Log {
                     .map_or(publisher.delivered, |range| range.start.min(publisher.delivered));
                 (next > 1).then_some(1..next).into_iter().collect()
             } else {
-                // Lost messages count as read, since the subscriber got them as a gap.
+                // Lost messages count as read, since the subscriber received them as a gap.
                 let known = publisher
                     .known
                     .ranges()
@@ -280,8 +284,8 @@ impl Log {
         VersionVector::new(is_ordered, read.collect())
     }
 
-    /// Where a subscriber of another member begins: at the first message that it has not read. `time` decides about publishers that its
-    /// vector has no room for; the flag says whether there are none.
+    /// Returns the position of the first message that a subscriber from another member has not read, and whether that
+    /// position is exact. It is inexact if `time` had to decide for publishers that did not fit in the version vector.
     pub(crate) fn first_unread(&self, read: &VersionVector, time: u64) -> (u64, bool) {
         let (mut first, mut is_exact, mut gaps_from) = (None, true, None);
         for entry in &self.entries {
@@ -297,7 +301,7 @@ impl Log {
                 let seen = read.has(&batch.id.sender, batch.id.first + index, batch.time);
                 is_exact &= seen != Seen::Unknown;
                 if first.is_none() && (seen == Seen::No || seen == Seen::Unknown && entry.is_since(time)) {
-                    // The gap belongs to the message behind it.
+                    // Include the gap that precedes this message.
                     first = Some(gaps_from.unwrap_or(entry.position + index));
                 }
                 gaps_from = None;
@@ -306,7 +310,7 @@ impl Log {
         (first.unwrap_or(self.next), is_exact)
     }
 
-    /// Moves a subscriber past messages that are not kept here any more. Returns how many of them it has not read.
+    /// Advances a subscriber past messages that are no longer retained here. Returns how many of them it had not read.
     pub(crate) fn skip_trimmed(&self, read: &mut VersionVector) -> u64 {
         let trimmed = self.senders.iter().map(|(sender, publisher)| {
             let end = publisher.kept_from();

@@ -89,7 +89,7 @@ fn what_nobody_has_is_told_as_lost_and_holds_nothing_up() {
     }
 }
 
-/// A member returns to a busy topic: new messages arrive before those that it missed.
+/// A member returns to a busy topic, so new messages arrive before the messages it missed.
 #[test]
 fn nothing_is_lost_where_more_wait_than_may() {
     for order in [Order::Sender, Order::Causal] {
@@ -202,7 +202,7 @@ fn history_ends_where_the_settings_say() {
     );
 }
 
-/// A subscriber without history gets a gap for everything else that was trimmed.
+/// A subscriber that skips history still gets a gap for other messages that were trimmed.
 #[test]
 fn whoever_wants_what_is_new_hears_how_much_of_it_was_trimmed() {
     let keep = Keep { messages: 2, ..Keep::default() };
@@ -352,7 +352,7 @@ proptest! {
     }
 }
 
-/// Rows of 6973862 have no generation.
+/// Rows written by commit 6973862 have no generation.
 #[test]
 fn entries_of_the_first_version_are_read() {
     let batch = batch_of("a", 1, &["x"], &[]);
