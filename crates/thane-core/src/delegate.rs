@@ -25,7 +25,7 @@ use crate::member::{Member, State, Versions};
 /// use std::sync::Arc;
 /// use thane_core::{Candidate, Config, Delegate, Veto};
 ///
-/// /// Keeps another data centre's members out, whoever joins whom.
+/// /// Keeps out members of other datacenters, regardless of which side starts the join.
 /// #[derive(Debug)]
 /// struct OneDataCentre(String);
 ///

@@ -171,7 +171,7 @@ pub enum Cause {
     Pruned,
     /// The member had failed or left, and its retention period expired.
     TimedOut {
-        /// The retention period.
+        /// How long the member had been gone.
         after: Duration,
     },
     /// The cause is unknown because events were missed ([`crate::Coalescer::catch_up`]).

@@ -18,7 +18,7 @@
 //!
 //! use thane_core::layer::{LayerContext, Heard, Layer};
 //!
-//! /// Counts how often somebody waved.
+//! /// Counts the waves received from other members.
 //! #[derive(Debug, Default)]
 //! struct Waves(u32);
 //!

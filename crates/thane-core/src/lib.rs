@@ -32,12 +32,12 @@
 //! let config = Config::lan("a", "127.0.0.1:7946".parse().unwrap());
 //! let mut now = Time::ZERO;
 //! let mut node = Node::new(config, Seed::from(7), now).unwrap();
-//! // Our own join is the first thing we hear of.
+//! // The first output is this node's own join.
 //! assert!(matches!(node.poll_output(), Some(Output::Event(_))));
 //! while let Some(output) = node.poll_output() {
 //!     println!("the driver does {output:?}");
 //! }
-//! // One deadline, not many timers.
+//! // The driver tracks a single deadline instead of many timers.
 //! now = node.poll_timeout();
 //! node.handle_timeout(now);
 //! assert_eq!(node.members().count(), 1);

@@ -107,7 +107,7 @@ pub enum RespondError {
 /// An operation on the keyrings of all members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyCommand {
-    /// Adds a key, without using it.
+    /// Installs a key without making it the primary key.
     Install(Key),
     /// Makes an installed key the primary key. Rejected if a live member does not have the key, since that member would
     /// be locked out.

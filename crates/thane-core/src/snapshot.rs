@@ -54,7 +54,8 @@ const WAITING_BYTES_MAX: usize = 256 * 1024;
 /// Maximum incarnation accepted from a file, so that a corrupt file cannot exhaust the incarnations.
 const INCARNATION_MAX: u32 = 1 << 31;
 
-/// Maximum number of failed and reaped members that are still retried. The earliest lost is evicted first.
+/// Maximum number of failed and reaped members that are still retried. When it is reached, a node evicts the member
+/// that it lost first.
 pub(crate) const LOST_MAX: usize = 1024;
 
 /// A node's Lamport clocks and incarnation.

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::*;
 use crate::formulas::retransmit_limit;
 
-/// A message that begins with its id.
+/// A message that begins with its ID.
 fn message(id: &str, len: usize) -> Arc<Message> {
     about(None, id, len)
 }

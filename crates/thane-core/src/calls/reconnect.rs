@@ -13,7 +13,7 @@ use crate::context::streams::Purpose;
 use crate::layer::LayerContext;
 use crate::time::Time;
 
-/// The tag of the command, after those of [`Command`](super::Command).
+/// This command's tag, which follows the tags of [`Command`](super::Command).
 const TAG: u8 = 2;
 /// Minimum time between two attempts.
 const INTERVAL: Duration = Duration::from_secs(1);

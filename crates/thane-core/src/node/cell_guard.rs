@@ -204,7 +204,8 @@ impl Node {
             self.cx.member_left(id, Cause::SaidGoodbye { via });
         }
         if !is_first_hand && self.cx.table[id].status.is_some() {
-            // Members without a cell list it as alive, and each exchange with them would make it refute its leave.
+            // Members without a cell still list the member as alive, so each exchange with them would make it refute
+            // its leave.
             Serf::erase_unless_live(&mut self.cx, id);
         }
         true
@@ -235,7 +236,7 @@ impl Node {
         if messages.iter().flatten().any(|message| matches!(message, Message::ShortPing(_))) {
             let entry = &self.cx.table[self.cx.own];
             let ((addr, addr_len), mut message) = (ip_bytes(entry.ip), Vec::new());
-            // With incarnation 0 no member admits it, and a former cell still reads its tags.
+            // Incarnation 0 keeps any member from admitting this node, but a former cell still reads the tags.
             let alive = Alive {
                 incarnation: 0,
                 node: &entry.name,

@@ -20,7 +20,7 @@ use crate::snapshot::LOST_MAX;
 /// The size and the limit of a queue, table or buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Occupancy {
-    /// What is being counted, as a plural noun.
+    /// The name of the counted items, as a plural noun.
     pub what: &'static str,
     /// The current count.
     pub held: usize,

@@ -72,7 +72,7 @@ pub(crate) struct Encoded<'a> {
     pub(crate) bytes: Vec<u8>,
     /// Whether this is the rumor itself, not its announcement.
     pub(crate) is_whole: bool,
-    /// Members that do not need it.
+    /// Members that already have the rumor.
     pub(crate) known_by: &'a [String],
 }
 

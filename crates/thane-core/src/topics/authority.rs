@@ -138,7 +138,7 @@ pub struct Progress {
     pub kept: u64,
 }
 
-/// What the cluster knows about an earlier authority.
+/// The cluster's knowledge of an earlier authority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Past {
     /// Whether other members have been consulted, or there are none.

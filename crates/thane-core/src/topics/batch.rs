@@ -85,7 +85,7 @@ pub(crate) struct MessageBatch {
     pub(crate) whole: Bytes,
 }
 
-/// The content of a batch, without its id and time.
+/// The content of a batch, without its ID and time.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Content {
     pub(crate) causal_deps: Vec<ShortId>,

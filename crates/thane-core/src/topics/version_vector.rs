@@ -146,7 +146,7 @@ fn bounded(numbers: IntervalSet) -> IntervalSet {
 ///
 /// ```
 /// # use thane_core::topics::PortableCursor;
-/// // The cursor, and what was read of each publisher.
+/// // The cursor, followed by the messages read from each publisher.
 /// let cursor: PortableCursor = "v2.7.3.9_o0_5f3a9c0d1e2b.18".parse()?;
 /// assert_eq!(cursor.cursor, "v1.7.3.9".parse()?);
 /// # Ok::<(), String>(())

@@ -103,7 +103,7 @@ struct Farewell {
 }
 
 impl FailureDetector {
-    // ---- our name ----
+    // ---- this node's name ----
 
     /// Handles a report that this node's name is held at a different address. Returns whether that address is being
     /// checked.

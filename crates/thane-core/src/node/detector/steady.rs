@@ -267,7 +267,7 @@ impl FailureDetector {
         self.watched(cx, name).is_some_and(|it| it.unsteady.is_some())
     }
 
-    // ---- our own pings ----
+    // ---- this node's pings ----
 
     /// Records that a probe was acknowledged in time, directly or through a relay.
     pub(in crate::node) fn ping_had_answer(&mut self, cx: &mut Context, directly: bool, name: &Arc<str>) {

@@ -44,7 +44,7 @@ impl Ways {
 }
 
 impl FailureDetector {
-    /// The address of a member that is not in use, if it has two.
+    /// Returns the member's other address, if it has two.
     pub(in crate::node) fn other_way(cx: &Context, id: MemberId) -> Option<SocketAddr> {
         let entry = &cx.table[id];
         let (_network, there) = networks::route(&cx.config.networks, &entry.meta)?;

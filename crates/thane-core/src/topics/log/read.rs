@@ -25,7 +25,7 @@ pub enum Delivery {
         time: u64,
         /// The payload.
         payload: Bytes,
-        /// Who assigned the sequence number.
+        /// The source of the sequence number.
         placed: SequencedBy,
     },
     /// Messages that will never be delivered.

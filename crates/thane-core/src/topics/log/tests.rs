@@ -83,7 +83,7 @@ fn what_nobody_has_is_told_as_lost_and_holds_nothing_up() {
         // Causal order also waits for the unknown publisher, so its loss is a gap, too.
         let count = if order == Order::Causal { 6 } else { 5 };
         assert_eq!((told.len(), log.is_incomplete(), log.held().2), (count, false, 0), "{order}");
-        // The message arrives after it was given up.
+        // The message arrives after it was declared lost.
         let taken = if order == Order::None { Insertion::Delivered } else { Insertion::Duplicate };
         assert_eq!(log.insert(&batch_of("a", 2, &["a2"], &[]), Time::ZERO), taken);
     }
