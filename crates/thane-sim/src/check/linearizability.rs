@@ -1,10 +1,13 @@
-//! Linearizability of a register: a history is correct if each operation could have taken effect atomically between its
-//! call and its return.
+//! Checks the linearizability of a register: each operation must appear to take effect at one instant between its call and its return.
 //!
-//! The search is Wing and Gong's, with Lowe's memoization of visited states ("Testing for linearizability", 2017). Keys
-//! are independent, so each key's history is checked separately.
+//! This is Wing and Gong's search with Lowe's memoization ("Testing for linearizability", 2017). Keys are independent, so each key's history
+//! is checked separately.
+//!
+//! An operation with an unknown outcome stays open forever, and trying every subset of those would take exponential time on a history that is
+//! not linearizable. Such an operation can always be postponed, so the search uses one only when a completed operation needs it, and treats
+//! operations with indistinguishable effects as a single choice.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An operation on one key. All times come from the same clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,8 +21,8 @@ pub struct Operation {
     pub action: Action,
 }
 
-/// An operation and its result. The register holds `None` before the first write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What an operation does, and what it has answered. The state of the register is `None` before the first write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
     /// Sets the value, or deletes it.
     Write(Option<u64>),
@@ -49,62 +52,139 @@ impl Action {
             }
         }
     }
-}
 
-/// The operations that have taken effect: all before `first`, plus `others`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-struct Done {
-    first: usize,
-    others: BTreeSet<usize>,
-}
-
-impl Done {
-    fn has(&self, at: usize) -> bool {
-        at < self.first || self.others.contains(&at)
+    /// The value that this action compares the register with.
+    const fn observed(self) -> Option<u64> {
+        match self {
+            Self::Write(_) => None,
+            Self::Read(expected) | Self::CompareAndSet { expected, .. } => expected,
+        }
     }
 
-    fn add(&mut self, at: usize) {
-        self.others.insert(at);
-        while self.others.remove(&self.first) {
-            self.first += 1;
+    fn map_written(self, map: impl FnOnce(u64) -> u64) -> Self {
+        match self {
+            Self::Write(value) => Self::Write(value.map(map)),
+            Self::Read(_) => self,
+            Self::CompareAndSet { expected, new, is_done } => {
+                Self::CompareAndSet { expected, new: new.map(map), is_done }
+            }
         }
     }
 }
 
-/// Whether some order of the operations explains their results. The register starts empty.
-pub fn is_linearizable(mut history: Vec<Operation>) -> bool {
-    history.sort_by_key(|it| it.called);
-    let known = history.iter().filter(|it| it.returned.is_some()).count();
-    let (mut done, mut state, mut from) = (Done::default(), None, 0);
-    let (mut seen, mut path, mut explained) = (BTreeSet::new(), Vec::new(), 0);
-    loop {
-        if explained == known {
+/// Returns whether some order of the operations explains all their results. The register starts without a value.
+pub fn is_linearizable(history: Vec<Operation>) -> bool {
+    let search = Search::new(history);
+    let (mut stack, mut seen) = (vec![State::default()], BTreeSet::new());
+    while let Some(state) = stack.pop() {
+        if state.first_open == search.completed.len() {
             return true;
         }
-        let open = || history.iter().enumerate().skip(done.first).filter(|(at, _)| !done.has(*at));
-        // An operation cannot take effect after one that was called later than its return.
-        let mut until = u64::MAX;
-        for (_, it) in open() {
-            if it.called > until {
+        // In reverse, so that the earliest call is tried first.
+        stack.extend(search.successors(&state).into_iter().rev().filter(|next| seen.insert(next.clone())));
+    }
+    false
+}
+
+/// A prefix of a linearization.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct State {
+    /// All completed operations before this one have taken effect.
+    first_open: usize,
+    /// The later ones that have taken effect.
+    applied: BTreeSet<usize>,
+    /// How many operations with an unknown outcome have taken effect, by action.
+    spent: BTreeMap<Action, usize>,
+    value: Option<u64>,
+}
+
+impl State {
+    fn after(&self, index: usize, value: Option<u64>) -> Self {
+        let mut next = Self { value, ..self.clone() };
+        next.applied.insert(index);
+        while next.applied.remove(&next.first_open) {
+            next.first_open += 1;
+        }
+        next
+    }
+}
+
+struct Search {
+    /// The operations that returned, in the order of their calls.
+    completed: Vec<Operation>,
+    /// The call times of the other operations, in order, by action.
+    unknown: BTreeMap<Action, Vec<u64>>,
+}
+
+impl Search {
+    fn new(mut history: Vec<Operation>) -> Self {
+        history.sort_by_key(|operation| operation.called);
+        // Values that no operation looks for are interchangeable, so the first one stands in for all of them.
+        let observed: BTreeSet<_> =
+            history.iter().filter_map(|operation| operation.action.observed()).collect();
+        let mut unobserved = None;
+        let mut search = Self { completed: Vec::new(), unknown: BTreeMap::new() };
+        for operation in history {
+            let action = operation.action.map_written(|value| {
+                if observed.contains(&value) { value } else { *unobserved.get_or_insert(value) }
+            });
+            match operation.returned {
+                Some(_) => search.completed.push(Operation { action, ..operation }),
+                None => search.unknown.entry(action).or_default().push(operation.called),
+            }
+        }
+        search
+    }
+
+    /// Returns the states in which one more completed operation has taken effect.
+    fn successors(&self, state: &State) -> Vec<State> {
+        let operations = self.completed.iter().enumerate().skip(state.first_open);
+        let mut candidates = Vec::new();
+        // Nothing that is called after an open operation has returned can take effect before it.
+        let mut deadline = u64::MAX;
+        for (index, operation) in operations.filter(|(index, _)| !state.applied.contains(index)) {
+            if operation.called > deadline {
                 break;
             }
-            until = until.min(it.returned.unwrap_or(u64::MAX));
+            deadline = deadline.min(operation.returned.unwrap_or(u64::MAX));
+            candidates.push(index);
         }
-        let candidates = open().filter(|(at, _)| *at >= from).take_while(|(_, it)| it.called <= until);
-        let next =
-            candidates.filter_map(|(at, it)| Some((at, it.action.apply(state)?))).find_map(|(at, next)| {
-                let mut with = done.clone();
-                with.add(at);
-                seen.insert((with.clone(), next)).then_some((at, with, next))
-            });
-        if let Some((at, with, next)) = next {
-            explained += usize::from(history[at].returned.is_some());
-            path.push((at, std::mem::replace(&mut done, with), std::mem::replace(&mut state, next)));
-            from = 0;
-        } else {
-            let Some((at, before, former)) = path.pop() else { return false };
-            explained -= usize::from(history[at].returned.is_some());
-            (done, state, from) = (before, former, at + 1);
+        let mut successors = Vec::new();
+        for index in candidates {
+            self.explain(index, state, deadline, false, &mut successors);
+        }
+        successors.sort_by_key(|next| next.spent.values().sum::<usize>());
+        successors
+    }
+
+    /// Applies a completed operation, after the operations with an unknown outcome that its result requires.
+    fn explain(
+        &self,
+        index: usize,
+        state: &State,
+        deadline: u64,
+        is_chained: bool,
+        successors: &mut Vec<State>,
+    ) {
+        let action = self.completed[index].action;
+        if let Some(value) = action.apply(state.value) {
+            successors.push(state.after(index, value));
+            if !matches!(action, Action::CompareAndSet { is_done: None, .. }) {
+                return;
+            }
+        }
+        for (unknown, calls) in &self.unknown {
+            let spent = state.spent.get(unknown).copied().unwrap_or_default();
+            let is_available = calls.get(spent).is_some_and(|called| *called <= deadline);
+            // A write would erase the effect of the chain before it.
+            if !is_available || is_chained && matches!(unknown, Action::Write(_)) {
+                continue;
+            }
+            if let Some(value) = unknown.apply(state.value).filter(|value| *value != state.value) {
+                let mut next = State { value, ..state.clone() };
+                next.spent.insert(*unknown, spent + 1);
+                self.explain(index, &next, deadline, true, successors);
+            }
         }
     }
 }
@@ -175,7 +255,26 @@ mod tests {
         }
     }
 
-    /// Tries every order, which is feasible only for short histories.
+    #[test]
+    fn many_unknown_outcomes_do_not_hide_a_stale_read() {
+        let mut history = Vec::new();
+        for round in 1..=100 {
+            let (at, lost) = (round * 10, Some(1000 + round));
+            let timed_out = [
+                Action::Write(lost),
+                Action::Write(None),
+                Action::CompareAndSet { expected: None, new: lost, is_done: None },
+            ];
+            history.push(operation(at, None, timed_out[round as usize % 3]));
+            history.push(operation(at + 1, at + 2, Action::Write(Some(round))));
+            history.push(operation(at + 3, at + 4, Action::Read(Some(round))));
+        }
+        assert!(is_linearizable(history.clone()));
+        history.push(operation(2000, 2001, Action::Read(Some(99))));
+        assert!(!is_linearizable(history));
+    }
+
+    /// Tries all orders, which only short histories allow.
     fn by_brute_force(history: &[Operation], done: u32, state: Option<u64>) -> bool {
         let open = || (0..history.len()).filter(|it| done & 1 << it == 0);
         if open().all(|it| history[it].returned.is_none()) {
@@ -191,7 +290,7 @@ mod tests {
     proptest! {
         #[test]
         fn the_search_finds_what_trying_all_orders_finds(
-            drawn in proptest::collection::vec((0_u64..12, 1_u64..6, 0_u8..8, 0_u64..3, 0_u64..3), 0..7)
+            drawn in proptest::collection::vec((0_u64..12, 1_u64..6, 0_u8..8, 0_u64..5, 0_u64..3), 0..8)
         ) {
             let value = |it: u64| (it > 0).then_some(it);
             let history: Vec<_> = drawn.iter().map(|(called, lasts, kind, one, other)| {
