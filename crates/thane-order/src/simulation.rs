@@ -20,7 +20,7 @@ use thane_sim::check::order::{Wanted, one_order};
 
 use self::hosts::{Bug, World};
 use self::intruder::{INTRUDER, INTRUDER_DISK, disk_of, intrude, requests, send};
-use self::keys::{HOMES, Seen, use_keys};
+use self::keys::{HOMES, Seen, restore_backups, use_keys};
 use self::publishers::{Publisher, publish};
 use self::views::NON_VOTERS;
 use crate::member::PlantedBug;
@@ -42,6 +42,7 @@ struct Run {
     acknowledged: usize,
     /// Operations on consistent keys.
     operations: usize,
+    restores: usize,
     wrong: Vec<String>,
 }
 
@@ -272,8 +273,8 @@ async fn run(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> bool)
     let publishers: Vec<_> =
         (0..PUBLISHERS).map(|number| tokio::spawn(publish(Arc::clone(&world), number))).collect();
     tokio::spawn(intrude(Arc::clone(&world)));
-    let clients: Vec<_> =
-        (0..CLIENTS).map(|number| tokio::spawn(use_keys(Arc::clone(&world), number))).collect();
+    let clients = (0..CLIENTS).map(|number| tokio::spawn(use_keys(Arc::clone(&world), number)));
+    let clients: Vec<_> = clients.chain([tokio::spawn(restore_backups(Arc::clone(&world)))]).collect();
     let is_to_recover = faults(&world).await;
     world.stop_publishing();
     tokio::time::sleep(PEACE).await;
@@ -283,11 +284,12 @@ async fn run(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> bool)
     }
     let mut seen = Seen::default();
     for client in clients {
-        let Seen { history, held } = client.await.expect("a client ends");
+        let Seen { history, held, restores } = client.await.expect("a client ends");
         seen.history.extend(history);
         seen.held.extend(held);
+        seen.restores += restores;
     }
-    let operations = seen.history.len();
+    let (operations, restores) = (seen.history.len(), seen.restores);
     wrong.extend(seen.wrong());
     wrong.extend(world.views.wrong());
     if is_to_recover {
@@ -295,7 +297,12 @@ async fn run(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> bool)
     }
     let heard = world.told();
     wrong.extend(one_order(&wanted, &heard));
-    Run { acknowledged: wanted.iter().filter(|it| it.acknowledged.is_some()).count(), operations, wrong }
+    Run {
+        acknowledged: wanted.iter().filter(|it| it.acknowledged.is_some()).count(),
+        operations,
+        restores,
+        wrong,
+    }
 }
 
 fn simulate(seed: u64, bug: Bug) -> Run {
@@ -320,28 +327,6 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     getrandom::fill(&mut chance).expect("there is chance");
     let base = base.and_then(|it| it.parse().ok()).unwrap_or(u32::from_le_bytes(chance).into());
     base..base + count.parse().unwrap_or(default)
-}
-
-/// Returns a seed whose violations contain `trace`. A run with a planted bug may never end, so this does not wait for the other threads.
-fn find_seed(seeds: std::ops::Range<u64>, bug: Bug, trace: &'static str) -> Option<u64> {
-    const THREADS: usize = 3;
-    let (next, end) = (Arc::new(AtomicU64::new(seeds.start)), seeds.end);
-    let (sender, found) = std::sync::mpsc::channel();
-    for _ in 0..THREADS {
-        let (next, sender) = (Arc::clone(&next), sender.clone());
-        std::thread::spawn(move || {
-            let mut seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
-                .take_while(|seed| *seed < end);
-            if let Some(seed) =
-                seeds.find(|seed| simulate(*seed, bug).wrong.iter().any(|it| it.contains(trace)))
-            {
-                next.store(end, Ordering::Relaxed);
-                _ = sender.send(seed);
-            }
-        });
-    }
-    drop(sender);
-    found.recv_timeout(Duration::from_secs(600)).ok()
 }
 
 /// Runs all seeds on all processors, until `looks` finds something in one.
@@ -372,10 +357,11 @@ fn simulate_all<T: Send>(
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn whatever_fails_there_is_one_order_and_nothing_acknowledged_is_lost() {
-    let (acknowledged, operations) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let [acknowledged, operations, restores] = [0; 3].map(AtomicUsize::new);
     let seeds = seeds(200);
     let wrong = simulate_all(seeds.clone(), Bug::None, |run| {
         operations.fetch_add(run.operations, Ordering::Relaxed);
+        restores.fetch_add(run.restores, Ordering::Relaxed);
         acknowledged.fetch_add(run.acknowledged, Ordering::Relaxed);
         (!run.wrong.is_empty()).then(|| run.wrong.join("\n"))
     });
@@ -385,6 +371,7 @@ fn whatever_fails_there_is_one_order_and_nothing_acknowledged_is_lost() {
     let (count, acknowledged) = (seeds.end - seeds.start, acknowledged.into_inner());
     let operations = operations.into_inner();
     println!("{acknowledged} messages and {operations} operations in {count} runs from {}", seeds.start);
+    assert!(restores.into_inner() as u64 >= count / 2, "too few restores succeeded");
     assert!(operations as u64 > 100 * count, "{operations} operations on keys are too few for a test");
     assert!(
         acknowledged as u64 > 100 * count,
@@ -440,7 +427,8 @@ fn planted_bugs_are_caught() {
         (Bug::IsNeverStale, "claims to be current"),
     ] {
         let seeds = seeds(2000);
-        let caught = find_seed(seeds.clone(), bug, trace);
+        let has_trace = |run: Run| run.wrong.iter().any(|violation| violation.contains(trace)).then_some(());
+        let caught = simulate_all(seeds.clone(), bug, has_trace).into_keys().next();
         println!("{bug:?}: {caught:?} of {seeds:?}");
         assert!(caught.is_some(), "{bug:?} was not caught from seed {} on", seeds.start);
     }

@@ -3,11 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane::consistent::{Command, OnEnd, Outcome, Session, SessionId, Step};
+use bytes::Bytes;
+use thane::consistent::{
+    Command, ConsistentStore, OnEnd, Outcome, RestoreReply, RestoreStep, Session, SessionId, Step,
+};
 use thane::topics::Sender;
 use thane::topics::authority::{Answer, Hints, Item, KEYS_TOPIC, Question, service};
 use thane_sim::SimRng;
 use thane_sim::check::linearizability::{Action, Operation};
+use thane_wire::wire;
 use tokio::time::timeout;
 
 use super::hosts::{Bug, World};
@@ -33,6 +37,8 @@ pub(super) struct Seen {
     pub(super) history: Vec<Operation>,
     /// Each time that a client had the lock: its fencing number, and from when until when it was sure to have it.
     pub(super) held: Vec<(u64, u64, u64)>,
+    /// The number of restores that were acknowledged.
+    pub(super) restores: usize,
 }
 
 impl Seen {
@@ -120,6 +126,64 @@ impl Client {
         timeout(PATIENCE, view.catch_up()).await.ok()?.ok()?;
         Some(view.replica().read(|store| store.get(REGISTER).and_then(|it| number_in(&it.value))))
     }
+}
+
+/// Takes a backup, and restores it a few seconds later, until the world ends it. For the register, a restore is a write of the saved value.
+pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
+    let mut rng = SimRng::new(world.seed, "restores", 0);
+    let mut seen = Seen::default();
+    loop {
+        let home = HOMES[rng.below(HOMES.len())];
+        let backup = world.views.get(home).map(|view| view.replica().read(ConsistentStore::backup));
+        tokio::time::sleep(Duration::from_millis(rng.between(1000, 8000) as u64)).await;
+        if !world.publishes() {
+            return seen;
+        }
+        let Some(backup) = backup else { continue };
+        let (id, bytes, above) = (rng.u64(), backup.encode(), backup.position.revision);
+        let half = bytes.len() / 2;
+        let part = |offset: usize, end| RestoreStep::Part {
+            id,
+            offset: offset as u64,
+            bytes: bytes.slice(offset..end),
+        };
+        if send_step(&world, home, &part(0, half)).await != Some(RestoreReply::Accepted)
+            || send_step(&world, home, &part(half, bytes.len())).await != Some(RestoreReply::Accepted)
+        {
+            continue;
+        }
+        let called = world.now();
+        let commit = RestoreStep::Commit { id, size: bytes.len() as u64, above };
+        let returned = match send_step(&world, home, &commit).await {
+            Some(RestoreReply::Restored(revision)) => {
+                world.views.acknowledge(revision);
+                seen.restores += 1;
+                Some(world.now())
+            }
+            // A rejection promises that nothing has changed.
+            Some(_) => continue,
+            None => None,
+        };
+        let saved =
+            backup.pairs.iter().find(|pair| &*pair.key == REGISTER).and_then(|pair| number_in(&pair.value));
+        seen.history.push(Operation { called, returned, action: Action::Write(saved) });
+    }
+}
+
+/// Retries a step of a restore until the leader has accepted or rejected it. `None`: the outcome is unknown.
+async fn send_step(world: &Arc<World>, home: &str, step: &RestoreStep) -> Option<RestoreReply> {
+    let request = Bytes::from(wire::encode(step));
+    let reply = timeout(PATIENCE, async {
+        for voter in MEMBERS.into_iter().cycle() {
+            let response = world.ask(home, voter, service(0), request.clone(), CALL_PATIENCE).await;
+            match response.ok().and_then(|response| wire::decode(&response).ok()) {
+                None | Some(RestoreReply::General(_)) => tokio::time::sleep(PAUSE).await,
+                reply => return reply,
+            }
+        }
+        None
+    });
+    reply.await.ok().flatten()
 }
 
 fn number_in(value: &[u8]) -> Option<u64> {
