@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{CommandError, Error, ErrorKind, Freshness};
-use tokio::time::Instant;
 
 use super::{ConsistentError, Lane, Link, PATIENCE, Replica, View};
 use crate::calls::CallError;
@@ -17,8 +16,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request waits for a replica before it reports that the voters are too old. This is enough to notice an
 /// upgrade that has just finished.
 const UPGRADE_NOTICED: Duration = Duration::from_secs(2);
-/// How often the request checks for that problem afterward.
-const PROBLEM_CHECK: Duration = Duration::from_millis(100);
 
 /// The consistent keys of one node.
 #[derive(Debug, Default)]
@@ -81,15 +78,8 @@ impl Node {
         if self.has_replica() {
             return Ok(());
         }
-        let start = Instant::now();
         self.within(UPGRADE_NOTICED, self.view().loaded()).await;
-        while !self.has_replica()
-            && start.elapsed() < PATIENCE
-            && !self.view().is_stopped()
-            && self.view().problem().kind() != ErrorKind::Disabled
-        {
-            self.within(PROBLEM_CHECK, self.view().loaded()).await;
-        }
+        self.within(PATIENCE.saturating_sub(UPGRADE_NOTICED), self.view().loaded_or_refused()).await;
         if self.has_replica() {
             return Ok(());
         }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::consistent::ConsistentStore;
-use thane_core::{Error, Freshness};
+use thane_core::{Error, ErrorKind, Freshness};
 use thane_wire::legacy_errors::voter_refusal;
 use tokio::time::Instant;
 
@@ -209,6 +209,11 @@ impl Follower {
             }
             _ => self.problem.clone(),
         }
+    }
+
+    /// Whether the last failure came from a voter whose release has no consistent keys.
+    pub(super) fn is_voter_too_old(&self) -> bool {
+        self.download.is_none() && self.problem.kind() == ErrorKind::Disabled
     }
 
     pub(super) const fn tickets(&self) -> Tickets {

@@ -34,6 +34,8 @@ pub trait Link: Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Loading,
+    /// Loading, but the last voter runs a release without consistent keys.
+    Refused,
     Current,
     Stale,
     Stopped,
@@ -116,6 +118,16 @@ impl View {
 
     /// Waits until the view has finished loading, or the member has stopped.
     pub async fn loaded(&self) {
+        _ = self
+            .0
+            .phase
+            .subscribe()
+            .wait_for(|phase| !matches!(phase, Phase::Loading | Phase::Refused))
+            .await;
+    }
+
+    /// Like [`View::loaded`], but also returns if the voters are too old to serve consistent keys.
+    pub(super) async fn loaded_or_refused(&self) {
         _ = self.0.phase.subscribe().wait_for(|phase| *phase != Phase::Loading).await;
     }
 
@@ -192,6 +204,7 @@ impl View {
 
     fn publish(&self, follower: &Follower, now: Instant) {
         let phase = match follower.freshness(now) {
+            Freshness::Loading if follower.is_voter_too_old() => Phase::Refused,
             Freshness::Loading => Phase::Loading,
             Freshness::Current => Phase::Current,
             Freshness::Stale { .. } => Phase::Stale,
@@ -216,7 +229,7 @@ fn log_change(before: Phase, now: Phase, follower: &Follower) {
         (Phase::Stale, Phase::Current) => {
             tracing::info!(target: "thane::order", kind = "consistent_current", "the local replica of the consistent keys is current again");
         }
-        (_, Phase::Loading) => {
+        (Phase::Current | Phase::Stale, Phase::Loading) => {
             tracing::warn!(target: "thane::order", kind = "consistent_reloaded", "reloaded the consistent keys, because the voters' history no longer contains the local replica; this is expected after a restore");
         }
         _ => {}
