@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::json::RestoreDocument;
 pub(crate) use self::restore::{Restore, Upload};
 pub(crate) use self::save::Download;
+pub(crate) use self::store::MARKER as RESTORE_MARKER;
 use super::{Caller, Consistency, Context, Operation, View};
 
 /// Maximum number of backups that are being downloaded or uploaded.
@@ -73,7 +74,7 @@ impl Operation for Reserve {
 }
 
 /// Returns the node, for its name and its cell.
-struct OpenNode;
+pub(super) struct OpenNode;
 
 impl Operation for OpenNode {
     type Output = Node;

@@ -8,7 +8,7 @@ use std::vec;
 use futures_util::FutureExt as _;
 use thane::consistent::{Pair, Step};
 use thane::kv::{Entry, Kv, Update, Value, Watch};
-use thane::{CommandError, Error};
+use thane::{CommandError, Error, Freshness};
 use thane_http::{FLAGS_PREFIX, KeysFrom, stored_flags};
 use thane_wire::rpc::{
     ExportKeys, ExportPage, ExportedKey, ImportConsistentKeys, ImportedKey, KeyEntry, KeyValue,
@@ -17,8 +17,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use super::backup::{OpenConsistentKeys, Reserve};
-use super::store::StoreOperation;
+use super::backup::{OpenConsistentKeys, OpenNode, Reserve};
+use super::store::{InspectStore, StoreOperation};
 use super::{Caller, Consistency, Context, Operation, View, consistent};
 use crate::events::kv::{Store, entry, size};
 
@@ -106,6 +106,7 @@ pub(crate) struct Export {
     /// The request that continues it.
     next: ExportKeys,
     revision: u64,
+    is_stale: bool,
     keys: vec::IntoIter<Key>,
     _slot: OwnedSemaphorePermit,
 }
@@ -152,30 +153,36 @@ impl Caller {
             export.next.after.clone_from(&key.entry.key);
             keys.push(key);
         }
-        let (is_last, revision) = (export.keys.len() == 0, export.revision);
+        let (is_last, revision, is_stale) = (export.keys.len() == 0, export.revision, export.is_stale);
         *current = (!is_last).then_some(export);
-        Ok(ExportPage { keys, is_last, revision, consul_space })
+        Ok(ExportPage { keys, is_last, revision, consul_space, is_stale })
     }
 
     async fn begin_export(&mut self, request: ExportKeys) -> Result<Export, Error> {
         let slot = self.call(Reserve::Export).await?;
-        let (revision, keys) = match request.space.as_str() {
-            "store" => (0, self.store_keys(Store::Own, &request).await?),
-            "shared" => (0, self.store_keys(Store::Shared, &request).await?),
-            "consistent" => {
-                let kv = self.call(OpenConsistentKeys(Consistency::unless_stale(request.is_stale))).await?;
-                kv.read(|store| {
-                    let pairs = store.list(&request.prefix, Some(&request.after));
-                    (store.revision(), pairs.cloned().map(Key::Consistent).collect())
-                })
-            }
+        let store = match request.space.as_str() {
+            "store" => Some(Store::Own),
+            "shared" => Some(Store::Shared),
+            "consistent" => None,
             other => {
                 return Err(Error::invalid(format!(
                     "unknown key space {other:?}; use store, shared or consistent"
                 )));
             }
         };
-        Ok(Export { next: request, revision, keys: keys.into_iter(), _slot: slot })
+        let (revision, keys, freshness) = if let Some(store) = store {
+            let keys = self.store_keys(store, &request).await?;
+            (0, keys, Some(self.call_on(store, InspectStore(Kv::freshness)).await?))
+        } else {
+            let kv = self.call(OpenConsistentKeys(Consistency::unless_stale(request.is_stale))).await?;
+            let freshness = self.call(OpenNode).await?.consistent_freshness();
+            kv.read(|store| {
+                let pairs = store.list(&request.prefix, Some(&request.after));
+                (store.revision(), pairs.cloned().map(Key::Consistent).collect(), freshness)
+            })
+        };
+        let is_stale = matches!(freshness, Some(Freshness::Stale { .. }));
+        Ok(Export { next: request, revision, is_stale, keys: keys.into_iter(), _slot: slot })
     }
 
     /// The store keeps flags in companion keys. An export attaches them to the keys that they belong to, so that they survive a prefix and

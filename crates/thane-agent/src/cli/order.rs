@@ -80,9 +80,14 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         missing.push(MissingVoter::of(voter, why.as_ref()));
     }
     let sessions = match client.call(&ListSessions) {
-        Err(RpcError::Agent(error)) if error.kind() == ErrorKind::Unavailable => Err(error),
         // Agents and voters of an earlier release have no sessions.
-        Err(RpcError::Agent(_)) => Ok(Vec::new()),
+        Err(RpcError::Agent(error))
+            if error.kind() == ErrorKind::Disabled
+                || error.code() == Some(thane::ErrorCode::UnsupportedCommand) =>
+        {
+            Ok(Vec::new())
+        }
+        Err(RpcError::Agent(error)) => Err(error),
         Err(error) => Err(thane::Error::unavailable(error.to_string())),
         Ok(sessions) => Ok(sessions),
     };

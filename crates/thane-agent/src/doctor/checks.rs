@@ -41,6 +41,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(keys(own));
     findings.extend(sealed::check(own));
     findings.extend(replicas::capacity(own));
+    findings.extend(replicas::incomplete_restore(own));
     findings.extend(replicas::http_kv(own, peers));
     findings.extend(replicas::freshness(own));
     findings.extend(own::checks(own));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::finding::{Finding, Severity, some_of};
 use super::view::View;
+use crate::api::backup::RESTORE_MARKER;
 use crate::format::span;
 
 /// Usage from which a key space is reported as nearly full, and as full, in percent. The alert rules use the same thresholds.
@@ -152,6 +153,17 @@ pub(super) fn capacity(view: &View) -> impl Iterator<Item = Finding> {
             format!("{state}, with {amount} in use ({percent}%)"),
             remedy,
         ))
+    })
+}
+
+/// Reports a restore that has not finished.
+pub(super) fn incomplete_restore(view: &View) -> Option<Finding> {
+    (view.text("replica_store", "restore") == "incomplete").then(|| {
+        let what = "a restore is in progress or was interrupted, so the store and topics may be only partly restored, and backups fail";
+        let remedy = format!(
+            "Let the restore finish, or run it again. To accept the current data instead, run 'thane kv delete {RESTORE_MARKER}'."
+        );
+        Finding::new(Severity::Warning, "restore-incomplete", "store", what, remedy)
     })
 }
 

@@ -155,6 +155,7 @@ fn a_backup_is_private_and_a_failed_save_keeps_the_previous_one() {
 
     run(&a, "kv put .thane/restore-in-progress now");
     fails(&a, &format!("backup save {file}"), "was interrupted");
+    assert!(said(&a, &["doctor", "-format=json"]).1.contains("restore-incomplete"));
     assert_eq!((fs::read(&file).unwrap(), fs::read_dir(folders.of("")).unwrap().count()), (previous, 1));
 }
 
@@ -168,6 +169,12 @@ fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
     fs::create_dir_all(folders.of("")).unwrap();
     fails(&a, &format!("backup save {file}"), "-stale");
     assert_eq!(json(&a, &format!("backup save -stale {file}"))["stale"], true);
+    fails(&a, &format!("backup restore {file}"), "cut off");
+    let export = output_of(&a, &["kv", "export"]);
+    assert!(
+        export.status.success() && String::from_utf8_lossy(&export.stderr).contains("cut off"),
+        "{export:?}"
+    );
 }
 
 #[test]

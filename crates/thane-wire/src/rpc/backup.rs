@@ -92,6 +92,8 @@ pub struct ExportPage {
     pub revision: u64,
     /// The key space that the agent serves at `/v1/kv`. Empty if it does not serve HTTP.
     pub consul_space: String,
+    /// Whether the agent was cut off from the other replicas, so that recent changes may be missing.
+    pub is_stale: bool,
 }
 
 /// A key with its flags.
@@ -133,7 +135,7 @@ wire! {
         revision: "Revision" if set, store_keys: "StoreKeys" if set, topics: "Topics" if set,
     }
     map ExportKeys { after: "After", prefix: "Prefix", space: "Space", is_stale: "Stale" }
-    map ExportPage { consul_space: "ConsulSpace", keys: "Keys", is_last: "Last", revision: "Revision" }
+    map ExportPage { consul_space: "ConsulSpace", keys: "Keys", is_last: "Last", revision: "Revision", is_stale: "Stale" }
     map ExportedKey { entry: "Entry", flags: "Flags" }
     map ImportConsistentKeys { keys: "Keys" }
     map ImportedKey { flags: "Flags", key: "Key", value: "Value" }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::now;
 use crate::backup::StoreKey;
 
-const MARKER: &str = ".thane/restore-in-progress";
+pub(crate) const MARKER: &str = ".thane/restore-in-progress";
 /// How long the deletion of the marker may take to arrive from the agent that ran the restore.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of edits in one write, and their approximate maximum size.

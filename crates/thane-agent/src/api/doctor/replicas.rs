@@ -7,6 +7,7 @@ use thane_wire::rpc::Stats;
 
 use super::survey::{self, Survey};
 use crate::api::Agent;
+use crate::api::backup::RESTORE_MARKER;
 use crate::replicas::{CONSISTENT, Replicas};
 
 /// The limits are part of the diagnosis, because `thane doctor` may be of a different release than the agent.
@@ -25,6 +26,9 @@ pub(super) async fn sections(agent: &Agent, survey: Survey) -> Stats {
         add(store.view(), "keys_max", &store.keys_max());
         add(store.view(), "bytes", &store.status.bytes);
         add(store.view(), "bytes_max", &store.bytes_max());
+    }
+    if agent.node.kv().get(RESTORE_MARKER).is_some() {
+        add("store", "restore", &"incomplete");
     }
     if let Some(usage) = replicas.consistent_usage.or(survey.consistent) {
         add(CONSISTENT, "bytes", &usage.bytes);

@@ -53,6 +53,11 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if !is_atomic {
         complain(&format!("{NOT_ATOMIC} For an atomic export, connect to an agent of that cell.\n"));
     }
+    if page.is_stale {
+        complain(
+            "Warning: the agent is cut off from other members, so this export may be missing recent changes.\n",
+        );
+    }
     if let Some(note) = omission(space, &page) {
         complain(note);
     }
