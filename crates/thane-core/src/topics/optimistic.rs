@@ -40,14 +40,13 @@ impl EarlyBatches {
         self.bytes += batch.whole.len();
         self.batches.insert(batch.id.clone(), Arc::clone(batch));
         self.since.push((now, batch.id.clone()));
-        let is_too_much = |it: &Self| {
-            it.batches.len() > HELD_MAX
-                || it.bytes > HELD_BYTES_MAX
-                || it.since.first().is_some_and(|(since, _)| now.since(*since) > HELD_TIME)
-        };
         let mut gone = 0;
-        while gone < self.since.len() && is_too_much(&*self) {
-            self.bytes -= self.batches.remove(&self.since[gone].1).map_or(0, |it| it.whole.len());
+        for (since, id) in &self.since {
+            let is_full = self.batches.len() > HELD_MAX || self.bytes > HELD_BYTES_MAX;
+            if !is_full && now.since(*since) <= HELD_TIME {
+                break;
+            }
+            self.bytes -= self.batches.remove(id).map_or(0, |batch| batch.whole.len());
             gone += 1;
         }
         self.since.drain(..gone);
@@ -141,5 +140,25 @@ impl Topics {
     pub(super) fn token_of(&self, id: &BatchId) -> Option<Token> {
         let topic = self.by_id.get(&id.topic).or_else(|| self.optimistic_topic(id));
         topic.map(|it| it.settings.token)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use thane_wire::Keyring;
+
+    use super::*;
+
+    #[test]
+    fn an_expired_batch_does_not_take_newer_ones_with_it() {
+        let mut early = EarlyBatches::default();
+        for (first, seconds) in [(1, 0), (2, 20), (3, 40)] {
+            let id = BatchId { topic: 7, sender: Sender { member: "a".into(), life: 1 }, first };
+            let content = Content { payloads: vec!["message".into()], ..Content::default() };
+            let proof = Proof { token: Token::None, keyring: &Keyring::default(), own_key: None };
+            let batch = Arc::new(MessageBatch::write(id, 0, content, proof).unwrap());
+            early.hold(&batch, Time::from_start(Duration::from_secs(seconds)));
+        }
+        assert_eq!(early.batches.keys().map(|id| id.first).collect::<Vec<_>>(), [2, 3]);
     }
 }
