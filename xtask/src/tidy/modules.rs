@@ -11,9 +11,9 @@ const LAYERED: [&str; 2] = ["crates/thane-agent/src", "crates/thane-core/src"];
 
 /// Imports that are forbidden even if they would not create a cycle.
 const STRANGERS: [(&str, &str, &[&str]); 3] = [
-    ("crates/thane-core/src", "node", &["topics", "kv", "cells", "calls", "replication"]),
-    ("crates/thane-core/src", "context", &["topics", "kv", "cells", "calls", "replication"]),
-    ("crates/thane-core/src", "replication", &["topics", "kv", "cells", "calls"]),
+    ("crates/thane-core/src", "node", &["topics", "kv", "services", "cells", "calls", "replication"]),
+    ("crates/thane-core/src", "context", &["topics", "kv", "services", "cells", "calls", "replication"]),
+    ("crates/thane-core/src", "replication", &["topics", "kv", "services", "cells", "calls"]),
 ];
 
 /// The top-level modules that each top-level module refers to.
