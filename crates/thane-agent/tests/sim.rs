@@ -75,7 +75,7 @@ fn files_reports_and_several_seeds() {
     let answer = sim(&["-file", &setup]);
     assert_eq!(answer.exit_code, Some(1));
     assert!(
-        answer.stderr.contains("cluster.toml: line 3: there is no key 'noodles'; did you mean 'nodes'?\n"),
+        answer.stderr.contains("cluster.toml: line 3: unknown key 'noodles'; did you mean 'nodes'?\n"),
         "{answer:?}"
     );
 }
@@ -95,7 +95,7 @@ fn a_matrix_beside_the_scenario_is_found_from_anywhere() {
     std::fs::write(&matrix, "0,12.5\n12.5\n").unwrap();
     let answer = sim(&[&setup]);
     assert_eq!(answer.exit_code, Some(1), "{answer:?}");
-    assert!(answer.stderr.contains("rtt.csv: line 2 has 1 cells, and others have 2"), "{answer:?}");
+    assert!(answer.stderr.contains("rtt.csv: line 2 has 1 cells, but other lines have 2"), "{answer:?}");
     std::fs::write(&matrix, b"PK\x03\x04").unwrap();
     assert!(sim(&[&setup]).stderr.contains("it is a spreadsheet or an archive; save the table as CSV"));
     // Notepad's "Unicode", and a letter in a code that the file does not name.
@@ -124,7 +124,7 @@ fn what_memory_cannot_hold_and_nobody_can_wait_for_is_refused_at_once() {
         (&["heal", "-nodes=10", "-seconds=9000000000000000000"], "would take a processor"),
         (&["sweep", "-seeds=9000000000000000000"], "-seeds is 9000000000000000000"),
         (&["idle", "-threads=100000"], "-threads is 100000"),
-        (&["idle", "-set", "matrix=/dev/zero"], "this is no text"),
+        (&["idle", "-set", "matrix=/dev/zero"], "the file is binary or damaged"),
     ] {
         let answer = sim(arguments);
         assert!(answer.exit_code == Some(1) && answer.stderr.contains(says), "{arguments:?}: {answer:?}");
@@ -165,7 +165,7 @@ fn settings_are_judged_when_all_are_known() {
     let answer = sim(&["crash", "-nodes=3", "-crash=1", "-duration=12s"]);
     assert_eq!(answer.exit_code, Some(0), "{answer:?}");
     let answer = sim(&["compare", "-fault=crash 4 at 1s", "-duration=2s", "nodes=4", "nodes=3"]);
-    assert!(answer.stderr.contains("'crash 4 at 1s' hits 4 of 3 nodes"), "{answer:?}");
+    assert!(answer.stderr.contains("'crash 4 at 1s' targets 4 of 3 nodes"), "{answer:?}");
     // A report of before is not lost to a setup that cannot be.
     let folder = Folder::new("judged");
     let page = folder.file("report.html");
@@ -215,11 +215,11 @@ fn the_documentation_names_every_key_and_every_fault() {
 #[test]
 fn mistakes_are_told_with_what_to_do() {
     for (arguments, told, hint) in [
-        (&["-nodes=x"][..], "This cannot be simulated: nodes: \"x\" is no whole number", "thane sim keys"),
-        (&["-scenario=krach"], "there is no scenario 'krach'; there are bootstrap", "thane sim list"),
-        (&["explode"], "there is no scenario 'explode'", "thane sim list"),
+        (&["-nodes=x"][..], "This cannot be simulated: nodes: \"x\" is not an integer", "thane sim keys"),
+        (&["-scenario=krach"], "unknown scenario 'krach'; the choices are bootstrap", "thane sim list"),
+        (&["explode"], "unknown scenario 'explode'", "thane sim list"),
         (&["-set", "loss"], "-set has 'loss'", "-set KEY=VALUE"),
-        (&["-fault", "crash"], "'crash' does not say whom it hits", "thane sim keys"),
+        (&["-fault", "crash"], "'crash' needs a target", "thane sim keys"),
         (&["-seed=-1", "crash"], "-seed is '-1'", "whole number of 0 or more"),
         (&["-seeds=0", "crash"], "-seeds is 0", "from 1 to"),
         (&["-threads=-2", "crash"], "-threads is -2", "from 0 to 1024"),
@@ -230,7 +230,7 @@ fn mistakes_are_told_with_what_to_do() {
             "folder",
         ),
         (&["nowhere.toml"], "The file 'nowhere.toml' cannot be read", "TOML"),
-        (&["-set", "other.detector=serf", "-nodes=3"], "say for which share", "thane sim keys"),
+        (&["-set", "other.detector=serf", "-nodes=3"], "set that share", "thane sim keys"),
         (&["sweep", "-seeds=0"], "-seeds is 0", "1 or more"),
         (&["sweep", "-seed=3", "-seeds=10"], "-seeds means nothing beside -seed", "Leave out -seeds"),
         (&["heal", "-cases=0"], "-cases is 0", "1 or more"),
@@ -293,7 +293,7 @@ fn the_rules_that_end_gossip_stand_side_by_side() {
     assert_eq!((&document["command"], &document["gossip_interval"]), (&command.into(), &0.5.into()));
     assert_eq!(document["rules"].as_array().unwrap().len(), 7);
     for (wrong, says) in [
-        ("-nodes=0", "no whole number from 1"),
+        ("-nodes=0", "not an integer from 1"),
         ("-loss=2", "as 0.05 or 5%"),
         ("-interval=0", "-interval is 0"),
         ("-runs=0", "-runs is 0"),

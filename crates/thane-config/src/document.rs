@@ -102,9 +102,9 @@ pub fn parse(text: &str, format: Format) -> Result<Tree, SyntaxError> {
 fn json_document(text: &str) -> Result<Tree, SyntaxError> {
     let whole = |message: &str| SyntaxError { message: message.to_owned(), remedy: None, at: None };
     json::only_value(text.as_bytes()).map_err(|fault| match fault {
-        json::Fault::End { is_blank: true } => whole("EOF; the file is empty: write at least {}"),
+        json::Fault::End { is_blank: true } => whole("EOF; the file is empty, but must contain at least {}"),
         json::Fault::End { is_blank: false } => {
-            whole("unexpected EOF; the file ends within a value: is a bracket missing?")
+            whole("unexpected EOF; the file ends in the middle of a value: check for a missing bracket")
         }
         json::Fault::Syntax { message, at } => {
             SyntaxError { remedy: hint::remedy(text, at, &message), message, at: Some(at) }

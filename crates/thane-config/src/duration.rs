@@ -8,13 +8,13 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum DurationError {
     /// The number is missing or too large.
-    #[error("this is no duration")]
+    #[error("not a valid duration")]
     Invalid,
     /// A number has no unit.
     #[error("the unit is missing")]
     NoUnit,
     /// The unit is unknown.
-    #[error("there is no unit {0:?}")]
+    #[error("unknown unit {0:?}")]
     UnknownUnit(String),
 }
 

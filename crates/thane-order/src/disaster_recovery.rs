@@ -30,16 +30,14 @@ const TERM: u64 = RECOVERED_TERM_MIN;
 /// If the voter still has a log, or the directory cannot be modified.
 pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String> {
     if !folder.join(crate::disk::FILE).exists() {
-        return Err(format!("{} has no data of a voter; start its agent once", folder.display()));
+        return Err(format!("{} contains no voter data; start its agent once first", folder.display()));
     }
     let mut file = File::open(folder)?;
     let content = file.read()?;
     let (own, groups) =
-        identity(&content)?.ok_or_else(|| format!("{} has no data of a voter", folder.display()))?;
+        identity(&content)?.ok_or_else(|| format!("{} contains no voter data", folder.display()))?;
     if has_members(&content) {
-        return Err(
-            "this voter still has what was decided: have it go on with that, without -above".to_owned()
-        );
+        return Err("this voter still has its Raft log; recover from that log by omitting -above".to_owned());
     }
     let log_id = LogId::new(LeaderId::new(TERM, own), 0);
     let nodes: BTreeMap<_, _> = [(own, BasicNode::new(name))].into();

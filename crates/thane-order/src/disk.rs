@@ -94,11 +94,11 @@ impl File {
             Journal::open(&path, CACHE_BYTES, JOURNAL_BYTES, &checkpoint);
         let journal = opened.map_err(|error| match error {
             JournalError::InUse => {
-                format!("{} is in use by another member; give each a folder of its own", path.display())
+                format!("{} is in use by another member; give each member its own data directory", path.display())
             }
             JournalError::Io(error) => format!("{}: {error}", path.display()),
             other => format!(
-                "{} cannot be read: {other}; move it away, and the others take this voter in as a new one",
+                "{} cannot be read: {other}; move it aside, and the other voters will re-add this member as a new voter",
                 path.display()
             ),
         })?;
@@ -220,7 +220,7 @@ impl<'a> NetChanges<'a> {
                 let name = r.str("name")?;
                 self.state.insert((group, name), r.bytes("value")?.unwrap_or_default());
             }
-            _ => return Err(DecodeError::Malformed("a write is of a known kind")),
+            _ => return Err(DecodeError::Malformed("unknown kind of write")),
         }
         Ok(())
     }
@@ -312,7 +312,7 @@ impl Disk {
     }
 
     pub(crate) async fn write_and_wait(&self, writes: Vec<Write>) -> Result<(), String> {
-        self.write(writes).await.unwrap_or_else(|_ended| Err("the disk's writer has ended".to_owned()))
+        self.write(writes).await.unwrap_or_else(|_ended| Err("the disk writer has stopped".to_owned()))
     }
 
     /// How long the current write has been running, or zero if there is none.

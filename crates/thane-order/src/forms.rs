@@ -74,7 +74,7 @@ impl Form<LogId> for RaftForm {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<LogId, DecodeError> {
         match r.array(field)? {
             Some(3) => Ok(LogId::new(Self::read(r, "leader")?, r.u64("index")?)),
-            _ => Err(DecodeError::Malformed("a place in the log has three fields")),
+            _ => Err(DecodeError::Malformed("a log position must have three fields")),
         }
     }
 }

@@ -70,7 +70,7 @@ impl GroupState {
         let keys = ConsistentStore::decode(r.bytes("keys")?.unwrap_or_default());
         let keys = keys.map_err(|error| match error {
             SnapshotError::Malformed(error) => error,
-            _ => DecodeError::Malformed("a later version of thane has written this"),
+            _ => DecodeError::Malformed("the data was written by a later version of thane"),
         })?;
         let upload =
             if version == VERSION_WITH_UPLOAD { Upload::read(r, "upload")? } else { Upload::default() };

@@ -104,7 +104,7 @@ pub struct Settings {
 #[non_exhaustive]
 pub enum StartError {
     /// The member is a voter but has no data directory.
-    #[error("{name} is one of the voters, but has no folder for its data; set data_dir")]
+    #[error("{name} is one of the voters, but has no data directory; set data_dir")]
     NoFolder {
         /// The member's name.
         name: String,
@@ -140,17 +140,21 @@ impl Settings {
     pub fn check(&self, name: &str) -> Result<(), StartError> {
         let Setup { voters, groups } = &self.setup;
         if let Some((twice, _)) = voters.iter().zip(voters.iter().skip(1)).find(|(a, b)| a == b) {
-            return Err(StartError::Setup(format!("{twice:?} is named twice among the voters")));
+            return Err(StartError::Setup(format!("{twice:?} appears twice in the list of voters")));
         }
         if voters.len() > VOTERS_MAX {
             let given = voters.len();
-            return Err(StartError::Setup(format!("{given} voters are too many; three or five are best")));
+            return Err(StartError::Setup(format!(
+                "{given} voters are too many; three or five are recommended"
+            )));
         }
         if voters.iter().any(|it| it.is_empty() || it.contains(',')) {
-            return Err(StartError::Setup("a voter's name is empty, or has a comma".to_owned()));
+            return Err(StartError::Setup("a voter's name is empty or contains a comma".to_owned()));
         }
         if !(1..=GROUPS_MAX).contains(groups) {
-            return Err(StartError::Setup(format!("{groups} groups cannot be; 1 to {GROUPS_MAX} can")));
+            return Err(StartError::Setup(format!(
+                "invalid number of groups: {groups}; it must be 1 to {GROUPS_MAX}"
+            )));
         }
         if self.folder.is_none() && voters.iter().any(|it| it == name) {
             return Err(StartError::NoFolder { name: name.to_owned() });
@@ -178,7 +182,8 @@ impl Settings {
         let (ended, stopped) = oneshot::channel();
         let (node, runtime) =
             (node.clone(), tokio::runtime::Builder::new_current_thread().enable_all().build());
-        let runtime = runtime.map_err(|error| StartError::Setup(format!("there is no runtime: {error}")))?;
+        let runtime =
+            runtime.map_err(|error| StartError::Setup(format!("cannot start a runtime: {error}")))?;
         let run = move || {
             runtime.block_on(work(node, &folder, (setup, disk, token), stopping));
             drop(runtime);
@@ -189,7 +194,7 @@ impl Settings {
         std::thread::Builder::new()
             .name("thane-order".to_owned())
             .spawn(run)
-            .map_err(|error| StartError::Setup(format!("there is no thread: {error}")))?;
+            .map_err(|error| StartError::Setup(format!("cannot start a thread: {error}")))?;
         Ok(Order { stop: Some(stop), stopped: Some(stopped) })
     }
 }

@@ -229,7 +229,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         }
         let written = self.disk.write(writes);
         tokio::spawn(async move {
-            let result = written.await.unwrap_or_else(|_ended| Err("the disk's writer has ended".to_owned()));
+            let result = written.await.unwrap_or_else(|_ended| Err("the disk writer has stopped".to_owned()));
             flushed.log_io_completed(result.map_err(io::Error::other));
         });
         Ok(())
@@ -254,7 +254,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         };
         let is_saved = match timeout(SNAPSHOT_TIMEOUT, saved.wait_for(is_known)).await {
             Ok(Ok(saved)) => saved.clone().map(drop),
-            Ok(Err(_)) | Err(_) => Err("the state that replaces the log was not saved".to_owned()),
+            Ok(Err(_)) | Err(_) => Err("the snapshot that replaces the log was not saved".to_owned()),
         };
         is_saved.map_err(write_failed)?;
         {

@@ -114,7 +114,7 @@ pub(crate) enum PlantedBug {
 /// suspended.
 fn refusal(held: Option<String>, by: &str, question: &Bytes) -> Option<Answer> {
     if Question::author(question).is_some_and(|author| author != by) {
-        return Some(Answer::Refused(format!("{by} cannot publish in the name of another member")));
+        return Some(Answer::Refused(format!("{by} cannot publish on behalf of another member")));
     }
     let problem = held?;
     Some(match Question::decode(question) {

@@ -205,7 +205,7 @@ fn unreachable(problem: String) -> Failed {
 }
 
 fn unexpected(response: &VoterResponse) -> AnyError {
-    AnyError::error(format!("unexpected answer: {response:?}"))
+    AnyError::error(format!("unexpected response: {response:?}"))
 }
 
 impl<M: Member> RaftNetwork<TypeConfig> for VoterConnection<M> {

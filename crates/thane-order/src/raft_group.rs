@@ -129,7 +129,7 @@ impl<M: Member> RaftGroup<M> {
         content: &Content,
         tasks: &mut JoinSet<()>,
     ) -> Result<Arc<Self>, String> {
-        let unreadable = |error| format!("the authority's log is damaged: {error}");
+        let unreadable = |error| format!("the Raft log is damaged: {error}");
         let shared = Arc::default();
         let log = Log::open(group, disk.clone(), content).map_err(unreadable)?;
         let parts = (disk.clone(), log.clone());
@@ -196,7 +196,7 @@ impl<M: Member> RaftGroup<M> {
                 return why.clone();
             }
             tokio::select! {
-                changed = metrics.changed() => if changed.is_err() { return "it has stopped".to_owned() },
+                changed = metrics.changed() => if changed.is_err() { return "Raft has stopped".to_owned() },
                 _ = given_up.changed() => {}
             }
         }
@@ -232,17 +232,17 @@ impl<M: Member> RaftGroup<M> {
         while let Some(IncomingCall { by, body, answer }) = questions.recv().await {
             while answers.try_join_next().is_some() {}
             if answers.len() >= REQUESTS_MAX {
-                answer(VoterResponse::Failed("this voter has too much to answer".to_owned()).encode());
+                answer(VoterResponse::Failed("this voter is handling too many requests".to_owned()).encode());
                 continue;
             }
             let raft_group = Arc::clone(&self);
             answers.spawn(async move {
                 let response = match VoterRequest::decode(&body) {
                     Ok((to, _)) if to != ANY_DISK && to != raft_group.own => {
-                        VoterResponse::Failed("this voter has another disk by now".to_owned())
+                        VoterResponse::Failed("this voter's disk has been replaced".to_owned())
                     }
                     Ok((_, request)) if !raft_group.may_call(&by, &request).await => {
-                        VoterResponse::Failed(format!("{by} is no voter, as far as this one knows"))
+                        VoterResponse::Failed(format!("{by} is not a known voter"))
                     }
                     Ok((_, request)) => raft_group.handle_in_time(request).await,
                     Err(error) => VoterResponse::Failed(error.to_string()),
@@ -256,7 +256,7 @@ impl<M: Member> RaftGroup<M> {
         if let Ok(response) = timeout(HANDLER_TIMEOUT, self.handle(request)).await {
             return response;
         }
-        let why = format!("there was no answer within {HANDLER_TIMEOUT:?}");
+        let why = format!("no response within {HANDLER_TIMEOUT:?}");
         if self.disk.busy_for() < DISK_TIMEOUT {
             self.give_up(why.clone());
         }
@@ -340,7 +340,7 @@ impl<M: Member> RaftGroup<M> {
         }
         let (current, state) = &mut *incoming;
         if current != id || state.len() as u64 != offset || size > STATE_BYTES_MAX {
-            return Err("this part of a snapshot does not follow the last one".to_owned());
+            return Err("received a snapshot chunk out of order".to_owned());
         }
         state.extend_from_slice(part);
         Ok((state.len() as u64 >= size).then(|| std::mem::take(state).freeze()))

@@ -36,21 +36,24 @@ pub struct Recovered {
 /// If the directory contains no voter data, or the data cannot be modified.
 pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, String> {
     if !folder.join(crate::disk::FILE).exists() {
-        return Err(format!("{} has no data of a voter", folder.display()));
+        return Err(format!("{} contains no voter data", folder.display()));
     }
     let mut file = File::open(folder)?;
     let content = file.read()?;
     let (own, groups) =
-        identity(&content)?.ok_or_else(|| format!("{} has no data of a voter", folder.display()))?;
+        identity(&content)?.ok_or_else(|| format!("{} contains no voter data", folder.display()))?;
     if lacks_snapshot(&content, groups).map_err(|error| format!("the data is damaged: {error}"))? {
-        return Err(format!("{} lacks a part of what was decided; take another voter", folder.display()));
+        return Err(format!(
+            "{} is missing some committed entries; recover from a different voter",
+            folder.display()
+        ));
     }
     let (mut last, mut writes) = (Vec::new(), Vec::new());
     for group in 0..groups {
         let sole_voter = sole_voter(&content, group, own, name);
         let (end, changes) = sole_voter
             .map_err(|error| format!("the data is damaged: {error}"))?
-            .ok_or_else(|| format!("{} has nothing that was decided", folder.display()))?;
+            .ok_or_else(|| format!("{} contains no committed entries", folder.display()))?;
         last.push(end);
         writes.extend(changes);
     }
@@ -85,7 +88,7 @@ pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>,
         return Ok(Vec::new());
     }
     let mut disk = [0; 8];
-    getrandom::fill(&mut disk).map_err(|error| format!("there is no chance for a number: {error}"))?;
+    getrandom::fill(&mut disk).map_err(|error| format!("cannot generate a random number: {error}"))?;
     let disk = DiskId::from_le_bytes(disk).max(ANY_DISK + 1);
     let nowhere = encode(&None::<LogId<DiskId>>);
     let empty = StoredSnapshot { meta: SnapshotMeta::default(), state: Sequencer::default().encode() };
@@ -103,7 +106,9 @@ pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>,
     for write in &writes {
         content.apply(write);
     }
-    tracing::warn!(target: "thane::order", kind = "order_disk_incomplete", "this voter lacks a part of what was decided, since it ended while it was brought to the disk; it waits until the others take it in as a new one");
+    tracing::warn!(target: "thane::order", kind = "order_disk_incomplete", "this voter is missing committed \
+         entries, because it stopped while writing them to disk; waiting for the other voters to re-add it as a \
+         new voter");
     Ok(writes)
 }
 

@@ -243,7 +243,7 @@ impl Sequencer {
         let r = &mut Reader::new(bytes);
         let version = r.u8("version")?;
         if !(VERSION..=VERSION_WITH_RESERVED).contains(&version) {
-            return Err(DecodeError::Malformed("a later version of thane has written this"));
+            return Err(DecodeError::Malformed("the data was written by a later version of thane"));
         }
         let time = r.u64("time")?;
         let topics = r.list(|r| Ok((r.u64("topic")?, (r.u64("next")?, r.u64("entry")?))))?;

@@ -45,7 +45,8 @@ pub(crate) fn identity(content: &Content) -> Result<Option<(DiskId, u32)>, Strin
         wire::decode(bytes).map_err(|error| format!("{FILE} is damaged: {error}"))?;
     if version != VERSION {
         return Err(format!(
-            "a later version of thane has written {FILE} (version {version}, and this one reads {VERSION}); start that"
+            "{FILE} was written by a later version of thane (format {version}, but this version reads \
+             {VERSION}); run that version instead"
         ));
     }
     Ok(Some((own, groups.clamp(1, GROUPS_MAX))))
@@ -82,7 +83,7 @@ pub(crate) fn init_disk(
         own
     } else {
         let mut bytes = [0; 8];
-        getrandom::fill(&mut bytes).map_err(|error| format!("there is no chance for a number: {error}"))?;
+        getrandom::fill(&mut bytes).map_err(|error| format!("cannot generate a random number: {error}"))?;
         DiskId::from_le_bytes(bytes).max(ANY_DISK + 1)
     };
     let write = Write::Set { group: 0, name: SETUP, value: identity_row(own, setup.groups) };
@@ -102,7 +103,7 @@ pub(crate) fn open(folder: &Path, setup: &Setup, open: &OpenToken) -> Result<Ope
         file.commit(&[write])?;
     }
     let disk = Disk::start(file, folder, open.clone())
-        .map_err(|error| format!("no thread for the disk: {error}"))?;
+        .map_err(|error| format!("cannot start the disk writer thread: {error}"))?;
     Ok(OpenDisk { disk, content, own, setup })
 }
 
@@ -140,7 +141,7 @@ pub(crate) async fn run<M: Member>(
 }
 
 fn log_failure(problem: &str) {
-    tracing::error!(target: "thane::order", kind = "order_voter_failed", "this voter takes no part in ordering messages: {problem}; it tries again in {RETRY_DELAY:?}");
+    tracing::error!(target: "thane::order", kind = "order_voter_failed", "this voter is not taking part in ordering messages: {problem}; retrying in {RETRY_DELAY:?}");
 }
 
 /// Opens the disk. A member that is not a voter first waits for a voter's invitation. Returns `None` if the member has
@@ -195,7 +196,7 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
         failures.spawn(async move { raft_group.failed().await });
     }
     let problem =
-        failures.join_next().await.and_then(Result::ok).unwrap_or_else(|| "it has stopped".to_owned());
+        failures.join_next().await.and_then(Result::ok).unwrap_or_else(|| "Raft has stopped".to_owned());
     failures.shutdown().await;
     tasks.shutdown().await;
     for raft_group in raft_groups {
@@ -240,7 +241,10 @@ const UNHEARD_MAX: u64 = 1_000_000;
 /// still exists.
 fn recovery_advice(name: &str, highest: u64) -> String {
     format!(
-        "the voters have lost their disks, and with them the order that this cluster had. Nothing is ordered, so that no message and no number is lost. Start a voter with its old -data-dir if there is one. If all are lost for good, choose one voter, stop its agent, run 'thane order recover -node={name} -above={} FOLDER' for its -data-dir, and start it again",
+        "the voters have lost their disks, and with them the cluster's Raft log. Ordering is suspended so that \
+         no message or sequence number is lost. If a voter's old -data-dir still exists, start the voter with \
+         it. If all are permanently lost, choose one voter, stop its agent, run 'thane order recover \
+         -node={name} -above={} DIR' on its -data-dir, and start it again",
         (highest / UNHEARD_MAX + 2) * UNHEARD_MAX
     )
 }
@@ -284,7 +288,8 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
                     has_begun |= has_members;
                     if theirs != setup {
                         differing = Some(format!(
-                            "{name} has order_voters={} and order_groups={}, but this member has {} and {}; set the same on all",
+                            "{name} has order_voters={} and order_groups={}, but this member has {} and {}; use \
+                             the same settings on all voters",
                             theirs.voters.join(","),
                             theirs.groups,
                             setup.voters.join(","),
@@ -298,7 +303,7 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
         }
         let (mut held, mut asks) = (None, false);
         let waits = if has_begun {
-            "this voter is new to the others, and waits until they take it in".to_owned()
+            "this voter is new, and is waiting for the other voters to add it".to_owned()
         } else if let Some(differing) = differing {
             differing
         } else if missing.is_empty() {
@@ -319,7 +324,7 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
             if before == PastOrder::Nothing && setup.voters.first() == Some(&member.name()) {
                 for raft_group in &open {
                     if let Err(error) = raft_group.raft.initialize(disks.clone()).await {
-                        tracing::warn!(target: "thane::order", kind = "order_not_begun", "the voters could not begin: {error}");
+                        tracing::warn!(target: "thane::order", kind = "order_not_begun", "the voters could not bootstrap: {error}");
                     }
                 }
             }
@@ -327,7 +332,7 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
         } else {
             let missing: Vec<&str> = missing.into_iter().collect();
             format!(
-                "nothing can be ordered yet: voters wait for {}; the first time, all must be there",
+                "nothing can be ordered yet: waiting for {}; all voters must be running for the first start",
                 missing.join(", ")
             )
         };

@@ -180,7 +180,7 @@ impl<M: Member> StateMachine<M> {
                 Ok(reply) => return Some(reply),
                 Err(None) => return None,
                 Err(Some(problem)) => {
-                    tracing::warn!(target: "thane::order", kind = "order_not_told", "what was decided cannot be told here: {problem}; it is tried again");
+                    tracing::warn!(target: "thane::order", kind = "order_not_told", "cannot deliver committed messages to this member's topics: {problem}; retrying");
                     tokio::time::sleep(RETRY).await;
                 }
             }

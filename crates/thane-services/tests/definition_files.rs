@@ -182,7 +182,7 @@ fn a_problem_names_line_key_and_remedy() {
             "{\"name\": \"w\"}",
             "a.json:1:2: name: a service stands in a map of its own: write { \"service\": { \"name\": ... } }",
         ),
-        ("a.hcl", "service {\n  name = w\n}", "a.hcl:2:10: texts stand between double quotes: \"w\""),
+        ("a.hcl", "service {\n  name = w\n}", "a.hcl:2:10: strings must be in double quotes: \"w\""),
         (
             "a.json",
             r#"{"check": {"name": "c", "ttl": "1h"}, "service": {"name": "w", "check": {"id": "c", "ttl": "1h"}}}"#,

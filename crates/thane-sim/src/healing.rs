@@ -200,7 +200,7 @@ impl Division {
             .collect();
         let too_many = running.iter().filter(|node| node.stats().live > running.len()).count();
         format!(
-            "{} pairs apart, among them {}; {too_many} list somebody who does not run",
+            "{} pairs apart, among them {}; {too_many} list a member that is not running",
             apart.len(),
             apart.iter().take(5).cloned().collect::<Vec<_>>().join("; ")
         )

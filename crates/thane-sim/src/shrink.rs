@@ -45,8 +45,12 @@ impl fmt::Display for Shrunk {
             self.runs
         )?;
         writeln!(f, "{}", self.smallest)?;
-        writeln!(f, "this very plan, for a file and \"thane sim sweep -plan FILE\":\n{}", to.to_json())?;
-        write!(f, "the whole of it again: thane sim sweep -seed {seed}")
+        writeln!(
+            f,
+            "to replay this plan, save it to a file and run \"thane sim sweep -plan FILE\":\n{}",
+            to.to_json()
+        )?;
+        write!(f, "to repeat the full run: thane sim sweep -seed {seed}")
     }
 }
 

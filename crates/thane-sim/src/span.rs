@@ -30,7 +30,7 @@ const DAY: (&str, u64) = ("d", 86_400_000_000_000);
 /// ```
 pub fn parse(text: &str) -> Result<Duration, String> {
     let wrong = || {
-        format!("{text:?} is no span of time; write a number and its unit, as 200us, 20ms, 1.5s, 2m or 1h30m")
+        format!("invalid duration {text:?}; use a number and a unit, such as 200us, 20ms, 1.5s, 2m or 1h30m")
     };
     let mut rest = text.trim();
     if rest == "0" {
@@ -57,7 +57,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
     }
     // More than ten years is a typo, and sums of durations must not overflow.
     if nanos > 3.2e17 {
-        return Err(format!("{text:?} is too long; at most ten years"));
+        return Err(format!("{text:?} is too long; the maximum is ten years"));
     }
     Ok(Duration::from_nanos(nanos.round() as u64))
 }
@@ -88,7 +88,7 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duratio
         type Value = Duration;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a span of time, as \"20ms\" or \"1.5s\", or a number of seconds")
+            f.write_str("a duration such as \"20ms\" or \"1.5s\", or a number of seconds")
         }
 
         fn visit_str<E: de::Error>(self, text: &str) -> Result<Duration, E> {
@@ -107,7 +107,7 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duratio
             if (0.0..=3.2e8).contains(&seconds) {
                 Ok(Duration::from_secs_f64(seconds))
             } else {
-                Err(E::custom(format!("{seconds} s is no span of time; it must be 0 to ten years")))
+                Err(E::custom(format!("invalid duration {seconds} s; it must be 0 to ten years")))
             }
         }
     }

@@ -75,7 +75,7 @@ impl fmt::Display for Summary {
         if self.not_run > 0 {
             writeln!(
                 f,
-                "stopped after {} failures; {} runs were left out",
+                "stopped after {} failures; {} runs were skipped",
                 self.failures.len(),
                 self.not_run
             )?;
@@ -88,10 +88,10 @@ impl fmt::Display for Summary {
             self.failures.len()
         )?;
         let by_rules = self.by_rules.iter().map(|(rules, count)| format!("{} {count}", rules.name()));
-        writeln!(f, "by the detectors' rules: {}", by_rules.collect::<Vec<_>>().join(", "))?;
+        writeln!(f, "runs per failure detector: {}", by_rules.collect::<Vec<_>>().join(", "))?;
         writeln!(
             f,
-            "healing after the last fault: median {:.1?}, 90 % {:.1?}, slowest {:.1?}; {} as fast as is typical",
+            "healing after the last fault: median {:.1?}, 90 % {:.1?}, slowest {:.1?}; {} within the typical time",
             self.healing_quantile(0.5),
             self.healing_quantile(0.9),
             self.healing_quantile(1.0),

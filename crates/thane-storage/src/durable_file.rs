@@ -159,7 +159,7 @@ impl DurableFile {
         if directory.free() < needed {
             let room = needed.div_ceil(1 << 20);
             let problem =
-                format!("a sync has failed, and there is no room to write the file anew; free {room} MiB");
+                format!("a sync failed, and there is not enough space to rewrite the file; free {room} MiB");
             return Err(io::Error::new(io::ErrorKind::StorageFull, problem));
         }
         let new = Self::new(directory.create_beside(which)?);
@@ -177,7 +177,10 @@ impl DurableFile {
     fn copy_to(&self, new: &Self, length: u64) -> io::Result<()> {
         for (start, end) in lock(&self.open.locks).iter() {
             if !new.try_lock_range(*start, *end).map_err(io_error)? {
-                return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process has the new file"));
+                return Err(io::Error::new(
+                    io::ErrorKind::ResourceBusy,
+                    "another process has locked the new file",
+                ));
             }
         }
         new.open.file.set_len(length).map_err(io_error)?;
@@ -228,7 +231,7 @@ impl StorageBackend for DurableFile {
             return Ok(());
         }
         if memory.has_lost {
-            return Err(BackendError::Other("an earlier sync has failed".into()));
+            return Err(BackendError::Other("an earlier sync failed".into()));
         }
         let synced = self.open.file.sync_data();
         if synced.is_ok() {

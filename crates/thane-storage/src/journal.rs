@@ -164,7 +164,7 @@ fn again(error: &io::Error) -> io::Error {
 
 /// Catches panics in the database, which does not validate all of its pages.
 pub(crate) fn contain<R, E: From<redb::Error>>(work: impl FnOnce() -> Result<R, E>) -> Result<R, E> {
-    let corrupted = |_panic| Err(redb::Error::Corrupted("its pages contradict each other".to_owned()).into());
+    let corrupted = |_panic| Err(redb::Error::Corrupted("its pages are inconsistent".to_owned()).into());
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(corrupted)
 }
 
@@ -189,7 +189,9 @@ impl Shared {
         self.file.read(part.start as u64, &mut bytes).map_err(failed)?;
         let (records, end) = records(&bytes, self.id);
         if end < bytes.len() || records.last().is_some_and(|(number, _)| *number != last) {
-            return Err(redb::Error::Corrupted("the disk does not give back what it was given".to_owned()));
+            return Err(redb::Error::Corrupted(
+                "the data read back from the disk differs from what was written".to_owned(),
+            ));
         }
         let (mut piece, mut size) = (Vec::new(), 0);
         for (number, record) in records {
@@ -436,7 +438,7 @@ impl Shared {
         } else if !is_new && shared.has_records()? {
             // A damaged database may fall back to its initial, empty state.
             return Err(JournalError::Damaged(
-                "it knows nothing of its journal, which has records".to_owned(),
+                "it has no reference to its journal, although the journal contains records".to_owned(),
             ));
         } else {
             shared.begin()?;
@@ -492,14 +494,16 @@ impl Shared {
             self.file.read(0, &mut first).map_err(failed)?;
         }
         if first[..8] != MARK || first[12..20] != self.id.to_le_bytes() {
-            return damaged("its journal is missing, or is that of another; it has what was written last");
+            return damaged(
+                "its journal, which holds the latest writes, is missing or belongs to a different database",
+            );
         }
         if first[8..12] != VERSION.to_le_bytes() {
-            return damaged("a later version has written its journal");
+            return damaged("its journal was written by a later version");
         }
         let size = u64::from_le_bytes(first[20..28].try_into().unwrap_or_default());
         if !size.is_multiple_of(BLOCK as u64) || size > length || BLOCK as u64 + 2 * size != length {
-            return damaged("its journal does not have the length that it should have");
+            return damaged("its journal has the wrong length");
         }
         self.size = size as usize;
         let mut halves = vec![0; 2 * self.size];
@@ -520,7 +524,7 @@ fn new_records(halves: &[u8], id: u64, last: u64) -> Result<Vec<&[u8]>, JournalE
     found.sort_unstable_by_key(|(number, _)| *number);
     if found.first().is_some_and(|(number, _)| *number > last + 1) {
         return Err(JournalError::Damaged(
-            "it is older than its journal; put both back from one day".to_owned(),
+            "it is older than its journal; restore both files from the same backup".to_owned(),
         ));
     }
     // After a power loss, the last record may be incomplete, but no record can follow it.
@@ -720,7 +724,7 @@ mod tests {
 
         let other = Folder::new("other");
         folder.put_back(&[good[0].clone(), other.crash_after(1..=1)[1].clone()]);
-        assert!(folder.refused().contains("is that of another"));
+        assert!(folder.refused().contains("belongs to a different database"));
 
         let mut later = good.clone();
         later[1][8] += 1;
@@ -728,11 +732,17 @@ mod tests {
         assert!(folder.refused().contains("a later version"));
 
         folder.put_back(&[good[0].clone(), good[1][..5 * BLOCK].to_vec()]);
-        assert!(folder.refused().contains("the length that it should have"));
+        assert!(folder.refused().contains("has the wrong length"));
 
         folder.put_back(&good);
         fs::remove_file(folder.journal()).unwrap();
-        assert!(folder.open().unwrap_err().to_string().contains("its journal is missing"));
+        assert!(
+            folder
+                .open()
+                .unwrap_err()
+                .to_string()
+                .contains("its journal, which holds the latest writes, is missing")
+        );
 
         folder.put_back(&good);
         assert_eq!(rows(&mut folder.open().unwrap()), (1..=6).map(|row| (row, 10)).collect::<Vec<_>>());

@@ -67,7 +67,7 @@ pub struct DataDir {
 #[non_exhaustive]
 pub enum OpenError {
     /// An operating system error, which may be temporary. The data is not damaged.
-    #[error("the data folder {} cannot be used: {error}; it must be there, have room, and let this user write to it", .path.display())]
+    #[error("the data directory {} cannot be used: {error}; it must exist, have free space, and be writable by this user", .path.display())]
     Folder {
         /// The directory.
         path: PathBuf,
@@ -76,13 +76,15 @@ pub enum OpenError {
         error: io::Error,
     },
     /// Another node has locked the directory.
-    #[error("the data folder {} is in use by another member; give each a folder of its own", .path.display())]
+    #[error("the data directory {} is in use by another member; give each member its own data directory", .path.display())]
     InUse {
         /// The directory.
         path: PathBuf,
     },
     /// The file is damaged, or was not written by Thane.
-    #[error("{} cannot be read: {problem}; move the data directory aside, and the member starts with a new key and copies the data from the others. A member that is not a voter can instead start from a copy of its whole directory", .path.display())]
+    #[error("{} cannot be read: {problem}; move the data directory aside, and the member will start with a new \
+         key and copy the data from the other members. A member that is not a voter can instead start from a \
+         copy of its whole directory", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -125,7 +127,7 @@ impl DataDir {
             && *self.id.get_or_insert(id) != id
         {
             // The node writes only changes, so with different files, older rows would be missing after its next start.
-            let problem = "other files have taken the place of those that this member had; start it again";
+            let problem = "this member's files were replaced while it was running; restart it";
             return Err(self.refused(JournalError::Io(io::Error::other(problem))));
         }
         Ok(journal)

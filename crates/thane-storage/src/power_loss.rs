@@ -481,7 +481,7 @@ fn without_room_for_a_new_file_the_old_one_stays_as_it_is() {
     let before = disk.contents().names;
     for _ in 0..3 {
         let problem = storage.write(&[change(21)]).unwrap_err();
-        assert!(problem.contains("no room to write the file anew"), "{problem}");
+        assert!(problem.contains("not enough space to rewrite the file"), "{problem}");
     }
     assert_eq!(disk.contents().names, before);
     let disk = disk.after_loss();

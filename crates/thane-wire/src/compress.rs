@@ -74,7 +74,7 @@ impl Expander {
                 }
                 Ok(LzwStatus::Done) => break,
                 Err(_invalid_code) => {
-                    return Err(PacketError::Compression("it holds a code that has no meaning"));
+                    return Err(PacketError::Compression("it contains an invalid code"));
                 }
                 Ok(_) if filled == out.len() => {
                     let length = (2 * filled).min(limit + 1);
@@ -82,7 +82,9 @@ impl Expander {
                     out.reserve_exact(length - filled);
                     out.resize(length, 0);
                 }
-                Ok(_) if stuck => return Err(PacketError::Compression("it ends before its end code")),
+                Ok(_) if stuck => {
+                    return Err(PacketError::Compression("it is truncated before its end code"));
+                }
                 Ok(_) => {}
             }
         }

@@ -81,7 +81,9 @@ pub(crate) fn open(keyring: &Keyring, associated: &[u8], envelope: &[u8]) -> Res
         None => return Err(PacketError::Empty),
         Some(0) => Version::Padded,
         Some(1) => Version::Plain,
-        Some(_) => return Err(PacketError::Envelope("its first byte is no known version; is it encrypted?")),
+        Some(_) => {
+            return Err(PacketError::Envelope("its first byte is not a known version; is it encrypted?"));
+        }
     };
     if envelope.len() < version.overhead() {
         return Err(PacketError::Envelope("it is too short; is it encrypted?"));
@@ -107,7 +109,7 @@ pub(crate) fn open(keyring: &Keyring, associated: &[u8], envelope: &[u8]) -> Res
 /// Validates the padding. The version byte is not authenticated, so even an authentic plaintext may be missing its
 /// padding.
 fn unpadded_len(plaintext: &[u8]) -> Result<usize, PacketError> {
-    let wrong = PacketError::Envelope("its padding is wrong");
+    let wrong = PacketError::Envelope("its padding is invalid");
     let Some(&padding) = plaintext.last() else { return Err(wrong) };
     let Some(length) = plaintext.len().checked_sub(usize::from(padding)) else { return Err(wrong) };
     let right = (1..=BLOCK_BYTES).contains(&usize::from(padding))

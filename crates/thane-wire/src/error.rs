@@ -10,7 +10,7 @@ pub enum DecodeError {
     #[error("the message ends in the middle of a value")]
     Truncated,
     /// A value has the wrong type for its field.
-    #[error("field {field} holds {found} where {wanted} belongs")]
+    #[error("field {field} holds {found}, expected {wanted}")]
     WrongType {
         /// The name of the field, or a description of the value's position.
         field: &'static str,
@@ -20,7 +20,7 @@ pub enum DecodeError {
         wanted: &'static str,
     },
     /// A number does not fit the field.
-    #[error("field {field} holds a number that does not fit")]
+    #[error("field {field} holds a number that is out of range")]
     OutOfRange {
         /// Name of the field.
         field: &'static str,

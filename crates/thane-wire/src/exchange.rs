@@ -174,12 +174,12 @@ impl Turn {
                 Body::Differ { state, wanted, events: rest.number()?..rest.number()? }
             }
             kind::STATE => Body::State(rest.state()?),
-            _ => return Err(DecodeError::Malformed("an exchange of state goes on in an unknown way")),
+            _ => return Err(DecodeError::Malformed("unknown kind of continuation in a state exchange")),
         };
         let mut sections = Vec::new();
         while !rest.0.is_empty() {
             if sections.len() == SECTIONS_MAX {
-                return Err(DecodeError::Malformed("more layers take part in an exchange than there can be"));
+                return Err(DecodeError::Malformed("too many layers in a state exchange"));
             }
             let layer = rest.take(1)?[0];
             sections.push((layer, rest.list(1)?));
@@ -254,13 +254,15 @@ impl Rest {
             let length = Skipper::new().advance(&records[at..])?;
             if length > STREAM_VALUE_BYTES_MAX {
                 let (found, limit) = (length as u64, STREAM_VALUE_BYTES_MAX as u64);
-                return Err(DecodeError::TooLarge { what: "record in an exchange of state", found, limit });
+                return Err(DecodeError::TooLarge { what: "record in a state exchange", found, limit });
             }
             at += length;
             found += 1;
         }
         if found != count {
-            return Err(DecodeError::Malformed("an exchange of state has not as many records as it says"));
+            return Err(DecodeError::Malformed(
+                "the number of records in a state exchange does not match its header",
+            ));
         }
         Ok(PushPull::new(false, count, records, self.list(1)?))
     }

@@ -26,7 +26,7 @@ pub enum KeyringFileError {
     #[error("Failed to decode keyring file: {0}")]
     Json(String),
     /// The file is JSON, but not an array of strings.
-    #[error("Failed to decode keyring file: {found} stands where {wanted} belongs")]
+    #[error("Failed to decode keyring file: found {found}, expected {wanted}")]
     Shape {
         /// The type that was found, for example "an object".
         found: &'static str,
@@ -95,7 +95,7 @@ fn parse_key(number: usize, entry: &Value) -> Result<Key, KeyringFileError> {
 fn kind_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
-        Value::Bool(_) => "a truth value",
+        Value::Bool(_) => "a boolean",
         Value::Number(_) => "a number",
         Value::String(_) => "a string",
         Value::Array(_) => "an array",
@@ -158,12 +158,9 @@ mod tests {
         assert!(refusal("").starts_with("Failed to decode keyring file: "));
         assert_eq!(
             refusal("{}"),
-            "Failed to decode keyring file: an object stands where an array of keys in base64 belongs"
+            "Failed to decode keyring file: found an object, expected an array of keys in base64"
         );
-        assert_eq!(
-            refusal("[1]"),
-            "Failed to decode keyring file: a number stands where a key in base64 belongs"
-        );
+        assert_eq!(refusal("[1]"), "Failed to decode keyring file: found a number, expected a key in base64");
         assert_eq!(
             refusal(r#"["Zm9vYmFyYmF6cXV1eDEyMw==", "Zm9v"]"#),
             "Failed to restore keyring: key size must be 16, 24 or 32 bytes (key 2)"

@@ -90,7 +90,7 @@ fn head(bytes: &[u8]) -> Result<Head, DecodeError> {
         0x90..=0x9f => fixed(Kind::Array, usize::from(marker & 0x0f)),
         0xa0..=0xbf => fixed(Kind::Text, usize::from(marker & 0x1f)),
         0xc0 => fixed(Kind::Nil, 0),
-        0xc1 => return Err(DecodeError::Malformed("the reserved byte c1 begins no value")),
+        0xc1 => return Err(DecodeError::Malformed("a value starts with the reserved byte c1")),
         0xc2 | 0xc3 => Head { integer: i128::from(marker & 1), ..fixed(Kind::Bool, 0) },
         0xc4 => sized(Kind::Binary, 1)?,
         0xc5 => sized(Kind::Binary, 2)?,

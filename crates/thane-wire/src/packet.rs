@@ -62,7 +62,9 @@ pub enum PacketError {
     #[error("the label header is malformed")]
     LabelHeader,
     /// There is a label header, although a proxy should have removed it.
-    #[error("there is a label header, although the inbound label check is left to a proxy that removes it")]
+    #[error(
+        "unexpected label header: the inbound label check is delegated to a proxy, which must remove the header"
+    )]
     LabelUnexpected,
     /// The packet belongs to a different cluster.
     #[error("the label is {found:?}, ours is {ours:?}")]
@@ -76,13 +78,13 @@ pub enum PacketError {
     #[error("the encrypted envelope is malformed: {0}")]
     Envelope(&'static str),
     /// None of this node's keys decrypts the envelope.
-    #[error("none of our {keys} keys opens the envelope; compare the key rings of both nodes")]
+    #[error("none of our {keys} keys opens the envelope; compare the keyrings of both nodes")]
     Decrypt {
         /// The number of keys that were tried.
         keys: usize,
     },
     /// The checksum does not match.
-    #[error("the checksum is wrong: found {found:08x}, computed {computed:08x}")]
+    #[error("checksum mismatch: found {found:08x}, computed {computed:08x}")]
     Checksum {
         /// The checksum in the packet.
         found: u32,
@@ -90,7 +92,7 @@ pub enum PacketError {
         computed: u32,
     },
     /// The compressed data is invalid, is empty when decompressed, or exceeds the size limit.
-    #[error("the compressed message cannot be expanded: {0}")]
+    #[error("the message cannot be decompressed: {0}")]
     Compression(&'static str),
     /// The compound is truncated. Contains the number of missing parts.
     #[error("{0} parts of the compound message are missing")]
@@ -99,7 +101,7 @@ pub enum PacketError {
     #[error("compound and compressed messages are nested too deeply")]
     TooDeep,
     /// The packet or part is empty.
-    #[error("an empty message")]
+    #[error("the message is empty")]
     Empty,
     /// A message could not be decoded.
     #[error(transparent)]

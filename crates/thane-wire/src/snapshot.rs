@@ -62,7 +62,7 @@ pub enum Line<'a> {
 #[non_exhaustive]
 pub enum LineError {
     /// The line is not of any known type.
-    #[error("the line is none that a snapshot holds")]
+    #[error("unrecognized snapshot line")]
     Unknown,
     /// An `alive` line without a space between name and address.
     #[error("the alive line has no address")]
@@ -74,10 +74,10 @@ pub enum LineError {
     #[error("the line is not UTF-8")]
     NotUtf8,
     /// A name, address or comment that contains a line break.
-    #[error("a name with a line break cannot be kept in a snapshot; rename the member")]
+    #[error("a name with a line break cannot be stored in a snapshot; rename the member")]
     LineBreak,
     /// An address with a space, which would be read back as part of the name.
-    #[error("an address with a space cannot be kept in a snapshot")]
+    #[error("an address with a space cannot be stored in a snapshot")]
     AddressSpace,
 }
 

@@ -279,7 +279,9 @@ impl StreamDecoder {
         let config = codec.config();
         if first == kind::ENCRYPT {
             if config.keyring.is_empty() {
-                return Err(StreamError::Encryption("the peer encrypts its stream, and we have no key"));
+                return Err(StreamError::Encryption(
+                    "the peer encrypts its stream, but this node has no key",
+                ));
             }
             let Some(header) = self.buffer.first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(false) };
             let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
@@ -296,7 +298,9 @@ impl StreamDecoder {
             }
             self.replace_buffer(plaintext)?;
         } else if config.verify_incoming && !config.keyring.is_empty() {
-            return Err(StreamError::Encryption("the peer does not encrypt its stream, and we insist on it"));
+            return Err(StreamError::Encryption(
+                "the peer does not encrypt its stream, but this node requires encryption",
+            ));
         }
         self.stage = Stage::Compress(Skipper::new());
         Ok(true)
@@ -424,9 +428,7 @@ impl Progress {
                         *bytes.get(self.at..).and_then(<[u8]>::first_chunk).ok_or(DecodeError::Truncated)?;
                     let length: usize = u32::from_be_bytes(length) as usize;
                     if length == 0 {
-                        return Err(DecodeError::Malformed(
-                            "a message of a conversation is meant for nobody",
-                        ));
+                        return Err(DecodeError::Malformed("a message in a conversation has no recipient"));
                     }
                     if length > STREAM_FRAME_BYTES_MAX {
                         return Err(too_large("message of a conversation", length, STREAM_FRAME_BYTES_MAX));

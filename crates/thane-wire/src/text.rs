@@ -52,16 +52,16 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotUtf8(byte) => {
-                write!(f, "the text is not UTF-8: there is a byte 0x{byte:02X}")?;
+                write!(f, "the text is not UTF-8: found byte 0x{byte:02X}")?;
                 // Windows-1252 and Latin 1, the most common code pages, agree from 0xA0 up.
                 if *byte >= 0xa0 {
                     write!(f, " ('{}' in Windows-1252 and Latin 1)", char::from(*byte))?;
                 }
                 Ok(())
             }
-            Self::BrokenUtf16 => f.write_str("the text is UTF-16, and there is half a character"),
+            Self::BrokenUtf16 => f.write_str("the text is UTF-16 and contains an incomplete character"),
             Self::Utf32 => f.write_str("the text is UTF-32"),
-            Self::Zero => f.write_str("this is no text, or it is damaged: there is a byte of value 0"),
+            Self::Zero => f.write_str("the file is binary or damaged: found a NUL byte"),
         }
     }
 }
@@ -159,20 +159,20 @@ mod tests {
         for (file, message) in [
             (
                 &b"a = 1\nb = \"K\xfcche\""[..],
-                "the text is not UTF-8: there is a byte 0xFC ('ü' in Windows-1252 and Latin 1) at line 2, column 7: save \
+                "the text is not UTF-8: found byte 0xFC ('ü' in Windows-1252 and Latin 1) at line 2, column 7: save \
                  the file as UTF-8",
             ),
             (
                 b"\xef\xbb\xbf\x93quoted\x94",
-                "the text is not UTF-8: there is a byte 0x93 at line 1, column 1: save the file as UTF-8",
+                "the text is not UTF-8: found byte 0x93 at line 1, column 1: save the file as UTF-8",
             ),
             (
                 &half_a_pair,
-                "the text is UTF-16, and there is half a character at line 2, column 3: save the file as UTF-8",
+                "the text is UTF-16 and contains an incomplete character at line 2, column 3: save the file as UTF-8",
             ),
             (
                 b"a\x00b\x00c",
-                "the text is UTF-16, and there is half a character at line 1, column 3: save the file as UTF-8",
+                "the text is UTF-16 and contains an incomplete character at line 1, column 3: save the file as UTF-8",
             ),
             (
                 b"\xff\xfe\x00\x00a\x00\x00\x00",
@@ -180,7 +180,7 @@ mod tests {
             ),
             (
                 b"a = 1\n\x00\x00\x00",
-                "this is no text, or it is damaged: there is a byte of value 0 at line 2, column 1: save the file as UTF-8",
+                "the file is binary or damaged: found a NUL byte at line 2, column 1: save the file as UTF-8",
             ),
         ] {
             assert_eq!(decode(file).unwrap_err().to_string(), message);

@@ -100,12 +100,12 @@ macro_rules! wire {
 
             fn read(r: &mut $crate::wire::Reader<'_>, _field: &'static str) -> Result<Self, $crate::DecodeError> {
                 $(if !matches!(r.array(stringify!($name))?, Some($count $($more)?)) {
-                    return Err($crate::DecodeError::Malformed(concat!(stringify!($name), " has another number of fields")));
+                    return Err($crate::DecodeError::Malformed(concat!(stringify!($name), " has the wrong number of fields")));
                 })?
                 $(let $field = $crate::wire!(@as [$($form)?] read(r, stringify!($field)))?;)+
                 let read = Self { $($field),+ };
                 $(if !read.$check() {
-                    return Err($crate::DecodeError::Malformed(concat!(stringify!($name), " has values that are not possible")));
+                    return Err($crate::DecodeError::Malformed(concat!(stringify!($name), " has invalid values")));
                 })?
                 Ok(read)
             }

@@ -38,7 +38,9 @@ pub(crate) fn host_name() -> Result<String, StartError> {
         .map(|name| name.trim().to_owned())
         // The kernel reports `(none)` if no host name is set.
         .find(|name| !name.is_empty() && name != "(none)")
-        .ok_or_else(|| StartError::NoName { problem: "neither the system nor HOSTNAME tells it".to_owned() })
+        .ok_or_else(|| StartError::NoName {
+            problem: "the system reports none, and HOSTNAME is not set".to_owned(),
+        })
 }
 
 /// Parses a bind or advertise address (`host`, `host:port`, `[v6]` or `[v6]:port`) and resolves its host. An advertise
@@ -89,13 +91,14 @@ fn split_port(text: &str) -> Result<(String, Option<u16>), String> {
         None => (text, None),
         Some(colon) => {
             let port = &text[colon + 1..];
-            let read = port.parse().map_err(|_no_port| format!("{port:?} is no port; it must be 0 to 65535"));
+            let read =
+                port.parse().map_err(|_no_port| format!("invalid port {port:?}; it must be 0 to 65535"));
             (&text[..colon], Some(read?))
         }
     };
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     if host.contains(['[', ']']) {
-        return Err(format!("address {text}: brackets belong around an IPv6 address and nowhere else"));
+        return Err(format!("address {text}: brackets are only allowed around an IPv6 address"));
     }
     Ok((host.to_owned(), port))
 }
@@ -148,7 +151,7 @@ pub(crate) async fn resolve_join(
         }
         let late = || {
             Err(format!(
-                "not done within {TIME_FOR_OTHERS:?}, while others were found; the next try may have it"
+                "still unresolved {TIME_FOR_OTHERS:?} after other addresses were found; the next attempt may succeed"
             ))
         };
         let mut found: Vec<_> = some.iter().map(|_| late()).collect();
@@ -164,7 +167,7 @@ pub(crate) async fn resolve_join(
                     found[i] = addrs;
                 }
                 Err(error) => {
-                    tracing::error!(target: "thane::driver", kind = "lookup_failed", %error, "a lookup has stopped: a bug in thane, please report it");
+                    tracing::error!(target: "thane::driver", kind = "lookup_failed", %error, "a lookup task failed; this is a bug in thane, please report it");
                 }
             }
         }
@@ -185,10 +188,10 @@ pub(crate) async fn resolve_join(
 fn split_join(text: &str, default_port: u16) -> Result<Place, String> {
     let text = text.trim();
     if text.contains("://") {
-        return Err("members have no protocol before their address; write HOST or HOST:PORT".to_owned());
+        return Err("a member's address must not include a scheme; use HOST or HOST:PORT".to_owned());
     }
     if text.contains(|character: char| character == ',' || character.is_whitespace()) {
-        return Err("this looks like several addresses; give each by itself".to_owned());
+        return Err("this looks like several addresses; pass each one separately".to_owned());
     }
     let host_port = match text.split_once('/') {
         Some(("", _)) => return Err("the node name before the slash is empty".to_owned()),
@@ -200,12 +203,10 @@ fn split_join(text: &str, default_port: u16) -> Result<Place, String> {
         return Err("the host is empty; give an address or a name".to_owned());
     }
     if port == Some(0) {
-        return Err("nobody listens on port 0; give the port that the member listens on".to_owned());
+        return Err("port 0 is not valid here; give the port that the member listens on".to_owned());
     }
     if host.parse::<Ipv6Addr>().is_ok_and(|ip| ip.is_unicast_link_local()) {
-        return Err(format!(
-            "{host} is link-local: name the interface that it is on, as in [{host}%eth0]:7946"
-        ));
+        return Err(format!("{host} is link-local; add its interface, as in [{host}%eth0]:7946"));
     }
     Ok(Place::new(host, port, default_port))
 }

@@ -31,8 +31,8 @@ pub struct List<Kind>(PhantomData<Kind>);
 /// _ = Node::builder().bind(Ipv4Addr::LOCALHOST);
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no address",
-    note = "give text such as \"127.0.0.1:7946\", a SocketAddr or an IpAddr"
+    message = "`{Self}` is not an address",
+    note = "pass a string such as \"127.0.0.1:7946\", a SocketAddr or an IpAddr"
 )]
 pub trait OwnAddress<Kind> {
     /// Converts the address to a string, so that all forms share one parser.
@@ -49,8 +49,8 @@ impl<T: Into<String>> OwnAddress<Text> for T {
 /// The address of another member: a string such as `"seed.example:7946"`, a [`SocketAddr`], an [`IpAddr`] to use the
 /// default port, or a host and port pair.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no address",
-    note = "give text such as \"10.0.0.7:7946\", a SocketAddr, an IpAddr or a pair of host and port"
+    message = "`{Self}` is not an address",
+    note = "pass a string such as \"10.0.0.7:7946\", a SocketAddr, an IpAddr or a (host, port) pair"
 )]
 pub trait PeerAddress<Kind> {
     /// Converts the address to a string, so that all forms share one parser.
@@ -76,8 +76,8 @@ impl<T: AsRef<str>> PeerAddress<Text> for T {
 /// # }
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no address and no list of addresses",
-    note = "give text such as \"10.0.0.7:7946\", a SocketAddr, or several of them in an array, a vector or an iterator"
+    message = "`{Self}` is not an address or a list of addresses",
+    note = "pass a string such as \"10.0.0.7:7946\", a SocketAddr, or several of them in an array, a vector or an iterator"
 )]
 pub trait PeerAddresses<Kind> {
     /// Converts all addresses to strings.

@@ -14,7 +14,7 @@ pub(crate) fn ip_for(listening: IpAddr) -> Result<IpAddr, StartError> {
     }
     let no_address = |problem| StartError::NoAdvertiseAddress { bind: listening, problem };
     if listening.is_ipv6() {
-        return Err(no_address("an IPv6 wildcard cannot be announced".to_owned()));
+        return Err(no_address("an IPv6 wildcard cannot be advertised".to_owned()));
     }
     let interfaces = if_addrs::get_if_addrs()
         .map_err(|error| no_address(format!("the network interfaces cannot be read ({error})")))?;
@@ -43,14 +43,15 @@ pub fn machine_ip(text: &str) -> Result<Option<IpAddr>, String> {
 
 fn choose_of_machine(interfaces: &[Interface], text: &str) -> Result<Option<IpAddr>, String> {
     if let Some((network, prefix)) = text.split_once('/') {
-        let wrong = || format!("{text} is no network; write one as 10.0.0.0/8 or fd00::/8");
+        let wrong =
+            || format!("{text} is not a valid network; use CIDR notation, such as 10.0.0.0/8 or fd00::/8");
         let network: IpAddr = network.parse().map_err(|_no_ip| wrong())?;
         let bits = if network.is_ipv4() { 32 } else { 128 };
         let prefix: u32 = prefix.parse().ok().filter(|prefix| *prefix <= bits).ok_or_else(wrong)?;
         let own = || interfaces.iter().map(Interface::ip);
         return own().find(|ip| is_within(*ip, network, prefix)).map(Some).ok_or_else(|| {
             let list = own().map(|ip| ip.to_string()).collect::<Vec<_>>().join(", ");
-            format!("no address of this machine is in {text}; it has {list}")
+            format!("this machine has no address in {text}; its addresses are {list}")
         });
     }
     if !interfaces.iter().any(|interface| is_on(interface, text)) {
@@ -156,7 +157,7 @@ fn choose_on_interface(interfaces: &[Interface], name: &str, bind: SocketAddr) -
         names.dedup();
         let names = names.join(", ");
         return Err(format!(
-            "Invalid network interface: no interface '{name}' with an address; those with one are: {names}"
+            "Invalid network interface: no interface '{name}' with an address; available interfaces: {names}"
         ));
     }
     if bind.ip() != IpAddr::V4(Ipv4Addr::UNSPECIFIED) {
@@ -172,7 +173,10 @@ fn choose_on_interface(interfaces: &[Interface], name: &str, bind: SocketAddr) -
         IpAddr::V6(ip) => !ip.is_unicast_link_local(),
     });
     usable.map(|ip| SocketAddr::new(*ip, bind.port())).ok_or_else(|| {
-        format!("Failed to find usable address for interface '{name}': it has only link-local ones; name one with Builder::bind")
+        format!(
+            "Failed to find usable address for interface '{name}': it has only link-local addresses; choose \
+             one with Builder::bind"
+        )
     })
 }
 
@@ -282,7 +286,7 @@ mod tests {
         for (name, bind, part) in [
             ("eth0", "127.0.0.1:7", "Interface 'eth0' has no '127.0.0.1' address"),
             ("bad0", "0.0.0.0:7", "Failed to find usable address for interface 'bad0'"),
-            ("eth9", "0.0.0.0:7", "those with one are: bad0, eth0, eth2, lo"),
+            ("eth9", "0.0.0.0:7", "available interfaces: bad0, eth0, eth2, lo"),
         ] {
             let problem = choose(name, bind);
             assert!(problem.as_ref().is_err_and(|problem| problem.contains(part)), "{name}: {problem:?}");
@@ -314,11 +318,14 @@ mod tests {
             assert_eq!(choose_of_machine(&interfaces, text), expected, "{text}");
         }
         for (text, part) in [
-            ("192.168.8.0/24", "no address of this machine is in 192.168.8.0/24; it has 127.0.0.1, fe80::1"),
-            ("10.0.0.0/33", "is no network; write one as 10.0.0.0/8"),
-            ("fd00::/129", "is no network"),
-            ("web/8", "is no network"),
-            ("10.0.0.0/", "is no network"),
+            (
+                "192.168.8.0/24",
+                "this machine has no address in 192.168.8.0/24; its addresses are 127.0.0.1, fe80::1",
+            ),
+            ("10.0.0.0/33", "is not a valid network; use CIDR notation, such as 10.0.0.0/8"),
+            ("fd00::/129", "is not a valid network"),
+            ("web/8", "is not a valid network"),
+            ("10.0.0.0/", "is not a valid network"),
         ] {
             let problem = choose_of_machine(&interfaces, text);
             assert!(problem.as_ref().is_err_and(|problem| problem.contains(part)), "{text}: {problem:?}");

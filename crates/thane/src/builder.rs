@@ -513,7 +513,7 @@ impl Builder {
         let wrong = |value, rule| ConfigError { field: "cell", value, rule };
         match &self.cell {
             None if self.fleet.is_empty() && !self.cell_gateway => Ok(None),
-            None => Err(wrong("not set".to_owned(), "must be, for a fleet or a gateway")),
+            None => Err(wrong("not set".to_owned(), "must be set for a fleet or a gateway")),
             Some(spec) => {
                 let mut cell =
                     Cell::assign(spec, member).map_err(|error| wrong(format!("{spec:?}"), error.rule))?;
@@ -526,7 +526,7 @@ impl Builder {
     fn resolver(&mut self) -> Result<Resolver, StartError> {
         let given = std::mem::take(&mut self.dns_servers);
         if given.len() > SERVERS_MAX {
-            let problem = format!("there are {}, and {SERVERS_MAX} is the most", given.len());
+            let problem = format!("{} were given, and the maximum is {SERVERS_MAX}", given.len());
             return Err(StartError::Address {
                 field: "DNS server",
                 value: given[SERVERS_MAX].clone(),
@@ -614,8 +614,8 @@ impl Builder {
 /// Checks that the current runtime can run a node.
 fn check_runtime() -> Result<(), StartError> {
     if Handle::try_current().is_err() {
-        let problem = "there is no tokio runtime here: await this in a function under #[tokio::main], or in the block_on of a runtime \
-                       of your own";
+        let problem =
+            "no tokio runtime is running; await this under #[tokio::main], or inside a runtime's block_on";
         return Err(StartError::Runtime { problem: problem.to_owned() });
     }
     with_drivers(|| drop(tokio::time::sleep(Duration::ZERO)))
@@ -625,7 +625,8 @@ fn check_runtime() -> Result<(), StartError> {
 /// to standard error.
 fn with_drivers<T>(act: impl FnOnce() -> T) -> Result<T, StartError> {
     std::panic::catch_unwind(AssertUnwindSafe(act)).map_err(|_panic| {
-        let problem = "this tokio runtime cannot run a node, as it has no I/O or no time: call enable_all() on the runtime's builder";
+        let problem = "this tokio runtime has I/O or timers disabled, so it cannot run a node; call enable_all() \
+             on the runtime's builder";
         StartError::Runtime { problem: problem.to_owned() }
     })
 }

@@ -59,13 +59,13 @@ pub enum CallError {
     #[error("{0}")]
     NotSent(String),
     /// The other member is not accepting more calls right now.
-    #[error("{0} has too much to do at the moment")]
+    #[error("{0} is overloaded at the moment")]
     Busy(String),
     /// The other member does not provide this service, or has not started it yet.
-    #[error("{0} does not answer such calls")]
+    #[error("{0} does not handle this kind of call")]
     NoService(String),
     /// The connection closed or the call timed out. The request may have been delivered.
-    #[error("{0} did not answer")]
+    #[error("{0} did not respond")]
     NoAnswer(String),
 }
 
@@ -187,7 +187,7 @@ impl Desk {
                 self.ask_service(service, Call { by, body, back: Some(back) });
             }
             Err(error) => {
-                tracing::error!(target: "thane::driver", kind = "call_unread", %error, "a call cannot be read: a bug in thane, please report it");
+                tracing::error!(target: "thane::driver", kind = "call_unread", %error, "cannot decode a call; this is a bug in thane, please report it");
             }
         }
     }
@@ -266,7 +266,7 @@ impl Node {
     ) -> Result<Bytes, CallError> {
         if body.len() > BODY_BYTES_MAX {
             return Err(CallError::NotSent(format!(
-                "a question of {} bytes is too long; {BODY_BYTES_MAX} are the most",
+                "the request has {} bytes, and the maximum is {BODY_BYTES_MAX}",
                 body.len()
             )));
         }

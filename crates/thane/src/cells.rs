@@ -89,7 +89,7 @@ pub struct Cells {
 
 /// One response from each cell that was called, in arrival order. Dropping this cancels the remaining calls.
 #[derive(Debug)]
-#[must_use = "the calls end when this is dropped"]
+#[must_use = "calls are no longer received once this is dropped"]
 pub struct Answers<T>(JoinSet<(String, Result<T, CallError>)>);
 
 impl<T: 'static> Answers<T> {

@@ -73,7 +73,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub enum ConsistentError {
     /// The voters rejected the request, and nothing changed. Contains one reason for each failed step of the
     /// transaction.
-    #[error("{}", .0.first().map_or_else(|| "it was refused".to_owned(), |it| it.why.to_string()))]
+    #[error("{}", .0.first().map_or_else(|| "the request was rejected".to_owned(), |it| it.why.to_string()))]
     Refused(Vec<Refusal>),
     /// The voters could not decide the request. The message states whether it may have been applied anyway.
     #[error(transparent)]
@@ -84,7 +84,7 @@ pub enum ConsistentError {
     )]
     Unheard,
     /// The lock did not become free before the timeout.
-    #[error("the lock was not free within {0:?}")]
+    #[error("the lock did not become free within {0:?}")]
     TimedOut(Duration),
 }
 

@@ -275,7 +275,8 @@ fn write_behind(mut storage: Box<dyn Storage>) -> Keep {
 /// Warns about a public address without encryption, as Serf does. (memberlist: `memberlist.go`, `setAlive`.)
 fn warn_of_openness(config: &Config) {
     if config.keyring.is_empty() && advertise::is_public(config.advertise.ip()) {
-        tracing::warn!(target: "thane::memberlist", kind = "public_unencrypted", "{} is a public address and encryption is off: anybody who reaches it can join this cluster; give all nodes a key", config.advertise);
+        tracing::warn!(target: "thane::memberlist", kind = "public_unencrypted", "{} is a public address and \
+             encryption is off: anyone who can reach it can join this cluster; give all nodes a gossip key", config.advertise);
     }
 }
 
@@ -305,7 +306,7 @@ async fn supervise(driver: Box<Driver>, ending: Ending) {
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a text")
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message")
 }
 
 /// Cleans up after the node has stopped, even if only because the runtime was dropped.
@@ -515,7 +516,7 @@ impl Driver {
                 Some(event) = self.streams.events.recv() => self.stream_event(event),
                 Some(ended) = self.streams.tasks.join_next() => {
                     if let Err(error) = ended && error.is_panic() {
-                        tracing::error!(target: "thane::driver", kind = "stream_failed", %error, "a stream has stopped: a bug in thane, please report it");
+                        tracing::error!(target: "thane::driver", kind = "stream_failed", %error, "a stream task failed; this is a bug in thane, please report it");
                     }
                 }
                 Some(command) = self.commands.recv(), if self.pending.len() < PENDING_MAX => self.command(command),
@@ -675,7 +676,7 @@ impl Driver {
             Err(error) => {
                 self.io.accept_errors += 1;
                 self.accept_pause.begin();
-                tracing::warn!(target: "thane::driver", kind = "accept_error", "Error accepting TCP connection: {error}; if it says too many open files, raise the limit (ulimit -n)");
+                tracing::warn!(target: "thane::driver", kind = "accept_error", "Error accepting TCP connection: {error}; if there are too many open files, raise the limit (ulimit -n)");
                 return;
             }
         };
@@ -695,7 +696,7 @@ impl Driver {
 
     fn overflowed(&mut self, peer: SocketAddr) {
         self.io.streams_overflowed += 1;
-        tracing::debug!(target: "thane::driver", kind = "stream_overflow", %peer, "too many streams, one is closed");
+        tracing::debug!(target: "thane::driver", kind = "stream_overflow", %peer, "too many streams are open; closing one");
     }
 
     fn forget_abandoned_queries(&mut self) {
@@ -766,7 +767,7 @@ impl Driver {
                 if self.streams.write(stream, bytes).is_err() {
                     self.io.streams_overflowed += 1;
                     self.streams.abort(stream);
-                    let failure = StreamFailure::Other("too much waits to be written".to_owned());
+                    let failure = StreamFailure::Other("too much data is waiting to be written".to_owned());
                     self.failures.others.push_back(Failure::Stream { stream, failure });
                 }
             }
@@ -810,7 +811,9 @@ impl Driver {
             }
             Output::Notice(notice) => log::tell(&notice),
             Output::Stop(reason) => self.must_stop = Some(Stopped::NameConflict(reason.to_string())),
-            other => tracing::warn!(target: "thane::driver", kind = "unknown_output", "not done: {other:?}"),
+            other => {
+                tracing::warn!(target: "thane::driver", kind = "unknown_output", "ignoring an unknown output: {other:?}")
+            }
         }
     }
 
@@ -842,7 +845,7 @@ impl Driver {
         match Event::from_core(event, &self.commands_in) {
             Some(event) => self.hub.publish(event),
             None => {
-                tracing::warn!(target: "thane::driver", kind = "unknown_event", "an event of an unknown kind");
+                tracing::warn!(target: "thane::driver", kind = "unknown_event", "ignoring an event of an unknown kind");
             }
         }
     }
@@ -866,7 +869,7 @@ impl Driver {
 
     fn seeds_looked_up(&mut self, found: Result<Found, JoinError>) {
         let found = found.unwrap_or_else(|error| {
-            tracing::error!(target: "thane::driver", kind = "lookup_failed", %error, "a lookup has stopped: a bug in thane, please report it");
+            tracing::error!(target: "thane::driver", kind = "lookup_failed", %error, "a lookup task failed; this is a bug in thane, please report it");
             Found::default()
         });
         // Log an unresolved name only once, however often it is retried.
@@ -884,7 +887,7 @@ impl Driver {
     fn persist_keyring(&mut self, token: u64, keyring: Keyring) {
         let begun = match &self.keyring {
             Some(writer) => writer.write(token, keyring),
-            None => Err("the node has no key ring file".to_owned()),
+            None => Err("the node has no keyring file".to_owned()),
         };
         if begun.is_err() {
             self.failures.others.push_back(Failure::Keyring { token, result: begun });

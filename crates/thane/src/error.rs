@@ -45,7 +45,8 @@ pub enum StartError {
     },
     /// The node listens on all of the machine's addresses, and none is an obvious choice to advertise.
     #[error(
-        "Failed to get final advertise address: {problem}; we listen on {bind}, so name the address that the other members reach us at with Builder::advertise"
+        "Failed to get final advertise address: {problem}; this node listens on {bind}, so set the address at \
+         which other members can reach it with Builder::advertise"
     )]
     NoAdvertiseAddress {
         /// The wildcard address that the node listens on.
@@ -78,7 +79,7 @@ pub enum StartError {
         problem: String,
     },
     /// The recording cannot be started.
-    #[error("cannot record: {problem}")]
+    #[error("cannot start recording: {problem}")]
     Recording {
         /// The path of the file.
         path: PathBuf,
@@ -86,7 +87,7 @@ pub enum StartError {
         problem: String,
     },
     /// The persisted state of the node cannot be read.
-    #[error("what this member has kept cannot be read: {problem}")]
+    #[error("cannot read this member's stored data: {problem}")]
     Storage {
         /// The problem.
         problem: String,
@@ -101,7 +102,7 @@ pub enum StartError {
         problem: String,
     },
     /// The operating system did not provide random bytes.
-    #[error("the operating system gave no random bytes, without which nothing can be encrypted safely")]
+    #[error("the operating system provided no random bytes, which encryption requires")]
     NoRandomness,
 }
 
@@ -137,7 +138,10 @@ fn on_one_line(text: &str) -> String {
 fn bind_remedy(error: &io::Error, addr: SocketAddr) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
-            format!("; port {} is taken: another node? choose another port with Builder::bind", addr.port())
+            format!(
+                "; port {} is taken, possibly by another node: choose another port with Builder::bind",
+                addr.port()
+            )
         }
         io::ErrorKind::AddrNotAvailable => {
             format!("; {} is not an address of this machine: choose one with Builder::bind", addr.ip())
@@ -389,6 +393,6 @@ mod tests {
         };
         let text = error.to_string();
         assert!(text.contains("127.0.0.1:7946 (TCP)"), "{text}");
-        assert!(text.contains("another node? choose another port with Builder::bind"), "{text}");
+        assert!(text.contains("another node: choose another port with Builder::bind"), "{text}");
     }
 }

@@ -283,7 +283,9 @@ impl Hub {
         let told = inner.count_missed(full as u64, Instant::now());
         drop(inner);
         if let Some(count) = told {
-            tracing::warn!(target: "thane::driver", kind = "events_missed", "a subscriber does not read its events: {count} were left out since this was last told; it gets the members of that moment when it reads on");
+            tracing::warn!(target: "thane::driver", kind = "events_missed", "a subscriber is not reading its \
+                 events: {count} were dropped since the last warning; it will receive the current member list \
+                 when it resumes");
         }
     }
 

@@ -38,7 +38,7 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let path = target(path);
     // The rename would replace a device or pipe with a regular file.
     if fs::metadata(&path).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no plain file"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file"));
     }
     // Only Thane uses this name, so an existing file can be removed.
     let beside = with_suffix(&path, ".thane.tmp");
@@ -123,7 +123,7 @@ pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 fn sync_directory(path: &Path) {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if let Err(error) = File::open(directory).and_then(|directory| directory.sync_all()) {
-        tracing::debug!(target: "thane::driver", kind = "sync_directory", %error, "{} was not synchronised", directory.display());
+        tracing::debug!(target: "thane::driver", kind = "sync_directory", %error, "cannot sync {}", directory.display());
     }
 }
 
@@ -234,7 +234,10 @@ mod tests {
 
     #[test]
     fn a_device_is_left_alone() {
-        assert_eq!(replace(Path::new("/dev/null"), b"x").unwrap_err().to_string(), "it is no plain file");
+        assert_eq!(
+            replace(Path::new("/dev/null"), b"x").unwrap_err().to_string(),
+            "it is not a regular file"
+        );
     }
 
     /// A writable file in a read-only directory. (For the superuser, this exercises the normal path instead.)

@@ -59,7 +59,7 @@ impl KeyringWriter {
         // are rotated.
         let claim = Claim::take_at_once(&path)
             .inspect_err(|taken| {
-                tracing::warn!(target: "thane::serf", kind = "keyring_file_shared", "the key ring file {taken}: a change of keys may fail or get lost while they share it");
+                tracing::warn!(target: "thane::serf", kind = "keyring_file_shared", "the keyring file {taken}: key changes may fail or be lost while the file is shared");
             })
             .ok();
         let (to_write, waiting) = mpsc::channel(WAITING_MAX);
@@ -72,7 +72,7 @@ impl KeyringWriter {
     pub(crate) fn write(&self, token: u64, ring: Keyring) -> Result<(), String> {
         self.to_write
             .try_send((token, ring))
-            .map_err(|_full| "too many key rings wait to be written".to_owned())
+            .map_err(|_full| "too many keyring writes are pending".to_owned())
     }
 
     /// Waits for the result of the next write.
@@ -140,13 +140,16 @@ impl Writer {
         match &result {
             Ok(()) => {
                 if self.unwritten.take().is_some() {
-                    tracing::info!(target: "thane::serf", kind = "keyring_file_recovered", "the key ring file {} is written again, with the keys in use", self.path.display());
+                    tracing::info!(target: "thane::serf", kind = "keyring_file_recovered", "the keyring file {} is writable again, and now contains the keys in use", self.path.display());
                 }
                 self.pause = RETRY_MIN;
             }
             Err(reason) => {
                 if self.unwritten.is_none() {
-                    tracing::error!(target: "thane::serf", kind = "keyring_file_error", "Failed to write keyring file: {reason}; make room, or make the file and its directory writable. The new keys are in use all the same and are tried to be written again; if the node stops before that works, it starts with the old ones");
+                    tracing::error!(target: "thane::serf", kind = "keyring_file_error", "Failed to write keyring file: \
+                         {reason}; free some disk space, or make the file and its directory writable. The node \
+                         is using the new keys and will retry the write; if it stops before a write succeeds, \
+                         it will restart with the old keys");
                 } else {
                     self.pause = (self.pause * 2).min(RETRY_MAX);
                 }

@@ -66,13 +66,13 @@ pub(crate) struct Store {
 #[non_exhaustive]
 pub enum WriteError {
     /// Compare-and-set failed because the key has a different version. Nothing was written.
-    #[error("the key {key:?} has changed meanwhile; read it again")]
+    #[error("the key {key:?} has changed since it was read; read it again")]
     Differs {
         /// The first key whose version differs.
         key: String,
     },
     /// The value was written in memory and is being replicated, but is not durable on this member.
-    #[error("it is written in memory, but not on this member's disk: {reason}")]
+    #[error("the write was applied in memory, but not saved to this member's disk: {reason}")]
     NotKept {
         /// The disk error.
         reason: String,
@@ -350,7 +350,7 @@ impl Kv {
 
     async fn ask(&self, command: KvCommand) -> Result<KvAnswer, CommandError> {
         let (layer, if_missing) = match self.which {
-            Which::Shared => (SHARED_NUMBER, "this member has no cell, and so no shared keys"),
+            Which::Shared => (SHARED_NUMBER, "this member has no cell, so it has no shared keys"),
             Which::System => (SYSTEM_NUMBER, "this member runs without services, so it has no system store"),
             Which::Own => {
                 return match self.node.tell(Input::Kv(command)).await.ok_or(CommandError::Stopped)? {
@@ -373,7 +373,7 @@ impl Kv {
 pub(crate) async fn wait_for_disk(mut kept: watch::Receiver<OnDisk>, number: u64) -> Result<(), WriteError> {
     let answered = |kept: &OnDisk| kept.number >= number || !kept.reason.is_empty();
     let Ok(kept) = tokio::time::timeout(DISK_MAX, kept.wait_for(answered)).await else {
-        return Err(WriteError::NotKept { reason: format!("it has not answered within {DISK_MAX:?}") });
+        return Err(WriteError::NotKept { reason: format!("the disk did not respond within {DISK_MAX:?}") });
     };
     let kept = kept.map_err(|_stopped| CommandError::Stopped)?.clone();
     if number > kept.number { Err(WriteError::NotKept { reason: kept.reason }) } else { Ok(()) }
@@ -382,7 +382,7 @@ pub(crate) async fn wait_for_disk(mut kept: watch::Receiver<OnDisk>, number: u64
 fn begun(node: &Node, watch: Option<thane_core::kv::Watch>) -> Result<Watch, CommandError> {
     let refused = || {
         node.layer_error(Error::overloaded(format!(
-            "{} watches at one time are the most",
+            "too many concurrent watches; the maximum is {}",
             limits::WATCHES_MAX
         )))
     };
@@ -392,7 +392,9 @@ fn begun(node: &Node, watch: Option<thane_core::kv::Watch>) -> Result<Watch, Com
 /// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
 /// application.
 fn unexpected(answer: &KvAnswer) -> CommandError {
-    CommandError::Layer(format!("the store answered {answer:?}: a bug in thane, please report it"))
+    CommandError::Layer(format!(
+        "unexpected response from the store: {answer:?}; this is a bug in thane, please report it"
+    ))
 }
 
 /// A stream of the current entries under a prefix, followed by each change. See [`Kv::watch`].

@@ -147,7 +147,7 @@ pub enum Stopped {
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Requested => f.write_str("its shutdown was asked for"),
+            Self::Requested => f.write_str("shutdown was requested"),
             Self::Dropped => f.write_str("its last handle was dropped"),
             Self::NameConflict(vote) => write!(f, "its name belongs to another node: {vote}"),
             Self::Failed(why) => f.write_str(why),
@@ -584,7 +584,7 @@ impl Node {
             match stopped.wait_for(Option::is_some).await.map(|stopped| stopped.clone()) {
                 Ok(Some(stopped)) => stopped,
                 Ok(None) | Err(_) => {
-                    Stopped::Failed("the tokio runtime that ran the node has ended".to_owned())
+                    Stopped::Failed("the tokio runtime that ran the node has shut down".to_owned())
                 }
             }
         }
@@ -709,7 +709,7 @@ fn with_the_silent(
 ) -> Vec<(String, String)> {
     for seed in seeds {
         if failed.iter().all(|(given, _)| *given != seed) {
-            let why = format!("Failed to join {seed}: no answer within {patience:?}");
+            let why = format!("Failed to join {seed}: no response within {patience:?}");
             failed.push((seed, why));
         }
     }

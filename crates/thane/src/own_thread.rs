@@ -40,11 +40,11 @@ pub(crate) async fn start(builder: Builder) -> Result<(Node, Events), StartError
     thread::Builder::new().name(NAME.to_owned()).spawn(life).map_err(|error| no_thread(&error))?;
     told.await.unwrap_or_else(|_panicked| {
         Err(StartError::Runtime {
-            problem: "the node's thread has ended: a bug in thane, please report it".to_owned(),
+            problem: "the node's thread exited; this is a bug in thane, please report it".to_owned(),
         })
     })
 }
 
 fn no_thread(error: &io::Error) -> StartError {
-    StartError::Runtime { problem: format!("the node cannot have a thread of its own: {error}") }
+    StartError::Runtime { problem: format!("cannot start a thread for the node: {error}") }
 }

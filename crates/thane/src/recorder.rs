@@ -49,9 +49,10 @@ pub(crate) fn check(path: &Path, config: &Config) -> Result<(), StartError> {
     if config.delegate.is_none() {
         return Ok(());
     }
-    let problem = "an application's delegate decides about members in this node, and what it decides cannot be recorded; \
-                   leave out Builder::record or Builder::delegate"
-        .to_owned();
+    let problem =
+        "this node has a delegate, whose decisions about members cannot be recorded; remove either \
+         Builder::record or Builder::delegate"
+            .to_owned();
     Err(StartError::Recording { path: path.to_owned(), problem })
 }
 
@@ -76,7 +77,7 @@ fn make(path: &Path) -> Result<File, String> {
                 && let Some(other) = other_kind(taken).map_err(failed)?
             {
                 return Err(format!(
-                    "{} exists and is no recording but {other}; name another file, or remove it",
+                    "{} exists and is not a recording but {other}; choose a different file, or remove it",
                     taken.display()
                 ));
             }
@@ -116,13 +117,16 @@ impl Opened {
             _ = done.send(());
         };
         std::thread::Builder::new().name("thane-recorder".to_owned()).spawn(body).map_err(|error| {
-            StartError::Recording { path: path.clone(), problem: format!("no thread for it: {error}") }
+            StartError::Recording {
+                path: path.clone(),
+                problem: format!("cannot start the writer thread: {error}"),
+            }
         })?;
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let header = Header::new(config.clone(), seed, u64::try_from(unix.as_nanos()).unwrap_or(u64::MAX));
         let mut piece = Vec::new();
         let entries = recording::Recorder::new(&header, &mut piece);
-        tracing::info!(target: "thane::driver", kind = "recording", "recording to {}: it holds the keys and all messages of this node, keep it to yourself", path.display());
+        tracing::info!(target: "thane::driver", kind = "recording", "recording to {}; the file contains this node's keys and all its messages, so keep it private", path.display());
         let state = State { path, entries, piece, piece_since: Time::ZERO, bytes: 0, limit, pieces, failed };
         Ok(Recorder { state: Some(state), ending: None, finished, unrecorded: 0 })
     }
@@ -170,11 +174,12 @@ impl Recorder {
             self.unrecorded = 1;
         } else if state.bytes + state.piece.len() as u64 >= state.limit {
             let (path, limit) = (state.path.display(), state.limit);
-            tracing::warn!(target: "thane::driver", kind = "recording_full", "the recording {path} has reached its limit of {limit} bytes and ends here; the node goes on");
+            tracing::warn!(target: "thane::driver", kind = "recording_full", "the recording {path} has reached \
+                 its limit of {limit} bytes; recording has stopped, but the node keeps running");
             self.end(End::SizeLimit);
         } else if !state.hand_over(now) {
             let path = state.path.display();
-            tracing::error!(target: "thane::driver", kind = "recording_behind", "the disk does not keep up with the recording {path}, which ends here; the node goes on");
+            tracing::error!(target: "thane::driver", kind = "recording_behind", "the disk cannot keep up with the recording {path}; recording has stopped, but the node keeps running");
             self.end(End::Behind);
         }
     }
@@ -218,7 +223,7 @@ impl Recorder {
         }
         let finished = std::mem::replace(&mut self.finished, oneshot::channel().1);
         if tokio::time::timeout(FINISH_MAX, finished).await.is_err() {
-            tracing::error!(target: "thane::driver", kind = "recording_error", "the disk does not take the recording within {FINISH_MAX:?}; its end may be missing");
+            tracing::error!(target: "thane::driver", kind = "recording_error", "the recording was not flushed to disk within {FINISH_MAX:?}; its end may be missing");
         }
     }
 }
@@ -270,7 +275,7 @@ impl Writer {
         let written = pieces.iter().try_for_each(|piece| self.file.write_all(&piece));
         if let Err(error) = written.and_then(|()| self.file.sync_all()) {
             self.failed.store(true, Ordering::Relaxed);
-            tracing::error!(target: "thane::driver", kind = "recording_error", "the recording {} cannot be written: {}; it ends here, and the node goes on", self.path.display(), file_error(&error));
+            tracing::error!(target: "thane::driver", kind = "recording_error", "the recording {} cannot be written: {}; recording has stopped, but the node keeps running", self.path.display(), file_error(&error));
         }
     }
 }

@@ -153,7 +153,7 @@ pub(crate) fn parse_server(text: &str) -> Result<SocketAddr, String> {
     }
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     bare.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, DNS_PORT)).map_err(|_no_ip| {
-        "it must be an IP address, with a port if that is not 53, such as 127.0.0.1:8600".to_owned()
+        "it must be an IP address with an optional port (default 53), such as 127.0.0.1:8600".to_owned()
     })
 }
 

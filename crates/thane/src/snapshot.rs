@@ -29,7 +29,7 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of a snapshot. A larger file must be something else.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 /// Advice for when the file is not a snapshot.
-const OWN_FILE: &str = "give the snapshot a file of its own, which is made if there is none";
+const OWN_FILE: &str = "give the snapshot its own file, which is created if it does not exist";
 /// Maximum time that shutdown waits for the disk.
 const FINISH_MAX: Duration = Duration::from_secs(5);
 
@@ -57,13 +57,13 @@ pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, St
     let target = files::target(&path);
     if fs::metadata(&target).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
         // Opening a pipe could block forever.
-        return Err(wrong(format!("{} is no plain file; {OWN_FILE}", path.display())));
+        return Err(wrong(format!("{} is not a regular file; {OWN_FILE}", path.display())));
     }
     let claim = Claim::take(&path).map_err(|taken| wrong(taken.to_string()))?;
     let compact = files::with_suffix(&target, ".compact");
     if matches!(target.try_exists(), Ok(false)) && fs::read(&compact).is_ok_and(|found| is_snapshot(&found)) {
         files::rename(&compact, &target).map_err(|error| failed(&error))?;
-        tracing::warn!(target: "thane::serf", kind = "snapshot_recovered", "the snapshot {} is missing; using {}, left by a compaction that was cut off", path.display(), compact.display());
+        tracing::warn!(target: "thane::serf", kind = "snapshot_recovered", "the snapshot {} is missing; using {}, left by an interrupted compaction", path.display(), compact.display());
     }
     let mut options = OpenOptions::new();
     options.read(true).append(true).create(true);
@@ -72,7 +72,7 @@ pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, St
     let size = file.metadata().map_err(|error| failed(&error))?.len();
     if size > FILE_BYTES_MAX {
         return Err(wrong(format!(
-            "{} has {size} bytes and is no snapshot; it stays as it is; {OWN_FILE}",
+            "{} has {size} bytes, too many for a snapshot, and was left unchanged; {OWN_FILE}",
             path.display()
         )));
     }
@@ -81,7 +81,7 @@ pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, St
     (&mut file).take(FILE_BYTES_MAX).read_to_end(&mut content).map_err(|error| failed(&error))?;
     if !is_snapshot(&content) {
         return Err(wrong(format!(
-            "{} is no snapshot but {}; it stays as it is; {OWN_FILE}",
+            "{} is not a snapshot but {}, and was left unchanged; {OWN_FILE}",
             path.display(),
             foreign::kind_of(&content)
         )));
@@ -100,14 +100,14 @@ pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, St
 
 fn warn_of(path: &Path, found: &thane_core::snapshot::Found) {
     for line in &found.skipped {
-        tracing::warn!(target: "thane::serf", kind = "snapshot_line", "line {} of the snapshot {} is passed over: {}", line.number, path.display(), line.error);
+        tracing::warn!(target: "thane::serf", kind = "snapshot_line", "skipping line {} of the snapshot {}: {}", line.number, path.display(), line.error);
     }
     let more = found.skipped_count.saturating_sub(found.skipped.len());
     if more > 0 {
-        tracing::warn!(target: "thane::serf", kind = "snapshot_line", "{more} more lines of the snapshot {} are passed over", path.display());
+        tracing::warn!(target: "thane::serf", kind = "snapshot_line", "skipping {more} more lines of the snapshot {}", path.display());
     }
     for line in &found.absurd {
-        tracing::warn!(target: "thane::serf", kind = "snapshot_line", "the snapshot {} says {line:?}, which cannot be true and is ignored", path.display());
+        tracing::warn!(target: "thane::serf", kind = "snapshot_line", "the snapshot {} contains the implausible line {line:?}, which is ignored", path.display());
     }
 }
 
@@ -139,10 +139,9 @@ impl Opened {
             // The receiver is gone if the runtime has shut down.
             _ = done.send(());
         };
-        std::thread::Builder::new()
-            .name("thane-snapshot".to_owned())
-            .spawn(body)
-            .map_err(|error| StartError::Snapshot { path, problem: format!("no thread for it: {error}") })?;
+        std::thread::Builder::new().name("thane-snapshot".to_owned()).spawn(body).map_err(|error| {
+            StartError::Snapshot { path, problem: format!("cannot start the writer thread: {error}") }
+        })?;
         Ok(SnapshotWriter {
             records,
             finished,
@@ -233,7 +232,7 @@ impl SnapshotWriter {
     pub(crate) async fn finish(self) {
         drop(self.records);
         if tokio::time::timeout(FINISH_MAX, self.finished).await.is_err() {
-            tracing::error!(target: "thane::serf", kind = "snapshot_error", "the disk does not take the snapshot within {FINISH_MAX:?}; its last lines may be missing");
+            tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot was not flushed to disk within {FINISH_MAX:?}; its last lines may be missing");
         }
     }
 }
@@ -318,7 +317,7 @@ impl Writer {
             Ok(()) => {
                 self.shorten();
                 if self.trouble.take().is_some() {
-                    tracing::info!(target: "thane::serf", kind = "snapshot_recovered", "the snapshot {} is written again", self.path.display());
+                    tracing::info!(target: "thane::serf", kind = "snapshot_recovered", "the snapshot {} is writable again", self.path.display());
                 }
             }
             Err(error) => self.failed(&error),
@@ -359,12 +358,13 @@ impl Writer {
         match self.compact() {
             Ok(()) => {
                 if self.compact_after.take().is_some() {
-                    tracing::info!(target: "thane::serf", kind = "snapshot_recovered", "the snapshot {} is compacted again", self.path.display());
+                    tracing::info!(target: "thane::serf", kind = "snapshot_recovered", "the snapshot {} can be compacted again", self.path.display());
                 }
             }
             Err(error) => {
                 if self.compact_after.is_none() {
-                    tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot {} cannot be compacted: {}; it goes on growing. Its directory must be writable", self.path.display(), file_error(&error));
+                    tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot {} cannot be \
+                         compacted: {}; it will keep growing. Make sure that its directory is writable", self.path.display(), file_error(&error));
                 }
                 self.compact_after = Some(Instant::now() + RETRY_MAX);
             }
@@ -377,7 +377,7 @@ impl Writer {
         let text = self.log.compacted();
         let beside = files::with_suffix(&self.path, ".compact");
         if fs::read(&beside).is_ok_and(|found| !is_snapshot(&found)) {
-            let problem = format!("{} is in the way and is no snapshot: move it", beside.display());
+            let problem = format!("{} is in the way and is not a snapshot; move it", beside.display());
             return Err(io::Error::other(problem));
         }
         files::write_beside(&beside, &self.path, &text, 0o644)?;
@@ -394,7 +394,10 @@ impl Writer {
         let pause =
             self.trouble.as_ref().map_or(FLUSH_INTERVAL, |trouble| (trouble.pause * 2).min(RETRY_MAX));
         if self.trouble.is_none() {
-            tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot {} cannot be written: {}; make room, or make the file and its directory writable. The node goes on and tries again; if it stops before that works, it may not find its cluster again by itself, and may deliver events again", self.path.display(), file_error(error));
+            tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot {} cannot be written: \
+                 {}; free some disk space, or make the file and its directory writable. The node keeps running \
+                 and will retry; if it stops before a write succeeds, it may not rejoin its cluster \
+                 automatically, and may deliver events again", self.path.display(), file_error(error));
         }
         self.trouble = Some(Trouble { pause, retry_at: Instant::now() + pause });
     }

@@ -79,7 +79,7 @@ fn enlarge_receive_buffer(socket: &Socket) {
     while let Err(error) = socket.set_recv_buffer_size(bytes) {
         bytes /= 2;
         if bytes == 0 {
-            tracing::debug!(target: "thane::driver", kind = "receive_buffer", %error, "the UDP receive buffer stays as it is");
+            tracing::debug!(target: "thane::driver", kind = "receive_buffer", %error, "cannot enlarge the UDP receive buffer");
             return;
         }
     }

@@ -194,7 +194,8 @@ fn claim_for(storage: &mut dyn Storage, fleet: &str) -> Result<(), String> {
     match storage.rows(cells::NUMBER)?.into_iter().find(|(key, _)| key == ROW) {
         Some((_, owner)) if owner == fleet => Ok(()),
         Some((_, owner)) => Err(format!(
-            "it has the shared keys of the fleet {:?}, and this member is of {fleet:?}; give it that fleet, or a new data folder",
+            "it contains the shared keys of the fleet {:?}, but this member belongs to {fleet:?}; configure the \
+             original fleet, or use a new data directory",
             String::from_utf8_lossy(&owner)
         )),
         None => {

@@ -198,7 +198,7 @@ impl Ends {
     async fn run(self, socket: TcpStream) {
         let Self { stream, events, to_write, closed, flush_max } = self;
         if let Err(error) = socket.set_nodelay(true) {
-            tracing::debug!(target: "thane::driver", kind = "nodelay", %error, "a stream stays with Nagle's algorithm");
+            tracing::debug!(target: "thane::driver", kind = "nodelay", %error, "cannot disable Nagle's algorithm on a stream");
         }
         let (mut reader, mut writer) = socket.into_split();
         let too_late = async {
@@ -209,7 +209,7 @@ impl Ends {
         let written = tokio::select! {
             written = pump(stream, &events, &mut reader, &mut writer, to_write) => written,
             () = too_late => {
-                tracing::debug!(target: "thane::driver", kind = "flush_timeout", ?stream, "a peer did not take what was left to write");
+                tracing::debug!(target: "thane::driver", kind = "flush_timeout", ?stream, "timed out flushing a stream to a peer");
                 return;
             }
         };

@@ -61,7 +61,7 @@ const VERDICT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The error of [`Topic::try_publish`] for a topic with a total order.
 fn is_ordered(node: &Node) -> CommandError {
-    node.layer_error(Error::conflict("the authority orders messages to this topic, which takes a moment"))
+    node.layer_error(Error::conflict("this topic is totally ordered, so publishing must wait for the voters"))
 }
 
 /// The IDs of published messages, which are numbered consecutively from `first`.
@@ -156,7 +156,7 @@ impl Node {
     pub async fn renew_member_key(&self) -> Result<PublicKey, CommandError> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed)
-            .map_err(|error| CommandError::Layer(format!("there is no new key: {error}")))?;
+            .map_err(|error| CommandError::Layer(format!("cannot generate a new key: {error}")))?;
         self.ask_for_key(TopicCommand::Key { seed, made: now(), renews: true }).await
     }
 
@@ -211,7 +211,9 @@ pub(crate) fn now() -> u64 {
 /// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
 /// application.
 fn unexpected(answer: &TopicAnswer) -> CommandError {
-    CommandError::Layer(format!("topics answered {answer:?}: a bug in thane, please report it"))
+    CommandError::Layer(format!(
+        "unexpected response from the topics layer: {answer:?}; this is a bug in thane, please report it"
+    ))
 }
 
 /// A handle to a topic. Clones are cheap.

@@ -119,7 +119,7 @@ mod tests {
             (
                 "127.1",
                 Err(
-                    "lookup 127.1: no such host; an IPv4 address has four numbers from 0 to 255 without zeros before them, such as 10.0.0.1",
+                    "lookup 127.1: no such host; an IPv4 address has four numbers from 0 to 255 without leading zeros, such as 10.0.0.1",
                 ),
             ),
             ("127.0.0.1:x", Err("lookup tcp/x: unknown port")),

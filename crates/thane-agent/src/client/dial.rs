@@ -65,8 +65,8 @@ mod tests {
             ("127.0.0.1:x", "dial tcp: lookup tcp/x: unknown port"),
             (
                 "127.070.0.1:7373",
-                "dial tcp: lookup 127.070.0.1: no such host; an IPv4 address has four numbers from 0 to 255 without zeros before them: \
-                 is 127.70.0.1 meant?",
+                "dial tcp: lookup 127.070.0.1: no such host; an IPv4 address has four numbers from 0 to 255 without leading zeros: \
+                 did you mean 127.70.0.1?",
             ),
             ("127.0.0.1:70000", "dial tcp: address 70000: invalid port"),
         ] {

@@ -10,12 +10,12 @@ fn numbers_that_only_some_read_as_an_address_join_and_command_nobody() {
     agent.wait_for("lookup 127.1: no such host; an IPv4 address has four numbers");
     let rpc = format!("-rpc-addr={}", agent.address("RPC addr"));
     for (arguments, part) in [
-        (vec!["join", &rpc, "127.070.0.1"], "is 127.70.0.1 meant?"),
+        (vec!["join", &rpc, "127.070.0.1"], "did you mean 127.70.0.1?"),
         (vec!["join", &rpc, "2130706433:7946"], "lookup 2130706433: no such host"),
-        (vec!["members", "-rpc-addr=127.070.0.1:7373"], "is 127.70.0.1 meant?"),
+        (vec!["members", "-rpc-addr=127.070.0.1:7373"], "did you mean 127.70.0.1?"),
         (
             vec!["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0", "-join=127.070.0.1"],
-            "is 127.70.0.1 meant?",
+            "did you mean 127.70.0.1?",
         ),
         (vec!["agent", "-bind=0x7f.1"], "Invalid bind address: lookup 0x7f.1: no such host"),
         (
@@ -24,11 +24,11 @@ fn numbers_that_only_some_read_as_an_address_join_and_command_nobody() {
         ),
         (
             vec!["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0", "-advertise-network=a=127.070.0.1"],
-            "is 127.70.0.1 meant?",
+            "did you mean 127.70.0.1?",
         ),
         (
             vec!["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0", "-advertise-network=a=010.0.0.0/8"],
-            "010.0.0.0/8 is no network",
+            "010.0.0.0/8 is not a valid network",
         ),
         (vec!["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.1:7373"], "lookup 127.1: no such host"),
         (vec!["agent", "-bind=127.0.0.1:0", "-metrics-addr=127.1:9373"], "lookup 127.1: no such host"),

@@ -86,7 +86,9 @@ fn a_full_disk_costs_one_line_a_file_and_nothing_that_was_saved() {
         &format!("-keyring-file={ring}"),
         &format!("-tags-file={tags}"),
     ]);
-    let told = format!("[ERR] serf: the snapshot {snapshot} cannot be written: file too large; make room");
+    let told = format!(
+        "[ERR] serf: the snapshot {snapshot} cannot be written: file too large; free some disk space"
+    );
     agent.0.wait_for(&told);
 
     let mut client = agent.0.client();
@@ -100,8 +102,9 @@ fn a_full_disk_costs_one_line_a_file_and_nothing_that_was_saved() {
     assert_eq!(installed[0]["Error"], "1/1 nodes reported failure");
     let why = installed[1]["Messages"]["a"].as_str().unwrap();
     assert_eq!(why, format!("Failed to write keyring file: open {ring}: file too large"));
-    let told_ring =
-        format!("[ERR] serf: Failed to write keyring file: open {ring}: file too large; make room");
+    let told_ring = format!(
+        "[ERR] serf: Failed to write keyring file: open {ring}: file too large; free some disk space"
+    );
     agent.0.wait_for(&told_ring);
     // As in Serf the key is in use: without it the agent would be locked out by the next step.
     let list = client.ask(5, &Request::ListKeys, 2);
@@ -109,8 +112,8 @@ fn a_full_disk_costs_one_line_a_file_and_nothing_that_was_saved() {
     assert_eq!(contents(), before, "what was saved stays");
 
     agent.release();
-    agent.0.wait_for(&format!("the snapshot {snapshot} is written again"));
-    agent.0.wait_for(&format!("the key ring file {ring} is written again"));
+    agent.0.wait_for(&format!("the snapshot {snapshot} is writable again"));
+    agent.0.wait_for(&format!("the keyring file {ring} is writable again"));
     assert_eq!(client.ask(6, &set("b", "2"), 1), [json!({"Error": "", "Seq": 6})]);
     let [snapshot_now, ring_now, tags_now] = contents();
     assert!(
@@ -154,7 +157,7 @@ fn two_agents_do_not_get_one_file() {
         let (status, said) = second.wait();
         assert_eq!(status.code(), Some(1), "{said}");
         let reason =
-            format!("{path} is in use by another agent or node on this machine; give each a file of its own");
+            format!("{path} is in use by another agent or node on this machine; give each its own file");
         assert!(said.contains(&reason), "{said}");
     }
     // However an agent ends, the next one gets its files.

@@ -56,6 +56,6 @@ fn a_dns_server_that_is_no_address_is_refused_with_the_remedy() {
     let (status, said) = Agent::spawn(&["-dns-server=dns.example"]).wait();
     assert_eq!(status.code(), Some(1));
     let expected = "==> Failed to start the Serf agent: Error creating Serf: Invalid DNS server 'dns.example': it must be an \
-                    IP address, with a port if that is not 53, such as 127.0.0.1:8600; write -dns-server=ADDR:PORT";
+                    IP address with an optional port (default 53), such as 127.0.0.1:8600; write -dns-server=ADDR:PORT";
     assert!(said.contains(expected), "{said}");
 }

@@ -56,10 +56,10 @@ fn sf_684_ipv6_members_are_joined_by_flags_files_and_commands() {
     }
     // What cannot be meant is refused with the reason, and joins nobody.
     for (given, part) in [
-        ("[::1", "brackets belong around an IPv6 address and nowhere else"),
-        ("[::1]7946", "brackets belong around an IPv6 address and nowhere else"),
-        ("[::1]:99999", "is no port"),
-        ("fe80::1", "is link-local: name the interface that it is on, as in [fe80::1%eth0]:7946"),
+        ("[::1", "brackets are only allowed around an IPv6 address"),
+        ("[::1]7946", "brackets are only allowed around an IPv6 address"),
+        ("[::1]:99999", "invalid port"),
+        ("fe80::1", "is link-local; add its interface, as in [fe80::1%eth0]:7946"),
         ("[::1%]:7946", "lookup ::1%"),
     ] {
         let (code, said) = join(thane(), &commanded.address("RPC addr"), given);

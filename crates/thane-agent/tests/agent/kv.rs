@@ -223,7 +223,7 @@ fn a_write_can_ask_that_nobody_was_faster() {
     let agent: Agent = agent("alone", None, &[]);
     assert_eq!(kv(&agent, &["put", "-cas=0", "lock", "me"]), done(""));
     let (code, _, text): (i32, String, String) = kv(&agent, &["put", "-cas=0", "lock", "you"]);
-    assert!(code == 1 && text.contains("has changed meanwhile"), "{text}");
+    assert!(code == 1 && text.contains("has changed since it was read"), "{text}");
     assert_eq!(kv(&agent, &["put", "-ttl=300ms", "lease", "me"]), done(""));
     wait_for(&agent, &["list"], "lock\n");
     let (code, _, text): (i32, String, String) = kv(&agent, &["count", "lock"]);

@@ -81,7 +81,7 @@ fn all_agents_of_a_cluster_are_killed_and_its_topics_are_there_again() {
     );
     assert_eq!(wait_for_keys(&first, "second", 1), keys, "it signs with the same key");
     let taken: Agent = Agent::spawn(&["-node=third", &here.flag()]);
-    taken.wait_for("is in use by another member; give each a folder of its own");
+    taken.wait_for("is in use by another member; give each member its own data directory");
 }
 
 #[test]

@@ -117,11 +117,11 @@ fn voters_are_set_up_by_one_flag_and_looked_after_by_commands() {
 #[test]
 fn a_voter_without_a_folder_says_so_at_the_start() {
     let without: Agent = Agent::spawn(&["-node=a", "-order-voters=a,b,c"]);
-    without.wait_for("a is one of the voters, but has no folder for its data; set data_dir");
+    without.wait_for("a is one of the voters, but has no data directory; set data_dir");
     let unordered: Agent = agent("e", None, &[]);
     assert!(thane(&unordered, &["topics", "create", "ledger", "-order=total"]).0);
     let (is_done, said): (bool, String) = thane(&unordered, &["publish", "ledger", "one"]);
-    assert!(!is_done && said.contains("nobody gives messages one order yet"), "{said}");
+    assert!(!is_done && said.contains("total order is not available yet"), "{said}");
     assert!(!thane(&unordered, &["order", "status"]).0);
 }
 
@@ -165,7 +165,8 @@ fn voters_that_nobody_is_called_like_are_named() {
         |name: &str, seed: Option<&Agent>| agent(name, seed, &flags(name).each_ref().map(String::as_str));
     let a = start("a", None);
     let [b, _c] = ["b", "c"].map(|name| start(name, Some(&a)));
-    let wanted = "\"A\" (is that \"a\"?), \"b:7946\" (is that \"b\"?), but no member is called so";
+    let wanted =
+        "\"A\" (did you mean \"a\"?), \"b:7946\" (did you mean \"b\"?), but no member has such a name";
     let (is_done, _) = wait_until_said(&b, &["order", "status"], wanted);
     assert!(!is_done);
     assert!(said(&b, &["topics", "create", "ledger", "-order=total"]).0);
@@ -173,7 +174,7 @@ fn voters_that_nobody_is_called_like_are_named() {
     assert!(!is_done && all.contains(wanted), "{all}");
     let (is_well, all) = said(&b, &["doctor", "-format=json"]);
     assert!(!is_well && all.contains("order-not-begun"), "{all}");
-    b.wait_for("nothing can be ordered yet: -order-voters has");
+    b.wait_for("nothing can be ordered yet: -order-voters lists");
 }
 
 #[test]

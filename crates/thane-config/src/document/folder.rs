@@ -49,7 +49,7 @@ pub fn contents(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     // Read one extra byte to detect an oversized file.
     File::open(path)?.take(bytes_max + 1).read_to_end(&mut text)?;
     if text.len() as u64 > bytes_max {
-        return Err(io::Error::other(format!("the file has more than {bytes_max} bytes")));
+        return Err(io::Error::other(format!("the file is larger than {bytes_max} bytes")));
     }
     Ok(text)
 }

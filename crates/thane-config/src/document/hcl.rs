@@ -53,7 +53,7 @@ impl<'a> Reader<'a> {
                 self.take_while(|c| !matches!(c, '\r' | '\n'));
             } else if let Some(comment) = rest.strip_prefix("/*") {
                 let end =
-                    comment.find("*/").ok_or_else(|| self.error("the comment has no end: */ is missing"))?;
+                    comment.find("*/").ok_or_else(|| self.error("unterminated comment: */ is missing"))?;
                 self.at += "/*".len() + end + "*/".len();
             } else {
                 return Ok(rest.chars().next());
@@ -68,12 +68,12 @@ impl<'a> Reader<'a> {
     /// The error for an unexpected next character.
     fn unexpected(&self, wanted: &str) -> SyntaxError {
         match self.peek() {
-            None => self.error(format!("the file ends where {wanted} belongs")),
+            None => self.error(format!("expected {wanted}, found the end of the file")),
             Some('\'' | '“' | '”' | '„' | '‟' | '«' | '»' | '‘' | '’') => {
-                self.error("texts stand between straight double quotes, \"like this\"")
+                self.error("strings must be in straight double quotes, \"like this\"")
             }
-            Some('\u{a0}') => self.error("this space is a no-break space: type an ordinary one"),
-            Some(found) => self.error(format!("{wanted} belongs here, not '{}'", found.escape_debug())),
+            Some('\u{a0}') => self.error("found a no-break space; replace it with an ordinary space"),
+            Some(found) => self.error(format!("expected {wanted}, found '{}'", found.escape_debug())),
         }
     }
 
@@ -84,13 +84,13 @@ impl<'a> Reader<'a> {
             match (self.next_visible()?, opened) {
                 (None, None) => return Ok(entries),
                 (None, Some(opened)) => {
-                    return Err(SyntaxError::new("this { has no end: a } is missing", opened));
+                    return Err(SyntaxError::new("this { is never closed: a } is missing", opened));
                 }
                 (Some('}'), Some(_)) => {
                     self.at += 1;
                     return Ok(entries);
                 }
-                (Some('}'), None) => return Err(self.error("there is one } more than {")),
+                (Some('}'), None) => return Err(self.error("this } has no matching {")),
                 _ => {}
             }
             entries.push(self.entry(depth)?);
@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
                 "true" => Value::Bool(true),
                 "false" => Value::Bool(false),
                 word => {
-                    let message = format!("texts stand between double quotes: \"{}\"", shortened(word));
+                    let message = format!("strings must be in double quotes: \"{}\"", shortened(word));
                     return Err(SyntaxError::new(message, at));
                 }
             },
@@ -184,7 +184,7 @@ impl<'a> Reader<'a> {
                     self.at += 1;
                     return Ok(Value::List(elements));
                 }
-                None => return Err(SyntaxError::new("this [ has no end: a ] is missing", opened)),
+                None => return Err(SyntaxError::new("this [ is never closed: a ] is missing", opened)),
                 _ => elements.push(self.value(depth + 1)?),
             }
             match self.next_visible()? {
@@ -219,8 +219,7 @@ impl<'a> Reader<'a> {
             Ok(number) => Ok(Value::Integer(number)),
             Err(_no_integer) => decimal().map(Value::Float).ok_or_else(|| {
                 let shown = shortened(written);
-                let message =
-                    format!("{shown} is no number; if it is a text, write it between double quotes");
+                let message = format!("{shown} is not a number; if it is a string, put it in double quotes");
                 SyntaxError::new(message, at)
             }),
         }
@@ -237,11 +236,11 @@ impl<'a> Reader<'a> {
             match self.take() {
                 Some('"') if braces == 0 => return Ok(text),
                 None | Some('\n') if braces == 0 => {
-                    let message = "the text ends with its line: a closing double quote is missing";
+                    let message = "unterminated string: a closing double quote is missing";
                     return Err(SyntaxError::new(message, opened));
                 }
                 None => {
-                    return Err(SyntaxError::new("this text has no end: a } is missing behind ${", opened));
+                    return Err(SyntaxError::new("unterminated string: a } is missing after ${", opened));
                 }
                 Some('\\') if braces == 0 => text.push(self.escape()?),
                 Some(next) => {
@@ -267,13 +266,13 @@ impl<'a> Reader<'a> {
             Some(same @ ('"' | '\\')) => return Ok(same),
             Some('u') => 4,
             Some('U') => 8,
-            _ => return Err(SyntaxError::new("write \\\\ for a backslash in a text", at)),
+            _ => return Err(SyntaxError::new("write \\\\ for a backslash in a string", at)),
         };
         let code = self.rest().get(..digits).filter(|code| code.chars().all(|c| c.is_ascii_hexdigit()));
         let character = code.and_then(|code| char::from_u32(u32::from_str_radix(code, 16).ok()?));
         self.at += digits;
         character.ok_or_else(|| {
-            SyntaxError::new(format!("{digits} hexadecimal digits of a character belong here"), at)
+            SyntaxError::new(format!("expected {digits} hexadecimal digits that encode a character"), at)
         })
     }
 
@@ -287,7 +286,7 @@ impl<'a> Reader<'a> {
         let is_indented = first.starts_with('-');
         let marker = first.trim_start_matches('-').trim();
         if marker.is_empty() || !marker.chars().all(char::is_alphanumeric) {
-            return Err(self.error("a name such as EOF belongs behind <<, and nothing else on that line"));
+            return Err(self.error("expected a marker such as EOF after <<, and nothing else on that line"));
         }
         self.at += rest.len() - lines.len();
         let mut text = Vec::new();
@@ -302,7 +301,10 @@ impl<'a> Reader<'a> {
             self.at += line.len();
             text.push(line);
         }
-        Err(SyntaxError::new(format!("a line with only {} must end this text", shortened(marker)), opened))
+        Err(SyntaxError::new(
+            format!("unterminated heredoc: end it with a line that contains only {}", shortened(marker)),
+            opened,
+        ))
     }
 }
 
@@ -349,21 +351,21 @@ mod tests {
     #[test]
     fn errors_say_where_and_what_to_do() {
         for (text, expected) in [
-            ("a = w", "texts stand between double quotes: \"w\" at Some(4)"),
-            ("a = 10s", "10s is no number; if it is a text, write it between double quotes at Some(4)"),
+            ("a = w", "strings must be in double quotes: \"w\" at Some(4)"),
+            ("a = 10s", "10s is not a number; if it is a string, put it in double quotes at Some(4)"),
             ("a { b = 1", "this { has no end: a } is missing at Some(2)"),
-            ("a = [1", "this [ has no end: a ] is missing at Some(4)"),
-            ("a = 1 }", "there is one } more than { at Some(6)"),
-            ("a: 1", "= or { belongs here, not ':' at Some(1)"),
-            ("a = [1 2]", "a comma or ] belongs here, not '2' at Some(7)"),
-            ("a = 'x'", "texts stand between straight double quotes, \"like this\" at Some(4)"),
-            ("a =", "the file ends where a value belongs at Some(3)"),
-            ("a = \"x\nb = 1", "the text ends with its line: a closing double quote is missing at Some(4)"),
-            ("a = \"C:\\x\"", "write \\\\ for a backslash in a text at Some(7)"),
-            ("a = \"\\u12\"", "4 hexadecimal digits of a character belong here at Some(5)"),
-            ("/* a", "the comment has no end: */ is missing at Some(0)"),
-            ("a = <<EOF\nx", "a line with only EOF must end this text at Some(4)"),
-            ("{ a = 1 }", "a key belongs here, not '{' at Some(0)"),
+            ("a = [1", "this [ is never closed: a ] is missing at Some(4)"),
+            ("a = 1 }", "this } has no matching { at Some(6)"),
+            ("a: 1", "expected = or {, found ':' at Some(1)"),
+            ("a = [1 2]", "expected a comma or ], found '2' at Some(7)"),
+            ("a = 'x'", "strings must be in straight double quotes, \"like this\" at Some(4)"),
+            ("a =", "expected a value, found the end of the file at Some(3)"),
+            ("a = \"x\nb = 1", "unterminated string: a closing double quote is missing at Some(4)"),
+            ("a = \"C:\\x\"", "write \\\\ for a backslash in a string at Some(7)"),
+            ("a = \"\\u12\"", "expected 4 hexadecimal digits that encode a character at Some(5)"),
+            ("/* a", "unterminated comment: */ is missing at Some(0)"),
+            ("a = <<EOF\nx", "unterminated heredoc: end it with a line that contains only EOF at Some(4)"),
+            ("{ a = 1 }", "expected a key, found '{' at Some(0)"),
         ] {
             assert_eq!(shown(text), expected, "{text}");
         }

@@ -19,35 +19,36 @@ pub fn remedy(text: &str, at: usize, message: &str) -> Option<&'static str> {
     let is_empty_before = before.chars().all(|character| character == '-');
     let remedy = match rest.chars().next()? {
         '\n' | '\r' if message.contains("in string literal") => {
-            "the text ends with its line: a closing double quote is missing"
+            "unterminated string: a closing double quote is missing"
         }
-        '\t' if message.contains("in string literal") => "write \\t for a tab in a text",
-        _ if message.contains("in string escape code") => "write \\\\ for a backslash in a text",
+        '\t' if message.contains("in string literal") => "write \\t for a tab in a string",
+        _ if message.contains("in string escape code") => "write \\\\ for a backslash in a string",
         _ if ["#", "//", "/*"].iter().any(|comment| rest.starts_with(comment)) => {
-            "JSON has no comments: take it out, or write the settings as TOML, in a file *.toml"
+            "JSON has no comments: remove the comment, or write the settings as TOML in a *.toml file"
         }
         '“' | '”' | '„' | '‟' | '«' | '»' | '‘' | '’' | '\'' => {
-            "texts and keys stand between straight double quotes, \"like this\""
+            "strings and keys must be in straight double quotes, \"like this\""
         }
-        '}' | ']' if before.ends_with(',') => "take out the comma before it",
+        '}' | ']' if before.ends_with(',') => "remove the trailing comma before it",
         '}' | ']' if before.ends_with(':') => "the value is missing",
         _ if message.contains("after top-level value") => {
-            "the file goes on behind its end: it must be one value; was a bracket closed too early, or are there two files in one?"
+            "the file must contain a single JSON value; check for a bracket that closes too early, or for two \
+             concatenated files"
         }
-        '=' => "a colon belongs between a key and its value; or is this TOML? Then call the file *.toml",
+        '=' => "use a colon between a key and its value; if this is TOML, rename the file to *.toml",
         _ if is_empty_before || looks_like_toml(text) => {
-            "this is no JSON; if it is TOML, call the file *.toml, and write anything else anew as one of both"
+            "this is not JSON; if it is TOML, rename the file to *.toml, and otherwise convert it to JSON or TOML"
         }
-        ',' => "take out one comma, or write what is missing before it",
+        ',' => "remove the extra comma, or add the missing item before it",
         _ if message.contains("after object key:value pair") || message.contains("after array element") => {
             "a comma is missing before it"
         }
-        _ if message.contains("after object key") => "a colon belongs between a key and its value",
+        _ if message.contains("after object key") => "a colon is missing between the key and its value",
         _ if message.contains("looking for beginning of object key") => {
-            "keys stand between double quotes, \"like this\""
+            "keys must be in double quotes, \"like this\""
         }
         _ if message.contains("looking for beginning of value") || message.contains("in literal") => {
-            "texts stand between double quotes; without them there are only numbers, true, false and null"
+            "strings must be in double quotes; only numbers, true, false and null are unquoted"
         }
         _ => return None,
     };
@@ -109,26 +110,26 @@ mod tests {
             ("# settings\n{}", "no comments"),
             ("{\"node_name\": \"a\", # mine\n \"bind\": \"b\"}", "no comments"),
             ("{\"node_name\": \"a\" /* mine */}", "no comments"),
-            ("{\"node_name\": \"a\",}", "take out the comma"),
-            ("{\"start_join\": [\"a\", ]}", "take out the comma"),
-            ("{\"a\":1,, \"b\":2}", "one comma"),
+            ("{\"node_name\": \"a\",}", "remove the trailing comma"),
+            ("{\"start_join\": [\"a\", ]}", "remove the trailing comma"),
+            ("{\"a\":1,, \"b\":2}", "the extra comma"),
             ("{“node_name”: \"a\"}", "straight double quotes"),
             ("{'node_name': 'a'}", "straight double quotes"),
             ("{\"node_name\": ‘a’}", "straight double quotes"),
             ("{\"node_name\": \"a\"\n \"bind\": \"b\"}", "a comma is missing"),
             ("{\"start_join\": [\"a\" \"b\"]}", "a comma is missing"),
-            ("{\"node_name\" = \"a\"}", "a colon belongs"),
-            ("{\"node_name\" \"a\"}", "a colon belongs"),
-            ("{node_name: \"a\"}", "keys stand between double quotes"),
-            ("{\"node_name\": web}", "texts stand between double quotes"),
+            ("{\"node_name\" = \"a\"}", "use a colon"),
+            ("{\"node_name\" \"a\"}", "a colon is missing"),
+            ("{node_name: \"a\"}", "keys must be in double quotes"),
+            ("{\"node_name\": web}", "strings must be in double quotes"),
             ("{\"replay_on_join\": True}", "true, false and null"),
             ("{\"node_name\": }", "the value is missing"),
             ("{\"node_name\": \"a,\n \"bind\": \"b\"}", "a closing double quote is missing"),
             ("{\"tags_file\": \"C:\\tags\\x\"}", "write \\\\ for a backslash"),
-            ("{} {\"encrypt_key\": \"x\"}", "two files in one"),
-            ("node_name = \"a\"", "call the file *.toml"),
-            ("[tags]\nrole = \"a\"", "call the file *.toml"),
-            ("---\nnode_name: a", "write anything else anew"),
+            ("{} {\"encrypt_key\": \"x\"}", "two concatenated files"),
+            ("node_name = \"a\"", "rename the file to *.toml"),
+            ("[tags]\nrole = \"a\"", "rename the file to *.toml"),
+            ("---\nnode_name: a", "otherwise convert it"),
         ] {
             let Err(json::Fault::Syntax { message, at }) = json::only_value(text.as_bytes()) else {
                 panic!("{text} is taken for JSON")

@@ -83,7 +83,7 @@ impl<M: Member> RaftGroup<M> {
         if !waits || reached != progress.reached || !self.can_commit(metrics) {
             *progress = CommitProgress { reached, since: Instant::now() };
         } else if progress.since.elapsed() > STALL {
-            self.give_up(format!("nothing was decided for {STALL:?}, though a majority answers"));
+            self.give_up(format!("nothing was committed for {STALL:?}, although a quorum is reachable"));
         }
     }
 }

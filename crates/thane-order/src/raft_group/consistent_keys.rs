@@ -60,7 +60,7 @@ impl<M: Member> RaftGroup<M> {
     /// Returns why this leader does not accept commands for the consistent keys yet. If it has no epoch, starts one.
     pub(super) fn cannot_decide(self: &Arc<Self>) -> Option<Answer> {
         if self.group > 0 {
-            return Some(Answer::Refused("the first group decides consistent keys".to_owned()));
+            return Some(Answer::Refused("only the first group handles consistent keys".to_owned()));
         }
         let term = self.raft.metrics().borrow().current_term;
         if self.has_epoch(term) {
@@ -118,7 +118,8 @@ impl<M: Member> RaftGroup<M> {
                 }
                 Err(_) => {
                     return Some(format!(
-                        "the first lock or consistent key needs all voters, and {name} cannot be reached"
+                        "all voters must be reachable to create the first lock or consistent key, and {name} \
+                         cannot be reached"
                     ));
                 }
             }

@@ -81,7 +81,7 @@ impl<M: Member> RaftGroup<M> {
         let group = if self.group == 0 { String::new() } else { format!(" of group {}", self.group) };
         if std::mem::replace(&mut logged.leads, leads) != leads {
             let term = metrics.current_term;
-            let what = if leads { "leads" } else { "does not lead any more" };
+            let what = if leads { "leads" } else { "no longer leads" };
             tracing::info!(target: "thane::order", kind = "order_leader", "{} {what} the voters{group} (term {term})", self.member.name());
         }
         let (reached, voters) = self.reached(metrics);
@@ -91,7 +91,7 @@ impl<M: Member> RaftGroup<M> {
             voters > 1 && !has_leader && reached <= voters / 2 && self.since.elapsed() > REACHABLE_FOR;
         if std::mem::replace(&mut logged.is_cut_off, is_cut_off) != is_cut_off {
             if is_cut_off {
-                tracing::warn!(target: "thane::order", kind = "order_no_quorum", "nothing can be ordered from here: {reached} of {voters} voters{group} can be reached");
+                tracing::warn!(target: "thane::order", kind = "order_no_quorum", "no quorum, so this voter cannot order writes: {reached} of {voters} voters{group} can be reached");
             } else {
                 tracing::info!(target: "thane::order", kind = "order_quorum", "{reached} of {voters} voters{group} can be reached again");
             }

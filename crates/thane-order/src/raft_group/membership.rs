@@ -149,7 +149,7 @@ impl<M: Member> RaftGroup<M> {
             let metrics = self.metrics();
             if !self.leads(&metrics) {
                 return Err(Error::unavailable(format!(
-                    "another voter leads by now; {name} has no vote yet, so try again"
+                    "the leader has changed, and {name} has no vote yet; try again"
                 )));
             }
             let last = metrics.last_log_index.unwrap_or_default();
@@ -162,7 +162,8 @@ impl<M: Member> RaftGroup<M> {
                 (goal, begun) = (Some(last), Instant::now());
             } else if Instant::now() >= until {
                 return Err(Error::unavailable(format!(
-                    "{name} has entry {has} of {last} and catches up, but has no vote yet; say this again later, or remove {name}"
+                    "{name} is still catching up (entry {has} of {last}) and has no vote yet; repeat the command \
+                     later, or remove {name}"
                 )));
             }
             tokio::time::sleep(TICK).await;
@@ -171,7 +172,7 @@ impl<M: Member> RaftGroup<M> {
 
     async fn change_voters(&self, change: impl FnOnce(&mut BTreeSet<DiskId>)) -> Result<(), Error> {
         let Ok(_changes) = timeout(CHANGE_TIMEOUT, self.membership_lock.lock()).await else {
-            return Err(Error::unavailable("another change of the voters is not done yet; try again"));
+            return Err(Error::unavailable("another change of the voters is still in progress; try again"));
         };
         let metrics = self.metrics();
         let mut voters =
@@ -181,7 +182,7 @@ impl<M: Member> RaftGroup<M> {
         if reached <= voters.len() / 2 {
             // Without a quorum the change could not even be undone.
             return Err(Error::unavailable(format!(
-                "only {reached} of the {} voters that would be left can be reached",
+                "only {reached} of the {} voters that would remain can be reached",
                 voters.len()
             )));
         }
@@ -257,7 +258,7 @@ impl<M: Member> RaftGroup<M> {
                 let ended = self.change_voters(|it| it.clone_from(voters)).await;
                 ended.map_err(|error| {
                     Error::unavailable(format!(
-                        "a change of the voters is half done, and cannot be ended yet: {error}"
+                        "a change of the voters is half done, and cannot be completed yet: {error}"
                     ))
                 })
             }
@@ -270,7 +271,7 @@ impl<M: Member> RaftGroup<M> {
             != Ok(VoterResponse::Yes)
         {
             // A successor that is only paused still acts on the request when it resumes.
-            return Err(Error::in_doubt(format!("{name} does not answer")));
+            return Err(Error::in_doubt(format!("{name} does not respond")));
         }
         self.transfers_leadership.store(true, Ordering::Relaxed);
         self.raft.runtime_config().heartbeat(false);
@@ -318,7 +319,7 @@ impl<M: Member> RaftGroup<M> {
         if self.shared.sequencer().keys().is_empty() {
             let mut seed = [0; 32];
             getrandom::fill(&mut seed)
-                .map_err(|error| Error::internal(format!("there is no chance for a key: {error}")))?;
+                .map_err(|error| Error::internal(format!("cannot generate a random key: {error}")))?;
             // If this fails, the next round retries.
             _ = self.write(LogCommand::Key { seed, made: self.member.clock() }).await;
         }
@@ -346,13 +347,12 @@ impl<M: Member> RaftGroup<M> {
         if disk == old || has_members && !learns {
             return Ok(());
         }
-        let waits = format!(
-            "{name} has lost what it had of the order, and becomes a new voter once it has caught up"
-        );
+        let waits =
+            format!("{name} has lost its Raft log, and will become a voter again once it has caught up");
         self.add_learner(disk, name, Instant::now() + ROUND)
             .await
             .map_err(|not_yet| not_yet.with_message(waits))?;
-        tracing::warn!(target: "thane::order", kind = "order_disk_lost", "{name} has lost what it had of the order, and is taken in again as a new voter");
+        tracing::warn!(target: "thane::order", kind = "order_disk_lost", "{name} has lost its Raft log, and is being re-added as a new voter");
         self.change_voters(|voters| {
             voters.remove(&old);
             voters.insert(disk);

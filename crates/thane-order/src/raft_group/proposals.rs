@@ -48,7 +48,7 @@ impl<M: Member> RaftGroup<M> {
         let refused = if proposal.has_commands() == (is_for == IsFor::Keys) {
             self.refuses(&proposal)
         } else {
-            Some(Answer::Refused("only commands go to consistent keys".to_owned()))
+            Some(Answer::Refused("consistent keys accept only commands".to_owned()))
         };
         match refused {
             Some(refused) => back(refused.encode()),
@@ -104,7 +104,7 @@ impl<M: Member> RaftGroup<M> {
             || topics.len() > PROPOSAL_TOPICS_MAX
         {
             return Some(Answer::Refused(format!(
-                "{} messages with {} bytes for {} topics are too much at one time",
+                "the batch is too large: {} messages with {} bytes for {} topics",
                 proposal.messages(),
                 proposal.bytes(),
                 topics.len()

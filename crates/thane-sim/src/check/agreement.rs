@@ -41,10 +41,12 @@ pub fn disagreements(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, V
         let listed: BTreeMap<&str, &Member> = view.iter().map(|member| (&*member.name, member)).collect();
         for (name, real) in truth {
             match (real, listed.get(name.as_str())) {
-                (Truth::Runs(..), None) => wrong.push(format!("{holder} does not know {name}, which runs")),
+                (Truth::Runs(..), None) => {
+                    wrong.push(format!("{holder} does not know {name}, which is running"))
+                }
                 (Truth::Runs(_, own), Some(seen)) => {
                     if let Some(difference) = differs_from_itself(own, seen) {
-                        wrong.push(format!("{holder} about {name}, which runs: {difference}"));
+                        wrong.push(format!("{holder} is wrong about {name}, which is running: {difference}"));
                     }
                 }
                 (Truth::Ended { ending, ever_left, leave_was_heard }, Some(seen)) => {
@@ -57,7 +59,7 @@ pub fn disagreements(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, V
                     };
                     if !fine {
                         wrong.push(format!(
-                            "{holder} believes {name} {} / {}, which ended: {ending:?}",
+                            "{holder} lists {name} as {} / {}, but it has stopped: {ending:?}",
                             seen.status, seen.state
                         ));
                     }
@@ -66,7 +68,7 @@ pub fn disagreements(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, V
             }
         }
         for name in listed.keys().filter(|name| !truth.contains_key(**name)) {
-            wrong.push(format!("{holder} lists {name}, which never was"));
+            wrong.push(format!("{holder} lists {name}, which never existed"));
         }
     }
     wrong.extend(two_opinions(truth, views));
@@ -101,7 +103,7 @@ fn two_opinions(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, Vec<Me
     opinions
         .into_iter()
         .filter(|(_, held)| held.len() > 1)
-        .map(|(name, held)| format!("opinions about {name} differ: {held:?}"))
+        .map(|(name, held)| format!("views of {name} differ: {held:?}"))
         .collect()
 }
 
@@ -116,7 +118,7 @@ pub fn keyrings_agree(rings: &BTreeMap<String, Keyring>) -> Vec<String> {
     let mut wrong = Vec::new();
     for (name, ring) in rings {
         if ring.primary() != expected.primary() {
-            wrong.push(format!("{name} seals with another key than {first}"));
+            wrong.push(format!("{name} has a different primary key from {first}"));
         }
         if sorted(ring) != sorted(expected) {
             wrong.push(format!("{name} holds {:?}, but {first} holds {:?}", sorted(ring), sorted(expected)));

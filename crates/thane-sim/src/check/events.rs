@@ -46,7 +46,7 @@ pub struct EventsAreGenuine {
 
 impl Checker for EventsAreGenuine {
     fn rule(&self) -> &'static str {
-        "a user event that is delivered was sent by somebody, exactly so"
+        "every delivered user event matches one that was sent"
     }
 
     fn see(&mut self, _: Time, _: ProcessId, seen: &Observation) -> Result<(), String> {

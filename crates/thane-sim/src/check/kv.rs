@@ -67,13 +67,13 @@ impl StoreHistory {
         let Some((first, expected)) = members.first_key_value() else { return wrong };
         for (member, found) in members {
             if found != expected {
-                wrong.push(format!("{member} has something else than {first}"));
+                wrong.push(format!("{member} has different contents from {first}"));
             }
             for (key, value) in found.iter().flat_map(|(key, values)| values.iter().map(move |it| (key, it)))
             {
                 let done: Option<&Done> = self.values.get(value).filter(|done: &&Done| done.key == *key);
                 if done.is_none() {
-                    wrong.push(format!("{member} has {value:?} under {key:?}, which nobody wrote"));
+                    wrong.push(format!("{member} has {value:?} under {key:?}, which was never written"));
                 }
                 if let Some(by) =
                     self.replaced.get(value).into_iter().flatten().find(|by: &&Done| !by.may_be_lost)
@@ -90,7 +90,7 @@ impl StoreHistory {
             });
             for (value, done) in lost {
                 wrong.push(format!(
-                    "{value:?} is lost at {member}: {} wrote it under {:?}, and nobody has replaced it",
+                    "{value:?} is lost at {member}: {} wrote it under {:?}, and it was never replaced",
                     done.member, done.key
                 ));
             }
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(judge(&history, &["2", "3"]), [""; 0]);
         assert!(judge(&history, &["1", "2", "3"])[0].contains("\"1\" is back"));
         assert!(judge(&history, &["2"])[0].contains("\"3\" is lost"));
-        assert!(judge(&history, &["2", "3", "4"])[0].contains("nobody wrote"));
+        assert!(judge(&history, &["2", "3", "4"])[0].contains("was never written"));
         history.ended("c", Time::ZERO);
         assert!(judge(&history, &["2"]).is_empty() && judge(&history, &["2", "3"]).is_empty());
     }

@@ -15,7 +15,7 @@ pub struct SelfNeverFails;
 
 impl Checker for SelfNeverFails {
     fn rule(&self) -> &'static str {
-        "a node's own view of itself never fails while it runs"
+        "a running node never considers itself failed"
     }
 
     fn see(&mut self, _: Time, _: ProcessId, seen: &Observation) -> Result<(), String> {
@@ -30,7 +30,7 @@ impl Checker for SelfNeverFails {
         if fine {
             Ok(())
         } else {
-            Err(format!("it is {life:?} and believes itself {} / {}", local.status, local.state))
+            Err(format!("it is {life:?}, but lists itself as {} / {}", local.status, local.state))
         }
     }
 }
@@ -46,7 +46,7 @@ pub struct IncarnationsRise {
 
 impl Checker for IncarnationsRise {
     fn rule(&self) -> &'static str {
-        "the incarnation that a node holds of a member never falls while it remembers the member"
+        "a member's incarnation never decreases at a node that still remembers the member"
     }
 
     fn see(&mut self, at: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {
@@ -86,7 +86,7 @@ pub struct ClocksRise {
 
 impl Checker for ClocksRise {
     fn rule(&self) -> &'static str {
-        "Lamport clocks never fall"
+        "Lamport clocks never decrease"
     }
 
     fn see(&mut self, _: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {
@@ -131,7 +131,7 @@ pub struct LeftStaysLeft {
 
 impl Checker for LeftStaysLeft {
     fn rule(&self) -> &'static str {
-        "a member that left gracefully is not alive again without its own restart"
+        "a member that left gracefully does not become alive again unless it restarts"
     }
 
     fn see(&mut self, at: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {
@@ -165,7 +165,7 @@ impl Checker for LeftStaysLeft {
                 let name = change.member.name.to_string();
                 if let Some(since) = self.heard.get(&(process, name)) {
                     return Err(format!(
-                        "{} joined, but it left, and its goodbye was known here at {since}: {:?}",
+                        "{} joined, but it had left, and its leave message arrived here at {since}: {:?}",
                         change.member.name, change.cause
                     ));
                 }
@@ -208,7 +208,7 @@ impl NobodyIsGivenUp {
 
 impl Checker for NobodyIsGivenUp {
     fn rule(&self) -> &'static str {
-        "a member of which nobody said that it left is listed or looked for by everyone who knew it"
+        "unless a member is reported to have left, every node that knew it still lists it or tries to reconnect"
     }
 
     fn see(&mut self, _: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {
@@ -238,7 +238,7 @@ impl Checker for NobodyIsGivenUp {
                     !listed.contains(name.as_str()) && !sought.is_some_and(|them| them.contains(*name))
                 };
                 if let Some(name) = owed.iter().find(lost) {
-                    return Err(format!("{name} is neither listed nor looked for any more"));
+                    return Err(format!("{name} is no longer listed or retried"));
                 }
                 for member in view.iter().filter(|it| matches!(it.status, Status::Alive | Status::Failed)) {
                     if !self.departed.contains(&*member.name) && !owed.contains(&*member.name) {
@@ -270,7 +270,7 @@ pub struct PeaceIsQuiet {
 
 impl Checker for PeaceIsQuiet {
     fn rule(&self) -> &'static str {
-        "while there is no fault nobody who runs is suspected or failed"
+        "without a fault, no running member is suspected or declared failed"
     }
 
     fn see(&mut self, at: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {
@@ -288,7 +288,10 @@ impl Checker for PeaceIsQuiet {
                 let is_late: bool =
                     matches!(change.cause, Cause::Unsteady { .. }) && at.since(since) < COMPLAINTS_COUNT;
                 if !is_late && self.running.values().any(|running| running == &**name) {
-                    return Err(format!("{name} runs and is {}: {:?}", change.member.state, change.cause));
+                    return Err(format!(
+                        "{name} is running, but is {}: {:?}",
+                        change.member.state, change.cause
+                    ));
                 }
             }
             _ => {}
@@ -303,7 +306,7 @@ pub struct NeverStopsItself;
 
 impl Checker for NeverStopsItself {
     fn rule(&self) -> &'static str {
-        "a node does not stop itself while its name is its own"
+        "a node never stops itself while it owns its name"
     }
 
     fn see(&mut self, _: Time, _: ProcessId, seen: &Observation) -> Result<(), String> {

@@ -44,17 +44,17 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
             }
         }
         for pair in heard.windows(2).filter(|pair: &&[Heard]| pair[0].number >= pair[1].number) {
-            wrong.push(format!("{member} was told number {} before {}", pair[0].number, pair[1].number));
+            wrong.push(format!("{member} received number {} before {}", pair[0].number, pair[1].number));
         }
     }
     let mut places: BTreeMap<&str, u64> = BTreeMap::new();
     let (mut expected, mut time): (u64, u64) = (1, 0);
     for (number, (Heard { time: at, text, .. }, _)) in &order {
         if *number != expected {
-            wrong.push(format!("nobody has number {expected}, but somebody has {number}"));
+            wrong.push(format!("no member has number {expected}, although number {number} was delivered"));
         }
         if *at < time {
-            wrong.push(format!("time falls from {time} to {at} at number {number}"));
+            wrong.push(format!("time goes back from {time} to {at} at number {number}"));
         }
         if let Some(first) = places.insert(text, *number) {
             wrong.push(format!("{text:?} is there twice, as numbers {first} and {number}"));
@@ -78,7 +78,7 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
     }
     let texts: BTreeSet<&str> = wanted.iter().map(|it: &Wanted| it.text.as_str()).collect();
     for text in places.keys().filter(|text: &&&str| !texts.contains(**text)) {
-        wrong.push(format!("{text:?} is there, but nobody has published it"));
+        wrong.push(format!("{text:?} was delivered, but never published"));
     }
     wrong.extend(overtaken(&mut acknowledged));
     wrong.truncate(TOLD_MAX);
@@ -102,7 +102,7 @@ fn overtaken(acknowledged: &mut [(&Wanted, u64, u64)]) -> Vec<String> {
         }
         if highest.0 > *number {
             wrong.push(format!(
-                "{:?} was wanted when {:?} was acknowledged as number {}, but is number {number}",
+                "{:?} was submitted after {:?} was acknowledged as number {}, but is number {number}",
                 it.text, highest.1, highest.0
             ));
         }
@@ -143,16 +143,16 @@ mod tests {
         for (members, problem) in [
             (vec![good.clone(), heard(&[(2, 5, "z")])], "b has \"z\" as number 2, but a has \"y\""),
             (vec![heard(&[(1, 5, "x")])], "\"y\" was acknowledged as number 2, but is lost"),
-            (vec![heard(&[(1, 5, "x"), (2, 4, "y")])], "time falls from 5 to 4 at number 2"),
-            (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (4, 5, "z")])], "nobody has number 3"),
+            (vec![heard(&[(1, 5, "x"), (2, 4, "y")])], "time goes back from 5 to 4 at number 2"),
+            (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (4, 5, "z")])], "no member has number 3"),
             (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (3, 5, "y")])], "\"y\" is there twice"),
-            (vec![heard(&[(2, 5, "y"), (1, 5, "x")])], "a was told number 2 before 1"),
-            (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (3, 5, "q")])], "nobody has published it"),
+            (vec![heard(&[(2, 5, "y"), (1, 5, "x")])], "a received number 2 before 1"),
+            (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (3, 5, "q")])], "never published"),
         ] {
             let told: String = problems(&all, &members);
             assert!(told.contains(problem), "{told}");
         }
         let late: [Wanted; 2] = [wanted("x", 1, Some((2, 2))), wanted("y", 3, Some((4, 1)))];
-        assert!(problems(&late, &[heard(&[(1, 5, "y"), (2, 5, "x")])]).contains("was wanted when"));
+        assert!(problems(&late, &[heard(&[(1, 5, "y"), (2, 5, "x")])]).contains("was submitted after"));
     }
 }

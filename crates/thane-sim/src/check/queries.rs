@@ -57,7 +57,7 @@ struct Asked {
 impl Asked {
     fn replied(&mut self, reply: &QueryReply) -> Result<(), String> {
         if self.is_over {
-            return Err(format!("{reply:?} came after the end"));
+            return Err(format!("{reply:?} arrived after the query ended"));
         }
         let (from, heard, what) = match reply {
             QueryReply::Ack { from } => (from, &mut self.acks, "acknowledgement"),
@@ -67,7 +67,7 @@ impl Asked {
                 return Ok(());
             }
         };
-        if heard.insert(from.to_string()) { Ok(()) } else { Err(format!("a second {what} of {from}")) }
+        if heard.insert(from.to_string()) { Ok(()) } else { Err(format!("a second {what} from {from}")) }
     }
 }
 
@@ -88,7 +88,7 @@ impl QueriesEnd {
 
 impl Checker for QueriesEnd {
     fn rule(&self) -> &'static str {
-        "a query hears each member at most once, and ends by its deadline"
+        "a query receives each member's reply at most once, and ends by its deadline"
     }
 
     fn see(&mut self, at: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {

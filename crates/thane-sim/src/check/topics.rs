@@ -38,11 +38,11 @@ pub fn topic_kept_its_promises(
             let id: MessageId = (sender.clone(), *number);
             let name: String = format!("message {number} of {}", sender.member);
             let Some(original) = sent.get(&id) else {
-                wrong.push(format!("{member} was told {name}, which nobody sent"));
+                wrong.push(format!("{member} received {name}, which was never sent"));
                 continue;
             };
             if original.payload != payload[..] {
-                wrong.push(format!("{member} was told {name} with another text"));
+                wrong.push(format!("{member} received {name} with a different payload"));
             }
             let follows: Vec<MessageId> = match order {
                 Order::None => Vec::new(),
@@ -52,17 +52,17 @@ pub fn topic_kept_its_promises(
             // Messages that were trimmed or lost must have been reported as a gap.
             if let Some(missing) = follows.iter().find(|id: &&MessageId| !has_gap && !before.contains(id)) {
                 wrong.push(format!(
-                    "{member} was told {name} before message {} of {}",
+                    "{member} received {name} before message {} of {}",
                     missing.1, missing.0.member
                 ));
             }
             if !before.insert(id) {
-                wrong.push(format!("{member} was told {name} twice"));
+                wrong.push(format!("{member} received {name} twice"));
             }
         }
         if complete && let Some(missing) = published.iter().find(|it: &&Published| !before.contains(&it.id)) {
             wrong
-                .push(format!("{member} was never told message {} of {}", missing.id.1, missing.id.0.member));
+                .push(format!("{member} never received message {} of {}", missing.id.1, missing.id.0.member));
         }
     }
     wrong
@@ -78,7 +78,7 @@ pub fn topic_outlives_others_of_its_name(
     for (member, (theirs, items)) in have {
         if let Some((setting, value)) = settings.iter().find(|(name, value)| theirs.get(*name) != Some(value))
         {
-            wrong.push(format!("{member} has another topic: {setting} is no longer {value}"));
+            wrong.push(format!("{member} has a different topic definition: {setting} is no longer {value}"));
         }
         let told = |it: &&Published| {
             items.iter().any(|item| match item {

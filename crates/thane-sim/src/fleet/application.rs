@@ -128,7 +128,7 @@ impl Fleet {
             let is_named = |host| missed.contains(&cell_name(auditor.cell_of(host)));
             let (_, node) =
                 fleet.living().find(|(host, _)| auditor.is_owed(*host, &name, begun) && !is_named(*host))?;
-            Some(format!("{} lacks {name}, and its cell is not named", node.config().name))
+            Some(format!("{} is missing {name}, and its cell is not named", node.config().name))
         })?;
         let mut delays: Vec<_> = self.world.observer.deliveries(&name).map(|at| at.since(begun)).collect();
         delays.sort_unstable();

@@ -87,9 +87,7 @@ impl Lies {
             let known = LIES.iter().position(|(_, known)| *known == word);
             let index = known.ok_or_else(|| {
                 let all = LIES.map(|(_, word)| word).join(", ");
-                format!(
-                    "'{word}' is no kind of lie; there are {all}; several are written with + between them"
-                )
+                format!("unknown byzantine behavior '{word}'; the choices are {all}; combine several with +")
             })?;
             lies.0[index] = true;
         }
@@ -178,29 +176,29 @@ impl FaultKind {
 
 /// An example of each kind of fault, with a one-line description.
 pub const FAULT_KINDS: &[(&str, &str)] = &[
-    ("crash 10 at 10s", "Processes end without a word; with 'for TIME' they start again after it."),
-    ("power-loss node-3 at 10s for 1m", "Machines go down, and nobody gets any answer from there."),
+    ("crash 10 at 10s", "Processes crash; with 'for TIME', they restart after that time."),
+    ("power-loss node-3 at 10s for 1m", "Machines lose power and stop responding entirely."),
     ("leave 2 at 10s", "Members leave gracefully."),
-    ("rolling-restart all at 10s for 3s every 5s", "One leaves every 5 s and is back 3 s later."),
-    ("pause 5 at 10s for 8s every 30s", "Processes stand still."),
-    ("slow 50ms of 5 at 10s for 1m", "Each message and each timer keeps these busy for so long."),
-    ("block 5 at 10s for 8s", "What these exchange with others waits, while their timers go on."),
-    ("partition 30% at 10s for 1m", "These are split off from the others."),
-    ("flapping 1 at 10s for 1m every 5s", "Cut off from everybody and connected, by turns."),
-    ("deaf 1% at 10s", "Nothing arrives at these."),
-    ("mute 1% at 10s", "Nothing that these send arrives."),
-    ("loss 80% of 10 at 10s", "These lose a share of what they send and receive."),
-    ("delay 200ms of 5 at 10s for 1m", "What these send and receive takes longer."),
-    ("disk-full 5 at 10s for 1m", "No room for snapshots; for snapshots=true."),
-    ("disk-failing 5 at 10s for 1m", "Half of all writes of snapshots fail; for snapshots=true."),
+    ("rolling-restart all at 10s for 3s every 5s", "One member leaves every 5 s and returns 3 s later."),
+    ("pause 5 at 10s for 8s every 30s", "Processes freeze."),
+    ("slow 50ms of 5 at 10s for 1m", "Each message and timer takes this long to handle."),
+    ("block 5 at 10s for 8s", "The members' traffic is held back, while their timers keep running."),
+    ("partition 30% at 10s for 1m", "The members are cut off from the rest of the cluster."),
+    ("flapping 1 at 10s for 1m every 5s", "The members are alternately disconnected and reconnected."),
+    ("deaf 1% at 10s", "All incoming traffic is dropped."),
+    ("mute 1% at 10s", "All outgoing traffic is dropped."),
+    ("loss 80% of 10 at 10s", "This share of incoming and outgoing packets is dropped."),
+    ("delay 200ms of 5 at 10s for 1m", "Incoming and outgoing traffic is delayed."),
+    ("disk-full 5 at 10s for 1m", "Disks have no space for snapshots; requires snapshots=true."),
+    ("disk-failing 5 at 10s for 1m", "Half of all snapshot writes fail; requires snapshots=true."),
     ("join 20 at 10s", "New members join."),
     (
         "byzantine forged of 1 at 10s for 1m",
-        "A peer with the cluster's key lies: malformed, replayed, forged, impersonating.",
+        "A peer with the gossip key misbehaves: malformed, replayed, forged, impersonating.",
     ),
     (
         "byzantine malformed+replayed of 2 without key at 10s for 1m every 50ms",
-        "Somebody without it, each 20 times a second; for encrypted=true.",
+        "Peers without the key each send 20 times a second; requires encrypted=true.",
     ),
 ];
 
@@ -219,7 +217,7 @@ impl Fault {
             format!("{text:?}: {what}. Examples: {}", examples.join("; "))
         };
         let mut words = text.split_whitespace();
-        let word = words.next().ok_or_else(|| wrong("it names no fault".to_owned()))?;
+        let word = words.next().ok_or_else(|| wrong("the fault is empty".to_owned()))?;
         let kind = match word {
             "crash" => FaultKind::Crash,
             "power-loss" => FaultKind::PowerLoss,
@@ -235,10 +233,10 @@ impl Fault {
             "disk-full" => FaultKind::DiskFull,
             "disk-failing" => FaultKind::DiskFailing,
             "loss" | "delay" | "slow" | "byzantine" => {
-                let what = if word == "byzantine" { "a kind of lies" } else { "an amount" };
+                let what = if word == "byzantine" { "a behavior" } else { "an amount" };
                 let amount = words.next().ok_or_else(|| wrong(format!("'{word}' needs {what}")))?;
                 if words.next() != Some("of") {
-                    return Err(wrong(format!("after '{word} {amount}' belongs 'of', and of whom")));
+                    return Err(wrong(format!("expected 'of' and a target after '{word} {amount}'")));
                 }
                 match word {
                     "loss" => FaultKind::Loss(share(amount).map_err(wrong)?),
@@ -249,9 +247,9 @@ impl Fault {
                     _ => FaultKind::Delay(time_over_zero(amount).map_err(wrong)?),
                 }
             }
-            other => return Err(wrong(format!("'{other}' is no fault that I know"))),
+            other => return Err(wrong(format!("unknown fault '{other}'"))),
         };
-        let whom = words.next().ok_or_else(|| wrong(format!("'{word}' does not say whom it hits")))?;
+        let whom = words.next().ok_or_else(|| wrong(format!("'{word}' needs a target")))?;
         let mut fault = Self {
             kind,
             target: Target::parse(whom).map_err(wrong)?,
@@ -271,7 +269,7 @@ impl Fault {
                 "at" => fault.at = time(span).map_err(wrong)?,
                 "for" => fault.lasting = Some(time_over_zero(span).map_err(wrong)?),
                 "every" => fault.every = Some(time_over_zero(span).map_err(wrong)?),
-                other => return Err(wrong(format!("'{other}' stands where at, for or every belongs"))),
+                other => return Err(wrong(format!("expected at, for or every, found '{other}'"))),
             }
         }
         fault.check().map_err(wrong)?;
@@ -287,20 +285,20 @@ impl Fault {
             return Err(format!("'{word}' needs 'every TIME'"));
         }
         if self.every.is_some_and(|every| every < Duration::from_millis(10)) {
-            return Err("every 10 ms is as often as it may be".to_owned());
+            return Err("the minimum interval for 'every' is 10 ms".to_owned());
         }
         if self.kind.brings_hosts() && !matches!(self.target, Target::Count(_)) {
             let whose = if self.kind == FaultKind::Join { "members" } else { "peers" };
             return Err(format!("'{word}' needs the number of new {whose}"));
         }
         if let (FaultKind::Byzantine { .. }, Target::Count(LIARS_MAX..)) = (self.kind, &self.target) {
-            return Err(format!("fewer than {LIARS_MAX} byzantine peers are as many as there may be"));
+            return Err(format!("there must be fewer than {LIARS_MAX} byzantine peers"));
         }
         if self.kind == FaultKind::Join && self.lasting.is_some() {
-            return Err("'join' has no end; who should go again can 'leave'".to_owned());
+            return Err("'join' takes no duration; use 'leave' to remove members".to_owned());
         }
         if self.kind == FaultKind::Partition && self.target == Target::All {
-            return Err("'partition all' splits nobody off".to_owned());
+            return Err("'partition all' leaves no members on the other side".to_owned());
         }
         Ok(())
     }
@@ -348,9 +346,8 @@ impl fmt::Display for Fault {
 
 impl Target {
     fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || {
-            format!("'{text}' names nobody; write how many (10), a share (5%), one of them (node-3), or all")
-        };
+        let wrong =
+            || format!("invalid target '{text}'; use a count (10), a share (5%), a name (node-3), or all");
         if text == "all" {
             return Ok(Self::All);
         }
@@ -427,33 +424,33 @@ mod tests {
     #[test]
     fn what_is_missing_or_wrong_is_said() {
         for (text, what) in [
-            ("", "names no fault"),
-            ("explode 3", "'explode' is no fault"),
-            ("crash", "does not say whom"),
-            ("crash -1", "'-1' names nobody"),
-            ("crash 0", "'0' names nobody"),
-            ("crash 0%", "'0%' names nobody"),
-            ("crash node-0", "names nobody"),
+            ("", "the fault is empty"),
+            ("explode 3", "unknown fault 'explode'"),
+            ("crash", "needs a target"),
+            ("crash -1", "invalid target '-1'"),
+            ("crash 0", "invalid target '0'"),
+            ("crash 0%", "invalid target '0%'"),
+            ("crash node-0", "invalid target"),
             ("crash 3 at", "'at' needs a time"),
-            ("crash 3 at noon", "no span of time"),
-            ("crash 3 on 5s", "'on' stands where"),
+            ("crash 3 at noon", "invalid duration"),
+            ("crash 3 on 5s", "expected at, for or every, found 'on'"),
             ("pause 3 at 5s", "needs 'for TIME'"),
             ("flapping 3 at 5s for 10s", "needs 'every TIME'"),
-            ("pause 3 for 1s every 1ms", "every 10 ms"),
-            ("loss 80% 10", "belongs 'of'"),
-            ("slow 10 at 5s", "belongs 'of'"),
-            ("slow 0s of 10", "no time at all"),
+            ("pause 3 for 1s every 1ms", "is 10 ms"),
+            ("loss 80% 10", "expected 'of'"),
+            ("slow 10 at 5s", "expected 'of'"),
+            ("slow 0s of 10", "must be longer than zero"),
             ("block 10", "needs 'for TIME'"),
-            ("loss 180% of 10", "is no share"),
+            ("loss 180% of 10", "invalid share"),
             ("join 10%", "number of new members"),
-            ("byzantine", "needs a kind of lies"),
-            ("byzantine 2 at 10s", "belongs 'of'"),
-            ("byzantine white of 2", "'white' is no kind of lie"),
+            ("byzantine", "needs a behavior"),
+            ("byzantine 2 at 10s", "expected 'of'"),
+            ("byzantine white of 2", "unknown byzantine behavior 'white'"),
             ("byzantine forged of 10%", "number of new peers"),
             ("byzantine forged of 1000", "fewer than"),
-            ("byzantine forged of 1 without at 5s", "'without' stands where"),
-            ("crash 1 without key", "'without' stands where"),
-            ("partition all", "splits nobody off"),
+            ("byzantine forged of 1 without at 5s", "expected at, for or every, found 'without'"),
+            ("crash 1 without key", "expected at, for or every, found 'without'"),
+            ("partition all", "no members on the other side"),
         ] {
             let why = Fault::parse(text).expect_err(text);
             assert!(why.contains(what), "{text}: {why}");

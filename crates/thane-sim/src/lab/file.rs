@@ -45,7 +45,7 @@ impl Setup {
             if !FAULTS.contains(&&*name)
                 && let Some(before) = lines.insert(name.clone(), line(at))
             {
-                return Err(told(SetupError(format!("{key} is given in line {before} already"))));
+                return Err(told(SetupError(format!("{key} is already set in line {before}"))));
             }
             for value in values {
                 let is_path = name == FILE_KEY && crate::network::Matrix::built_in(&value).is_none();
@@ -75,16 +75,14 @@ fn collect(table: &DeTable<'_>, group: Option<&str>, entries: &mut Vec<Entry>) {
             DeValue::Array(items) if FAULTS.contains(&&**key.get_ref()) => {
                 let texts = items.iter().map(|item| scalar(item.get_ref()));
                 let texts =
-                    texts.collect::<Option<Vec<_>>>().ok_or_else(|| "takes texts in its list".to_owned());
+                    texts.collect::<Option<Vec<_>>>().ok_or_else(|| "takes a list of strings".to_owned());
                 // An empty list means that there are no faults.
                 texts.map(|texts| if texts.is_empty() { vec!["none".to_owned()] } else { texts })
             }
             DeValue::Array(_) => {
-                Err("takes one value, and this is a list; 'thane sim compare' tries several".to_owned())
+                Err("takes one value, not a list; use 'thane sim compare' to try several".to_owned())
             }
-            other => scalar(other)
-                .map(|text| vec![text])
-                .ok_or_else(|| "is of a kind that no setting has".to_owned()),
+            other => scalar(other).map(|text| vec![text]).ok_or_else(|| "has an unsupported type".to_owned()),
         };
         let (group, key, at) = (group.map(str::to_owned), key.get_ref().to_string(), key.span().start);
         entries.push(Entry { group, key, value, at });

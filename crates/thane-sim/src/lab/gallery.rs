@@ -15,13 +15,14 @@ pub struct Named {
 pub const GALLERY: &[Named] = &[
     Named {
         name: "bootstrap",
-        about: "All processes start in the same second and join through one: how long until everybody knows everybody?",
+        about: "All processes start in the same second and join through one seed: how long until every member \
+             knows all the others?",
         // Avoid spending time on repeatedly compressing the member list of a large cluster.
         sets: &[("start", "together"), ("end", "agreed"), ("duration", "10m"), ("compression", "false")],
     },
     Named {
         name: "byzantine",
-        about: "Somebody who has the cluster's key forges, replays and garbles for a minute: what do the members make of it?",
+        about: "A peer with the gossip key forges, replays and corrupts messages for a minute: how do the members cope?",
         sets: &[
             ("nodes", "30"),
             ("encrypted", "true"),
@@ -32,67 +33,68 @@ pub const GALLERY: &[Named] = &[
     },
     Named {
         name: "churn",
-        about: "Members crash, leave and come back all the time: do the others keep up?",
+        about: "Members constantly crash, leave and return: do the others keep up?",
         sets: &[("churn", "0.5"), ("duration", "3m"), ("loss", "1%")],
     },
     Named {
         name: "crash",
-        about: "Five processes die at once: how long until each member knows?",
+        about: "Five processes crash simultaneously: how long until every member detects it?",
         sets: &[("fault", "crash 5 at 10s")],
     },
     Named {
         name: "deaf",
-        about: "One in a hundred members hears nothing and goes on talking: who is taken for failed?",
+        about: "One member in a hundred receives nothing but keeps sending: which members are declared failed?",
         sets: &[("fault", "deaf 1% at 10s"), ("duration", "3m")],
     },
     Named {
         name: "events",
-        about: "Two user events a second over a slightly lossy network: how fast do they spread, and does anybody miss one?",
+        about: "Two user events per second on a slightly lossy network: how fast do they spread, and does any member miss one?",
         sets: &[("events", "2"), ("loss", "1%"), ("duration", "60s")],
     },
     Named {
         name: "flapping",
-        about: "One member's line comes and goes: is it declared failed, and how often?",
+        about: "One member's link goes up and down: is it declared failed, and how often?",
         sets: &[("fault", "flapping 1 at 10s for 2m every 10s"), ("duration", "3m")],
     },
     Named {
         name: "gossip",
-        about: "Two messages a second to a topic: how fast do they spread, and how often is each sent? Compare stop=saturation with others.",
+        about: "Two messages per second to a topic: how fast do they spread, and how often is each sent? Compare \
+             stop=saturation with other rules.",
         sets: &[("messages", "2"), ("loss", "1%"), ("duration", "60s")],
     },
     Named {
         name: "idle",
-        about: "Nothing happens: what does the cluster cost while it is well?",
+        about: "No faults and no load: how much traffic does a healthy cluster generate?",
         sets: &[("duration", "60s")],
     },
     Named {
         name: "lossy",
-        about: "A tenth of all packets is lost: are healthy members accused, or even declared failed?",
+        about: "10% of packets are lost: are healthy members suspected, or even declared failed?",
         sets: &[("loss", "10%"), ("duration", "2m")],
     },
     Named {
         name: "mixed",
-        about: "Half of the members follow Serf's rules, and five processes die: is everybody told in time?",
+        about: "Half of the members follow Serf's rules, and five processes crash: does every member detect it in time?",
         sets: &[("other_share", "50%"), ("other.detector", "serf"), ("fault", "crash 5 at 10s")],
     },
     Named {
         name: "partition",
-        about: "A third of the members is cut off for a minute: how long until the parts are one again?",
+        about: "A third of the members are cut off for a minute: how long until the cluster heals?",
         sets: &[("fault", "partition 33% at 10s for 60s"), ("duration", "4m")],
     },
     Named {
         name: "paused",
-        about: "Every 10 s five members stand still for 5 s, as on starved machines: who is falsely declared failed?",
+        about: "Every 10 s, five members freeze for 5 s, as on overloaded machines: which members are falsely declared failed?",
         sets: &[("fault", "pause 5 at 10s for 5s every 10s"), ("duration", "3m")],
     },
     Named {
         name: "power-loss",
-        about: "Five machines go dark, and nobody gets any answer from them: how long until each member knows?",
+        about: "Five machines lose power and stop responding: how long until every member detects it?",
         sets: &[("fault", "power-loss 5 at 10s"), ("duration", "2m")],
     },
     Named {
         name: "regions",
-        about: "Five regions around the world, an event a second, and five processes die: what crosses the oceans?",
+        about: "Five regions worldwide, one event per second, and five crashes: how much traffic crosses regions?",
         sets: &[
             ("nodes", "150"),
             ("matrix", "azure"),
@@ -105,12 +107,12 @@ pub const GALLERY: &[Named] = &[
     },
     Named {
         name: "rolling-restart",
-        about: "One member after the other leaves and is back after 3 s, as in an upgrade: what do the others see?",
+        about: "Members leave one at a time and return after 3 s, as in an upgrade: what do the others see?",
         sets: &[("nodes", "30"), ("fault", "rolling-restart all at 10s for 3s every 5s")],
     },
     Named {
         name: "wan",
-        about: "Three sites, 40 ms apart, with the WAN profile and some loss; five machines go dark.",
+        about: "Three sites, 40 ms apart, with the WAN profile and some loss; five machines lose power.",
         sets: &[
             ("profile", "wan"),
             ("zones", "3"),

@@ -32,7 +32,7 @@ struct Drawings {
 /// Renders the page for one study. `command` is the command that reproduces it.
 pub fn page(study: &Study, command: &str) -> String {
     let mut body = String::new();
-    heading(&mut body, "What the cluster did", &[("", study)], command);
+    heading(&mut body, "Simulation report", &[("", study)], command);
     told(&mut body, &[("", study)]);
     tiles(&mut body, study);
     let drawings = Drawings {
@@ -42,14 +42,14 @@ pub fn page(study: &Study, command: &str) -> String {
     places(&mut body, &drawings);
     measures(&mut body, study);
     tables(&mut body, &[("", study)]);
-    whole("What the cluster did", &body, &drawings)
+    whole("Simulation report", &body, &drawings)
 }
 
 /// Renders the page for a comparison. `command` is the command that reproduces it.
 pub fn comparison_page(both: &Comparison, command: &str) -> String {
     let studies = [("A", &both.a), ("B", &both.b)];
     let mut body = String::new();
-    heading(&mut body, "Two settings, the same seeds", &studies, command);
+    heading(&mut body, "Comparison of two configurations", &studies, command);
     told(&mut body, &studies);
     compared(&mut body, both);
     let first = |study: &Study| study.reports.first().and_then(lanes);
@@ -57,7 +57,7 @@ pub fn comparison_page(both: &Comparison, command: &str) -> String {
     let drawings = Drawings { charts: charts(&studies), lanes };
     places(&mut body, &drawings);
     tables(&mut body, &studies);
-    whole("Two settings, the same seeds", &body, &drawings)
+    whole("Comparison of two configurations", &body, &drawings)
 }
 
 fn whole(title: &str, body: &str, drawings: &Drawings) -> String {
@@ -165,8 +165,8 @@ fn places(page: &mut String, drawings: &Drawings) {
         );
     }
     for (number, lanes) in drawings.lanes.iter().enumerate() {
-        let about = "One line for each member that took part, in the order in which they did; the first line is the member \
-                     itself. Touch a bar to read why.";
+        let about = "One row for each member involved, in order of involvement; the first row is the suspected \
+             member. Point at a bar to see the reason.";
         push(
             page,
             &format!(
@@ -191,8 +191,8 @@ fn entries(lanes: &Lanes) -> String {
         );
     }
     format!(
-        "<details><summary>The same in words</summary>\n<div class=\"wide\"><table>\n\
-         <tr><th class=\"n\">when</th><th>seen by</th><th>what</th><th>why</th></tr>\n{rows}</table></div></details>\n"
+        "<details><summary>Show as a table</summary>\n<div class=\"wide\"><table>\n<tr><th \
+         class=\"n\">when</th><th>seen by</th><th>what</th><th>why</th></tr>\n{rows}</table></div></details>\n"
     )
 }
 
@@ -285,7 +285,7 @@ fn tables(page: &mut String, studies: &[(&str, &Study)]) {
             push(
                 page,
                 &format!(
-                    "<section>\n<h2>{}Until all lists were right{of}</h2>\n<div class=\"wide\"><table>",
+                    "<section>\n<h2>{}Convergence time{of}</h2>\n<div class=\"wide\"><table>",
                     badge(name)
                 ),
             );

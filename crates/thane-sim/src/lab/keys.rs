@@ -98,25 +98,27 @@ pub const KEYS: &[Key] = &[
             "lan" => Config::lan(name, addr),
             "wan" => Config::wan(name, addr),
             "local" => Config::local(name, addr),
-            other => return Err(format!("'{other}' is no profile; there are lan, wan and local")),
+            other => return Err(format!("unknown profile '{other}'; the choices are lan, wan and local")),
         };
         Ok(())
     }),
-    flag("cluster", "nodes", "How many members.", |setup, text| {
+    flag("cluster", "nodes", "Number of members.", |setup, text| {
         setup.nodes = whole(text, 1, NODES_MAX)?;
         Ok(())
     }),
     key(
         "cluster",
         "start",
-        "formed: all know each other when the clock starts; together: all start with it; one-by-one.",
+        "formed: the cluster already exists at time zero; together: all members start at time zero; one-by-one.",
         |setup, text| {
             setup.start = match text {
                 "formed" => Start::Formed,
                 "together" => Start::Together,
                 "one-by-one" => Start::OneByOne(Duration::from_millis(100)),
                 other => {
-                    return Err(format!("'{other}' is no start; there are formed, together and one-by-one"));
+                    return Err(format!(
+                        "unknown start '{other}'; the choices are formed, together and one-by-one"
+                    ));
                 }
             };
             Ok(())
@@ -125,13 +127,13 @@ pub const KEYS: &[Key] = &[
     key(
         "cluster",
         "age",
-        "With formed: how long the cluster has been there when the clock starts. Members learn by and by who is near.",
+        "With start=formed: the age of the cluster at time zero. Members gradually learn which peers are nearby.",
         |setup, text| {
             setup.age = time(text)?;
             Ok(())
         },
     ),
-    key("cluster", "start_every", "With one-by-one: from one start to the next.", |setup, text| {
+    key("cluster", "start_every", "With start=one-by-one: the interval between starts.", |setup, text| {
         let every = time_over_zero(text)?;
         if matches!(setup.start, Start::OneByOne(_)) {
             setup.start = Start::OneByOne(every);
@@ -141,22 +143,22 @@ pub const KEYS: &[Key] = &[
     key(
         "cluster",
         "other_share",
-        "Which share of the members has settings of its own, given as other.KEY.",
+        "Share of members that use different settings, given as other.KEY.",
         |_, text| share(text).map(|_checked| ()),
     ),
-    flag("cluster", "duration", "How long it runs, in virtual time.", |setup, text| {
+    flag("cluster", "duration", "Length of the run, in virtual time.", |setup, text| {
         setup.duration = time_over_zero(text)?;
         Ok(())
     }),
     key(
         "cluster",
         "end",
-        "time: when the duration is over; agreed: as soon as all views are right again.",
+        "time: stop when the duration has elapsed; agreed: stop as soon as all member lists have converged.",
         |setup, text| {
             setup.end = match text {
                 "time" => End::Time,
                 "agreed" => End::Agreed,
-                other => return Err(format!("'{other}' is no end; there are time and agreed")),
+                other => return Err(format!("unknown end '{other}'; the choices are time and agreed")),
             };
             Ok(())
         },
@@ -164,26 +166,21 @@ pub const KEYS: &[Key] = &[
     key(
         "cluster",
         "snapshots",
-        "true: members keep a snapshot, and one that returns looks for the others of its snapshot.",
+        "true: members keep a snapshot, and rejoin the members listed in it after a restart.",
         |setup, text| {
             setup.snapshots = switch(text)?;
             Ok(())
         },
     ),
-    key(
-        "cluster",
-        "encrypted",
-        "true: the members have a key, and seal with it what they send.",
-        |setup, text| {
-            let key = switch(text)?.then(|| thane_core::Key::new(&[7; 32])).transpose();
-            setup.config.keyring = Keyring::new(key.map_err(|wrong| wrong.to_string())?);
-            Ok(())
-        },
-    ),
+    key("cluster", "encrypted", "true: members encrypt their traffic with a gossip key.", |setup, text| {
+        let key = switch(text)?.then(|| thane_core::Key::new(&[7; 32])).transpose();
+        setup.config.keyring = Keyring::new(key.map_err(|wrong| wrong.to_string())?);
+        Ok(())
+    }),
     key(
         "cluster",
         "rules",
-        "true: every step is held against the rules of the protocol, as in thane sim sweep; slow for many members.",
+        "true: check the protocol's invariants at every step, as thane sim sweep does; slow in large clusters.",
         |setup, text| {
             setup.rules = switch(text)?;
             Ok(())
@@ -192,52 +189,54 @@ pub const KEYS: &[Key] = &[
     key(
         "cluster",
         "clock_drift",
-        "The members' clocks go up to this share too fast or too slow, each by its own: 1%.",
+        "Maximum share by which each member's clock runs fast or slow, such as 1%.",
         |setup, text| {
             setup.clock_drift = share(text)?;
             if setup.clock_drift > DRIFT_MAX {
-                return Err(format!("{text:?} is more than any clock errs; half is the most"));
+                return Err(format!("clock drift {text:?} is too large; the maximum is 50%"));
             }
             Ok(())
         },
     ),
-    flag("cluster", "watch", "The member whose suspicions are told in full, as node-7.", |setup, text| {
-        let number = text.strip_prefix("node-").unwrap_or(text);
-        setup.watch = Some(whole(number, 1, NODES_MAX)?);
-        Ok(())
-    }),
+    flag(
+        "cluster",
+        "watch",
+        "Member whose suspicions are reported in full, such as node-7.",
+        |setup, text| {
+            let number = text.strip_prefix("node-").unwrap_or(text);
+            setup.watch = Some(whole(number, 1, NODES_MAX)?);
+            Ok(())
+        },
+    ),
     flag(
         "network",
         "latency",
-        "How long a packet takes one way: 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5, pareto 10ms 2.",
+        "One-way packet latency: 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5, pareto 10ms 2.",
         |setup, text| {
             setup.quality.latency = latency(text)?;
             Ok(())
         },
     ),
-    flag(
-        "network",
-        "jitter",
-        "Up to this much is added to the latency, if that is a single time.",
-        |setup, text| {
-            let jitter = time(text)?;
-            if let Latency::Constant(from) | Latency::Uniform { from, .. } = setup.quality.latency {
-                setup.quality.latency = Latency::Uniform { from, to: from + jitter };
-            }
-            Ok(())
-        },
-    ),
-    flag("network", "loss", "The share of packets that are lost: 0.05 or 5%.", |setup, text| {
+    flag("network", "jitter", "Maximum random delay added to a fixed latency.", |setup, text| {
+        let jitter = time(text)?;
+        if let Latency::Constant(from) | Latency::Uniform { from, .. } = setup.quality.latency {
+            setup.quality.latency = Latency::Uniform { from, to: from + jitter };
+        }
+        Ok(())
+    }),
+    flag("network", "loss", "Share of packets that are lost: 0.05 or 5%.", |setup, text| {
         setup.quality.loss = Loss::Uniform(share(text)?);
         Ok(())
     }),
     key(
         "network",
         "loss_bursts",
-        "Loss in bursts between each two hosts: 1s every 20s. What loss says is lost between them.",
+        "Bursts of loss between each pair of hosts, such as 1s every 20s. Between bursts, loss applies.",
         |setup, text| {
             let Some((lasting, every)) = text.split_once(" every ") else {
-                return Err(format!("{text:?} is no burst; write how long and how often: 1s every 20s"));
+                return Err(format!(
+                    "invalid burst {text:?}; give a duration and an interval, such as 1s every 20s"
+                ));
             };
             let between = setup.quality.loss.mean();
             let (lasting, every) = (time_over_zero(lasting)?, time_over_zero(every)?);
@@ -245,38 +244,33 @@ pub const KEYS: &[Key] = &[
             Ok(())
         },
     ),
-    key("network", "duplication", "The share of packets that arrive twice.", |setup, text| {
+    key("network", "duplication", "Share of packets that arrive twice.", |setup, text| {
         setup.quality.duplication = share(text)?;
         Ok(())
     }),
-    key("network", "reordering", "The share of packets that are held back.", |setup, text| {
+    key("network", "reordering", "Share of packets that are held back.", |setup, text| {
         setup.quality.reordering = share(text)?;
         if setup.quality.reordering_delay.is_zero() {
             setup.quality.reordering_delay = Duration::from_millis(50);
         }
         Ok(())
     }),
-    key("network", "reordering_delay", "The longest time that they are held back.", |setup, text| {
+    key("network", "reordering_delay", "Maximum time for which a packet is held back.", |setup, text| {
         setup.quality.reordering_delay = time(text)?;
         Ok(())
     }),
-    key(
-        "network",
-        "stream_breaks",
-        "The share of writes to a TCP stream during which it breaks.",
-        |setup, text| {
-            setup.quality.stream_breaks = share(text)?;
-            Ok(())
-        },
-    ),
-    key("network", "mtu", "The largest IP packet in bytes; larger ones are lost.", |setup, text| {
+    key("network", "stream_breaks", "Share of TCP writes that break the connection.", |setup, text| {
+        setup.quality.stream_breaks = share(text)?;
+        Ok(())
+    }),
+    key("network", "mtu", "Maximum IP packet size in bytes; larger packets are lost.", |setup, text| {
         setup.quality.mtu = Some(whole(text, 576, 65_535)?);
         Ok(())
     }),
     key(
         "network",
         "bandwidth",
-        "What each member's line out carries: 10MB/s, 500kB/s, 100Mbit/s.",
+        "Outgoing bandwidth of each member: 10MB/s, 500kB/s, 100Mbit/s.",
         |setup, text| {
             let bytes_per_second = bytes_per_second(text)?;
             // Queue 100 ms of traffic, like a home router, but at least a few packets.
@@ -285,7 +279,7 @@ pub const KEYS: &[Key] = &[
             Ok(())
         },
     ),
-    key("network", "zones", "The members are spread evenly over this many zones.", |setup, text| {
+    key("network", "zones", "Number of zones, over which the members are spread evenly.", |setup, text| {
         let count = whole(text, 2, 1000_usize)?;
         let zone = |number: usize| Zone { name: format!("zone-{number}"), hosts: 1 };
         let zones = (1..=count).map(zone).collect();
@@ -296,7 +290,7 @@ pub const KEYS: &[Key] = &[
     key(
         "network",
         "zone_latency",
-        "What is added one way between two zones; 20ms if nothing is said.",
+        "Additional one-way latency between zones; 20ms by default.",
         |setup, text| {
             let apart = latency(text)?;
             if let Topology::Zones(zones) = &mut setup.topology {
@@ -308,7 +302,7 @@ pub const KEYS: &[Key] = &[
     key(
         "network",
         "matrix",
-        "Round trips between places: azure, which is built in, or a CSV file in milliseconds.",
+        "Round-trip times between locations: azure (built in), or a CSV file in milliseconds.",
         |setup, text| {
             let known = Matrix::built_in(text).or_else(|| setup.matrices.get(text).cloned());
             let rtt = if let Some(known) = known {
@@ -327,7 +321,7 @@ pub const KEYS: &[Key] = &[
     key(
         "network",
         "regions",
-        "The members stand in so many of the matrix's places, or in those of these names: Japan East+West Europe.",
+        "Locations of the matrix to place members in: a count, or names such as Japan East+West Europe.",
         |setup, text| {
             // `complete` rejects this key if there is no matrix.
             if let Topology::Matrix { rtt, .. } = &mut setup.topology {
@@ -336,91 +330,105 @@ pub const KEYS: &[Key] = &[
             Ok(())
         },
     ),
-    key("load", "events", "User events a second, in the whole cluster.", |setup, text| {
+    key("load", "events", "User events per second, across the cluster.", |setup, text| {
         setup.load.events = rate(text)?;
         Ok(())
     }),
-    key("load", "event_bytes", "Bytes of payload of each.", |setup, text| {
+    key("load", "event_bytes", "Payload size of each event, in bytes.", |setup, text| {
         setup.load.event_bytes = whole(text, 0, 400)?;
         Ok(())
     }),
-    key("load", "messages", "Messages a second to a topic, in the whole cluster.", |setup, text| {
+    key("load", "messages", "Topic messages per second, across the cluster.", |setup, text| {
         setup.load.messages = rate(text)?;
         setup.config.topics = setup.load.messages > 0.0;
         Ok(())
     }),
-    key("load", "message_bytes", "Bytes of each.", |setup, text| {
+    key("load", "message_bytes", "Size of each message, in bytes.", |setup, text| {
         setup.load.message_bytes = whole(text, 8, 1 << 20)?;
         Ok(())
     }),
     key(
         "load",
         "stop",
-        "The rule that ends their gossip: saturation, hops, decay, push-pull, anti-entropy, or auto, which suits their size.",
+        "When members stop forwarding a message: saturation, hops, decay, push-pull, anti-entropy, or auto, \
+         which chooses by message size.",
         |setup, text| {
             let names = || stop::RULES.iter().map(|rule| rule.name()).chain([AUTO]);
             let known = names().find(|name| *name == text);
             setup.load.stop = known.ok_or_else(|| {
-                format!("{text:?} is no rule; there are {}", names().collect::<Vec<_>>().join(", "))
+                format!(
+                    "unknown stop rule {text:?}; the choices are {}",
+                    names().collect::<Vec<_>>().join(", ")
+                )
             })?;
             Ok(())
         },
     ),
-    key("load", "tag_updates", "Tag updates a second.", |setup, text| {
+    key("load", "tag_updates", "Tag updates per second.", |setup, text| {
         setup.load.tags = rate(text)?;
         Ok(())
     }),
-    key("load", "queries", "Queries a second, which all members acknowledge.", |setup, text| {
+    key("load", "queries", "Queries per second; all members acknowledge them.", |setup, text| {
         setup.load.queries = rate(text)?;
         Ok(())
     }),
-    key("load", "churn", "Members a second that crash or leave, by turns, and come back.", |setup, text| {
-        setup.load.churn = rate(text)?;
-        Ok(())
-    }),
-    key("load", "away", "How long each of those is away.", |setup, text| {
+    key(
+        "load",
+        "churn",
+        "Members per second that alternately crash or leave, and later return.",
+        |setup, text| {
+            setup.load.churn = rate(text)?;
+            Ok(())
+        },
+    ),
+    key("load", "away", "How long a churned member stays away.", |setup, text| {
         setup.load.away = time_over_zero(text)?;
         Ok(())
     }),
     Key {
         name: "detector",
         group: "settings",
-        help: "The rules by which members are taken for failed: thane, eager (silent ones soon), steady (without those that answer now and then), serf (which is lifeguard), swim, lha-probe, lha-suspicion, buddy.",
+        help: "Failure detection rules: thane, eager (fails silent members sooner), steady (removes members that \
+             respond only intermittently), serf (same as lifeguard), swim, lha-probe, lha-suspicion, buddy.",
         has_flag: true,
         set: Set::Config(|config, text| {
             config.detector = text.parse().map_err(|unknown: UnknownDetector| unknown.to_string())?;
             Ok(())
         }),
     },
-    setting!(probe_interval, time, "From one probe to the next."),
-    setting!(probe_timeout, time, "How long a direct ping may take."),
-    setting!(indirect_checks, |text| whole(text, 0, 100), "How many members are asked to probe for us."),
+    setting!(probe_interval, time, "Interval between probes."),
+    setting!(probe_timeout, time, "Timeout of a direct ping."),
+    setting!(indirect_checks, |text| whole(text, 0, 100), "Number of members that relay an indirect probe."),
     setting!(tcp_pings, switch, "Ping over TCP when a probe fails."),
-    setting!(suspicion_mult, |text| whole(text, 1, 1000), "Scales the shortest suspicion."),
+    setting!(suspicion_mult, |text| whole(text, 1, 1000), "Multiplier for the minimum suspicion timeout."),
     setting!(
         suspicion_max_timeout_mult,
         |text| whole(text, 1, 1000),
-        "The longest suspicion, in shortest ones."
+        "Maximum suspicion timeout, as a multiple of the minimum."
     ),
     setting!(awareness_max_multiplier, |text| whole(text, 1, 1000), "One more than the worst health score."),
-    setting!(gossip_interval, time, "From one round of gossip to the next."),
-    setting!(gossip_nodes, |text| whole(text, 0, 1000), "How many members a round goes to."),
-    setting!(gossip_to_the_dead_time, time, "How long the dead are still gossiped to."),
-    setting!(retransmit_mult, |text| whole(text, 1, 1000), "Scales how often a message is sent."),
-    setting!(push_pull_interval, time, "From one full exchange to the next."),
-    setting!(udp_buffer_size, |text| whole(text, 512, 65_000), "Bytes in a packet."),
-    setting!(tcp_timeout, time, "How long a stream may take."),
-    setting!(compression, switch, "Compress what is sent."),
-    setting!(coordinates, switch, "Learn places in the network."),
-    setting!(near_first, switch, "Turn to members nearby first. Needs coordinates."),
-    setting!(reconnect_interval, time, "From one attempt to reach the failed to the next."),
-    setting!(reconnect_timeout, time, "How long the failed are remembered."),
-    setting!(tombstone_timeout, time, "How long those that left are remembered."),
-    setting!(reap_interval, time, "From one pass of the reaper to the next."),
+    setting!(gossip_interval, time, "Interval between gossip rounds."),
+    setting!(gossip_nodes, |text| whole(text, 0, 1000), "Number of members gossiped to in each round."),
+    setting!(gossip_to_the_dead_time, time, "How long failed members still receive gossip."),
+    setting!(retransmit_mult, |text| whole(text, 1, 1000), "Multiplier for the number of retransmissions."),
+    setting!(push_pull_interval, time, "Interval between full state exchanges."),
+    setting!(udp_buffer_size, |text| whole(text, 512, 65_000), "Maximum packet size in bytes."),
+    setting!(tcp_timeout, time, "Timeout of a TCP stream."),
+    setting!(compression, switch, "Compress outgoing messages."),
+    setting!(coordinates, switch, "Compute network coordinates."),
+    setting!(near_first, switch, "Prefer nearby members. Requires coordinates."),
+    setting!(reconnect_interval, time, "Interval between attempts to reconnect to failed members."),
+    setting!(reconnect_timeout, time, "How long failed members are remembered."),
+    setting!(tombstone_timeout, time, "How long members that left are remembered."),
+    setting!(reap_interval, time, "Interval between reaper passes."),
     setting!(broadcast_timeout, time, "How long a leave waits for its message to be sent."),
-    setting!(leave_propagate_delay, time, "How long a leaving member stays."),
-    setting!(max_queue_depth, |text| whole(text, 1, 1_000_000), "Depth over which queues lose messages."),
-    setting!(query_timeout_mult, |text| whole(text, 1, 1000), "Scales how long a query lives."),
+    setting!(leave_propagate_delay, time, "How long a leaving member waits for its leave to spread."),
+    setting!(
+        max_queue_depth,
+        |text| whole(text, 1, 1_000_000),
+        "Queue depth above which messages are dropped."
+    ),
+    setting!(query_timeout_mult, |text| whole(text, 1, 1000), "Multiplier for the default query timeout."),
     setting!(protocol, |text| whole(text, 2, 5), "Serf's protocol version."),
 ];
 
@@ -433,8 +441,8 @@ pub(super) fn find(name: &str) -> Result<&'static Key, SetupError> {
     KEYS.iter().find(|key| key.name == wanted && (key.is_setting() || !only_settings)).ok_or_else(|| {
         let near = nearest_lenient(wanted, KEYS.iter().map(|key| key.name).chain(["fault", "scenario"]));
         let meant = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
-        let what = if only_settings { "setting of a member" } else { "key" };
-        SetupError(format!("there is no {what} '{wanted}'{meant}"))
+        let what = if only_settings { "member setting" } else { "key" };
+        SetupError(format!("unknown {what} '{wanted}'{meant}"))
     })
 }
 
@@ -447,16 +455,16 @@ pub(super) fn in_group(group: &str, name: &str) -> Result<(), SetupError> {
         let near = nearest_lenient(group, groups.iter().copied());
         let meant = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
         let groups = groups.join(", ");
-        return Err(SetupError(format!("there is no table '{group}'; there are {groups}{meant}")));
+        return Err(SetupError(format!("unknown table '{group}'; the choices are {groups}{meant}")));
     }
     if name == "scenario" || FAULTS.contains(&name) {
-        return Err(SetupError(format!("'{name}' belongs before the first table, not into '{group}'")));
+        return Err(SetupError(format!("'{name}' belongs before the first table, not in '{group}'")));
     }
     let key = find(name)?;
     if key.group == group {
         Ok(())
     } else {
-        Err(SetupError(format!("'{name}' belongs into the table '{}', not into '{group}'", key.group)))
+        Err(SetupError(format!("'{name}' belongs in the table '{}', not in '{group}'", key.group)))
     }
 }
 
@@ -468,7 +476,7 @@ pub(super) fn is_single_latency(text: &str) -> bool {
 fn latency(text: &str) -> Result<Latency, String> {
     let number = |text: &str| match text.parse::<f64>() {
         Ok(number) if number > 0.0 && number <= 100.0 => Ok(number),
-        _ => Err(format!("{text:?} is no number over 0")),
+        _ => Err(format!("{text:?} is not a number greater than 0")),
     };
     let words: Vec<&str> = text.split_whitespace().collect();
     match words[..] {
@@ -492,7 +500,7 @@ fn latency(text: &str) -> Result<Latency, String> {
             None => span::parse(single).map(Latency::Constant),
         },
         _ => Err(format!(
-            "{text:?} is no latency; write 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5 or pareto 10ms 2"
+            "invalid latency {text:?}; use 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5 or pareto 10ms 2"
         )),
     }
 }

@@ -149,14 +149,14 @@ const fn lower(
     Measure { key, group, title, unit, better: Better::Lower, of }
 }
 
-const START: &str = "Coming to be";
-const CRASHES: &str = "Finding crashes";
+const START: &str = "Cluster formation";
+const CRASHES: &str = "Crash detection";
 const ALARMS: &str = "False alarms";
-const SPREAD: &str = "Spreading user events";
-const TOPICS: &str = "Spreading messages of a topic";
-const VIEWS: &str = "Agreeing on who is there";
+const SPREAD: &str = "User event delivery";
+const TOPICS: &str = "Topic message delivery";
+const VIEWS: &str = "Membership convergence";
 const LIES: &str = "Lies";
-const TRAFFIC: &str = "Traffic of a member";
+const TRAFFIC: &str = "Traffic per member";
 
 /// All metrics, in the order in which they are shown.
 pub const MEASURES: &[Measure] = &[

@@ -264,7 +264,7 @@ impl Meter {
             let delays = Vec::new();
             self.crashes.push(CrashRecord { member, at, silent, suspected, delays, unaware });
         }
-        self.logs.add(at, member, member, EntryKind::Down, || "its process ended".to_owned());
+        self.logs.add(at, member, member, EntryKind::Down, || "its process stopped".to_owned());
     }
 
     /// Records that a member has begun to leave. From now on, other members should not list it.
@@ -651,7 +651,7 @@ impl Observer for Meter {
             beginning.last_start = (beginning.left == 0).then_some(at);
         }
         if process.life > 1 {
-            self.logs.add(at, member, member, EntryKind::Up, || "its process started again".to_owned());
+            self.logs.add(at, member, member, EntryKind::Up, || "its process restarted".to_owned());
         }
         if let Some(rules) = &mut self.rules {
             rules.started(at, process, node);
@@ -662,7 +662,7 @@ impl Observer for Meter {
         let member = process.host.index() as u32;
         if ending == Ending::Stopped {
             self.stopped += 1;
-            let why = || "it stopped, since most of the others took somebody else for the owner of its name";
+            let why = || "it stopped, because a majority of members assigned its name to another node";
             self.logs.add(at, member, member, EntryKind::Down, || why().to_owned());
         }
         self.set_up(member, false, at);

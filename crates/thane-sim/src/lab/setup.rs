@@ -139,7 +139,7 @@ impl Default for Setup {
         // Each member gets its own name and address.
         let config = Config::lan("node", SocketAddr::new(Ipv4Addr::new(10, 0, 0, 1).into(), 7946));
         Self {
-            read: |_| Err("no files are read here".to_owned()),
+            read: |_| Err("reading files is not supported here".to_owned()),
             matrices: BTreeMap::new(),
             scenario: None,
             given: BTreeMap::new(),
@@ -187,7 +187,7 @@ impl Setup {
     pub fn named(name: &str) -> Result<Self, SetupError> {
         let found = gallery::find(name).ok_or_else(|| {
             let names: Vec<&str> = gallery::GALLERY.iter().map(|named| named.name).collect();
-            SetupError(format!("there is no scenario '{name}'; there are {}", names.join(", ")))
+            SetupError(format!("unknown scenario '{name}'; the choices are {}", names.join(", ")))
         })?;
         Self { scenario: Some(found.name), ..Self::default() }.resolved()
     }
@@ -205,7 +205,9 @@ impl Setup {
                 None if index == 0 && !item.is_empty() => setup = Self::named(item)?,
                 None if item.is_empty() => {}
                 None => {
-                    return Err(SetupError(format!("'{item}' is no setting; write KEY=VALUE, as loss=5%")));
+                    return Err(SetupError(format!(
+                        "invalid setting '{item}'; use KEY=VALUE, such as loss=5%"
+                    )));
                 }
             }
         }
@@ -250,16 +252,14 @@ impl Setup {
         let theirs = self.given.keys().find(|name| name.starts_with(OTHER));
         if let Some(name) = theirs.filter(|_| self.other.is_none()) {
             return Err(SetupError(format!(
-                "{name} is for some of the members; say for which share: other_share=50%"
+                "{name} applies to a share of the members; set that share, such as other_share=50%"
             )));
         }
         if self.says("start_every") && !matches!(self.start, Start::OneByOne(_)) {
-            return wrong("start_every is for start=one-by-one");
+            return wrong("start_every requires start=one-by-one");
         }
         if self.says("jitter") && !self.value("latency").is_none_or(keys::is_single_latency) {
-            return wrong(
-                "jitter is for a latency that is a single time; the latency is a distribution already",
-            );
+            return wrong("jitter requires a fixed latency, but the latency is already a distribution");
         }
         if self.says("reordering_delay") && !self.says("reordering") {
             return wrong(
@@ -267,18 +267,16 @@ impl Setup {
             );
         }
         if self.says("zones") && self.says("matrix") {
-            return wrong("zones and matrix both say how far apart the members are; give one of them");
+            return wrong("zones and matrix both set the distances between members; use only one of them");
         }
         if self.says("zone_latency") && !self.says("zones") {
             return wrong("zone_latency: there are no zones; set zones as well");
         }
         if self.says("regions") && !matches!(self.topology, Topology::Matrix { .. }) {
-            return wrong(
-                "regions: there is no matrix to take them from; set matrix as well, as matrix=azure",
-            );
+            return wrong("regions requires a matrix; set matrix as well, such as matrix=azure");
         }
         if self.says("age") && self.start != Start::Formed {
-            return wrong("age is for start=formed; with another start the cluster begins with the clock");
+            return wrong("age requires start=formed; otherwise the cluster starts at time zero");
         }
         self.check_settings()?;
         self.check_sizes()?;
@@ -369,17 +367,20 @@ impl Setup {
     fn check_sizes(&self) -> Result<(), SetupError> {
         let wrong = |what: String| Err(SetupError(what));
         if self.duration > DURATION_MAX {
-            return wrong(format!("duration is {}; at most 31 days can be run", span::text(self.duration)));
+            return wrong(format!("duration is {}; the maximum is 31 days", span::text(self.duration)));
         }
         if self.age > DURATION_MAX {
-            return wrong(format!("age is {}; at most 31 days can be run", span::text(self.age)));
+            return wrong(format!("age is {}; the maximum is 31 days", span::text(self.age)));
         }
         let joining = self.joining();
         if self.nodes + joining > NODES_MAX {
-            return wrong(format!("{} nodes are more than {NODES_MAX}", self.nodes + joining));
+            return wrong(format!("{} nodes are too many; the maximum is {NODES_MAX}", self.nodes + joining));
         }
         if self.watch.is_some_and(|node| node > self.nodes + joining) {
-            return wrong(format!("watch names a member that is not there; there are {} nodes", self.nodes));
+            return wrong(format!(
+                "watch names a member that does not exist; there are {} nodes",
+                self.nodes
+            ));
         }
         Ok(())
     }
@@ -390,26 +391,32 @@ impl Setup {
         match fault.target {
             _ if fault.kind.brings_hosts() => {}
             Target::Count(count) if count > nodes => {
-                return wrong(format!("'{fault}' hits {count} of {nodes} nodes"));
+                return wrong(format!("'{fault}' targets {count} of {nodes} nodes"));
             }
             Target::Node(number) if number > known => {
-                return wrong(format!("'{fault}' hits a node that is not there; there are {known} nodes"));
+                return wrong(format!(
+                    "'{fault}' targets a node that does not exist; there are {known} nodes"
+                ));
             }
             _ => {}
         }
         if fault.kind == FaultKind::Partition && fault.target.count(nodes) >= known {
-            return wrong(format!("'{fault}' splits all {known} nodes off from nobody"));
+            return wrong(format!("'{fault}' puts all {known} nodes on the same side"));
         }
         if fault.kind.is_of_disks() && !self.snapshots {
-            return wrong(format!("'{fault}' means nothing to members without files; set snapshots=true"));
+            return wrong(format!(
+                "'{fault}' has no effect on members without snapshots; set snapshots=true"
+            ));
         }
         if let FaultKind::Byzantine { has_key: false, .. } = fault.kind
             && self.config.keyring.is_empty()
         {
-            return wrong(format!("'{fault}': there is no key that it could be without; set encrypted=true"));
+            return wrong(format!(
+                "'{fault}': 'without key' requires an encrypted cluster; set encrypted=true"
+            ));
         }
         if fault.at >= self.duration {
-            return wrong(format!("'{fault}' begins after the end at {}", span::text(self.duration)));
+            return wrong(format!("'{fault}' begins after the run ends at {}", span::text(self.duration)));
         }
         Ok(())
     }

@@ -17,8 +17,10 @@ pub fn findings(study: &Study) -> Vec<String> {
         told.push(if unaware == 0 {
             format!("Every member knew of {number} within {}.", seconds(f64::from(last)))
         } else {
-            let pairs = counted(unaware as u64, "time a member was", "times a member was");
-            format!("Of {number}, not everybody was told in time: {pairs} not told of one.")
+            let pairs = counted(unaware as u64, "case", "cases");
+            format!(
+                "Of {number}, not all were detected in time: in {pairs}, a member never learned of a crash."
+            )
         });
     }
     let wrong: u64 = reports.iter().map(|report| report.alarms.wrong).sum();
@@ -27,7 +29,7 @@ pub fn findings(study: &Study) -> Vec<String> {
     } else {
         let members: u64 = reports.iter().map(|report| report.alarms.wronged_members).sum();
         format!(
-            "{} declared failed by somebody, {} in all.",
+            "{} declared failed, {} in total.",
             counted(members, "healthy member was", "healthy members were"),
             counted(wrong, "time", "times")
         )
@@ -40,11 +42,11 @@ pub fn findings(study: &Study) -> Vec<String> {
         let mut broken = reports.iter().filter_map(|it| Some((it.seed, it.broken_rule.as_ref()?)));
         told.push(match broken.next() {
             None if study.setup.is_forged() => {
-                "Every rule of the protocol that holds in such company was kept.".to_owned()
+                "No protocol invariant that applies with byzantine peers was violated.".to_owned()
             }
-            None => "Every rule of the protocol was kept.".to_owned(),
+            None => "No protocol invariant was violated.".to_owned(),
             Some((seed, it)) => format!(
-                "A rule of the protocol was broken (seed {seed}, after {}, at {}): {}. The rule: {}.",
+                "A protocol invariant was violated (seed {seed}, after {}, at {}): {}. The invariant: {}.",
                 seconds(it.at),
                 it.member,
                 it.what,
@@ -57,10 +59,10 @@ pub fn findings(study: &Study) -> Vec<String> {
     never.dedup();
     if !never.is_empty() {
         never.truncate(5);
-        told.push(format!("The lists did not all become right again after: {}.", never.join("; ")));
+        told.push(format!("The member lists did not converge after: {}.", never.join("; ")));
     }
     if reports.iter().any(|report| report.interrupted) {
-        told.push("It was stopped before its end.".to_owned());
+        told.push("The run was interrupted.".to_owned());
     }
     told
 }
@@ -74,11 +76,11 @@ fn of_events(ends: &[SpreadEnd]) -> Option<String> {
         (0, ..) => return None,
         (_, 0, 0) => return Some(format!("{number} reached every member.")),
         (_, 0, _) => format!("{} of {number} reached every member", all - under_way),
-        _ => format!("Of {number}, {missed} did not reach every member that was there"),
+        _ => format!("Of {number}, {missed} did not reach every running member"),
     };
     Some(match under_way {
         0 => format!("{reached}."),
-        _ => format!("{reached}; {} still on the way when the run ended.", counted(under_way, "was", "were")),
+        _ => format!("{reached}; {} still in flight when the run ended.", counted(under_way, "was", "were")),
     })
 }
 
@@ -105,7 +107,7 @@ fn of_starts(study: &Study) -> Option<String> {
                 seconds(complete)
             )
         }
-        _ => format!("{started}, but did not all come to know each other."),
+        _ => format!("{started}, but they did not all discover each other."),
     })
 }
 
@@ -116,14 +118,10 @@ fn of_lies(reports: &[Report]) -> Option<String> {
         return None;
     }
     let sum = |of: fn(&Lied) -> u64| lies.iter().map(of).sum::<u64>();
-    let sent = counted(sum(|it| it.sent), "message of byzantine peers", "messages of byzantine peers");
+    let sent = counted(sum(|it| it.sent), "byzantine message", "byzantine messages");
     let mut came = Vec::new();
     for (count, one, more) in [
-        (
-            sum(|it| it.false_names as u64),
-            "name was listed that never was",
-            "names were listed that never were",
-        ),
+        (sum(|it| it.false_names as u64), "false name was listed", "false names were listed"),
         (sum(|it| it.false_events), "false user event was delivered", "false user events were delivered"),
         (sum(|it| it.stopped), "member lost its name and stopped", "members lost their names and stopped"),
     ] {
@@ -132,9 +130,9 @@ fn of_lies(reports: &[Report]) -> Option<String> {
         }
     }
     Some(if came.is_empty() {
-        format!("Of {sent} none made a member list a false name, deliver a false event or stop.")
+        format!("Of {sent}, none made a member list a false name, deliver a false event or stop.")
     } else {
-        format!("By {sent}, {}.", came.join(", "))
+        format!("As a result of {sent}, {}.", came.join(", "))
     })
 }
 

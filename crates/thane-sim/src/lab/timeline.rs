@@ -185,21 +185,21 @@ pub(super) fn in_words(cause: &Cause) -> String {
         Cause::ProbeFailed(failure) => {
             let relays: Vec<&str> = failure.relays.iter().map(|relay| &*relay.name).collect();
             let asked = match relays[..] {
-                [] => "asked nobody else".to_owned(),
+                [] => "used no relays".to_owned(),
                 _ => format!("asked {}", relays.join(", ")),
             };
             format!(
-                "its own probe got no answer; {asked}, {} heard nothing either; TCP: {:?}; own health {}",
+                "its own probe got no response; {asked}, of which {} got no response either; TCP: {:?}; own health {}",
                 failure.nacks, failure.tcp, failure.health
             )
         }
         Cause::Accused { by, .. } => format!("{by} accuses it"),
         Cause::SuspicionExpired { accusers, timeout, .. } => {
             let others = accusers.len().saturating_sub(1);
-            format!("no answer within {:.1} s; {others} had confirmed", timeout.as_secs_f64())
+            format!("not refuted within {:.1} s; {others} had confirmed", timeout.as_secs_f64())
         }
-        Cause::DeclaredDead { by, .. } => format!("{by} says that it is dead"),
-        Cause::Announced { incarnation, .. } => format!("it answers with incarnation {incarnation}"),
+        Cause::DeclaredDead { by, .. } => format!("{by} declares it dead"),
+        Cause::Announced { incarnation, .. } => format!("it refutes with incarnation {incarnation}"),
         other => format!("{other:?}"),
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn time(text: &str) -> Result<Duration, String> {
 /// Parses a nonzero duration.
 pub(super) fn time_over_zero(text: &str) -> Result<Duration, String> {
     let span = time(text)?;
-    if span.is_zero() { Err(format!("{text:?} is no time at all; it must be longer")) } else { Ok(span) }
+    if span.is_zero() { Err(format!("{text:?} must be longer than zero")) } else { Ok(span) }
 }
 
 /// Parses a fraction: `0.05` or `5%`.
@@ -24,7 +24,7 @@ pub(super) fn share(text: &str) -> Result<f64, String> {
         None => (text, 1.0),
     };
     let wrong =
-        || format!("{text:?} is no share; write a number from 0 to 1, or a percentage, as 0.05 or 5%");
+        || format!("invalid share {text:?}; use a number from 0 to 1 or a percentage, such as 0.05 or 5%");
     let share = number.trim().parse::<f64>().map_err(|_not_a_number| wrong())? * scale;
     if (0.0..=1.0).contains(&share) { Ok(share) } else { Err(wrong()) }
 }
@@ -36,7 +36,9 @@ const RATE_MAX: f64 = 1000.0;
 pub(super) fn rate(text: &str) -> Result<f64, String> {
     match text.trim().parse::<f64>() {
         Ok(rate) if (0.0..=RATE_MAX).contains(&rate) => Ok(rate),
-        _ => Err(format!("{text:?} is no rate; write how often a second, as 2 or 0.5, at most {RATE_MAX}")),
+        _ => Err(format!(
+            "invalid rate {text:?}; use a number per second, such as 2 or 0.5, at most {RATE_MAX}"
+        )),
     }
 }
 
@@ -47,7 +49,7 @@ where
 {
     match text.trim().parse::<N>() {
         Ok(number) if low <= number && number <= high => Ok(number),
-        _ => Err(format!("{text:?} is no whole number from {low} to {high}")),
+        _ => Err(format!("{text:?} is not an integer from {low} to {high}")),
     }
 }
 
@@ -72,7 +74,7 @@ pub(super) fn bytes_per_second(text: &str) -> Result<u64, String> {
         ("kbit", 125.0),
         ("bit", 0.125),
     ];
-    let wrong = || format!("{text:?} is no rate of bytes; write it as 10MB/s, 500kB/s or 100Mbit/s");
+    let wrong = || format!("invalid bandwidth {text:?}; use a value such as 10MB/s, 500kB/s or 100Mbit/s");
     let amount = text.trim().strip_suffix("/s").ok_or_else(wrong)?;
     let digits = amount.find(|it: char| !it.is_ascii_digit() && it != '.').ok_or_else(wrong)?;
     let number = amount[..digits].parse::<f64>().map_err(|_not_a_number| wrong())?;

@@ -81,7 +81,7 @@ impl Matrix {
         }
         Err(wrong.unwrap_or_else(|| {
             format!(
-                "a matrix has 2 to {PLACES_MAX} rows, with commas, semicolons or tabs between their cells"
+                "a matrix must have 2 to {PLACES_MAX} rows, with commas, semicolons or tabs between cells"
             )
         }))
     }
@@ -90,7 +90,7 @@ impl Matrix {
         let shape = Shape::of(table)?;
         let places = shape.columns.len();
         if !(2..=PLACES_MAX).contains(&places) {
-            return Err(format!("a matrix has 2 to {PLACES_MAX} rows, this one has {places}"));
+            return Err(format!("a matrix must have 2 to {PLACES_MAX} rows, but this one has {places}"));
         }
         check_lengths(table, &shape)?;
         let decimal = decimal(table, &shape)?;
@@ -151,18 +151,18 @@ impl Matrix {
             }
             Ok(count) => {
                 return Err(format!(
-                    "{count} regions; the matrix has {} places, and 2 are the least",
+                    "{count} regions; the minimum is 2, and the matrix has {} locations",
                     self.places
                 ));
             }
             Err(_) => which.split('+').map(|name| self.find(name.trim())).collect::<Result<_, _>>()?,
         };
         if let Some(twice) = chosen.iter().enumerate().find(|(at, place)| chosen[..*at].contains(place)) {
-            return Err(format!("{:?} is there twice", self.names[*twice.1]));
+            return Err(format!("{:?} appears twice", self.names[*twice.1]));
         }
         if chosen.len() < 2 {
             return Err(format!(
-                "{which:?} is a single place; write several with + between them, or how many"
+                "{which:?} is a single location; list several separated by +, or give a count"
             ));
         }
         let rows =
@@ -173,16 +173,16 @@ impl Matrix {
 
     fn find(&self, name: &str) -> Result<usize, String> {
         if self.names.is_empty() {
-            return Err(format!("{name:?} is no number, and the places of this matrix have no names"));
+            return Err(format!("{name:?} is not a number, and the locations of this matrix have no names"));
         }
         let same = |known: &&String| known.to_lowercase() == name.to_lowercase();
         self.names.iter().position(|known| same(&known)).ok_or_else(|| {
             let near = nearest_lenient(name, self.names.iter().map(String::as_str));
             let hint = near.map_or_else(
-                || format!("its first is {:?}", self.names[0]),
+                || format!("its first location is {:?}", self.names[0]),
                 |near| format!("did you mean {near:?}?"),
             );
-            format!("the matrix has no place {name:?}; {hint}")
+            format!("the matrix has no location {name:?}; {hint}")
         })
     }
 
@@ -226,7 +226,7 @@ fn check_lengths(table: &Table<'_>, shape: &Shape) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "line {} has {} cells, and others have {last}; a time that is missing needs its separator",
+        "line {} has {} cells, but other lines have {last}; a missing time still needs its separator",
         table.line(short),
         table.rows[short].len()
     ))
@@ -244,7 +244,10 @@ fn decimal(table: &Table<'_>, shape: &Shape) -> Result<Decimal, String> {
     times().find_map(|at| decimal_of(cell(at))).ok_or_else(|| {
         let place = table.place(with_comma.0, with_comma.1);
         let text = cell(with_comma);
-        format!("{place}: the comma in {text:?} could stand before a fraction or after thousands; write a point, or leave it out")
+        format!(
+            "{place}: the comma in {text:?} could be a decimal or a thousands separator; use a decimal \
+             point, or remove the comma"
+        )
     })
 }
 
@@ -258,7 +261,7 @@ fn check_diagonal(cells: &[f32], places: usize) -> Result<(), String> {
     if (0..places).filter(is_far).count() * 2 < places {
         return Ok(());
     }
-    Err("most places are further from themselves than from another; is it a matrix, with 0 or nothing on its diagonal?".into())
+    Err("most locations are further from themselves than from another location; the diagonal of a matrix must be 0 or empty".into())
 }
 
 /// Parses one cell. Returns NaN if it has no value.
@@ -270,10 +273,12 @@ fn rtt(cell: &str, on_diagonal: bool, decimal: Decimal) -> Result<f32, String> {
     match milliseconds(cell, decimal) {
         Some(0.0) if !on_diagonal => Ok(f32::NAN),
         Some(ms) if (0.0..=RTT_MS_MAX).contains(&ms) => Ok(ms as f32),
-        _ if decimal == Decimal::Comma && cell.contains('.') => {
-            Err(format!("{cell:?} has a point, and other times a comma; write them all in one way"))
+        _ if decimal == Decimal::Comma && cell.contains('.') => Err(format!(
+            "{cell:?} has a decimal point, but other times have a decimal comma; use one format throughout"
+        )),
+        _ => {
+            Err(format!("{cell:?} is not a valid round-trip time; it must be 0 to {RTT_MS_MAX} milliseconds"))
         }
-        _ => Err(format!("{cell:?} is no round-trip time; it must be milliseconds, 0 to {RTT_MS_MAX}")),
     }
 }
 
@@ -284,7 +289,7 @@ fn fill(cells: &mut [f32], places: usize) -> Result<(), String> {
         .map(|index| cells[index])
         .collect();
     if known.is_empty() {
-        return Err("a matrix without a single round-trip time between two places".into());
+        return Err("the matrix contains no round-trip time between two different locations".into());
     }
     known.sort_by(f32::total_cmp);
     let median = known[known.len() / 2];

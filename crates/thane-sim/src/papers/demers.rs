@@ -23,8 +23,9 @@ const SITES: usize = 1000;
 const RUNS: usize = 300;
 
 /// The explanation of the columns.
-const NOTE: &str = "Missed is a share of the sites. Traffic is messages with the rumour, for each site. +- is the standard error of ours. \
-                    The paper's figures have errors as well, but it does not say from how many runs they come.";
+const NOTE: &str = "Missed is a share of the sites. Traffic is the number of messages with the rumor, per site. \
+     +- is the standard error of our figures. The paper's figures also have errors, but it does not state its \
+     number of runs.";
 
 /// The direction of contacts, and the condition on which a spreader stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -206,7 +207,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         }
         tables.push(PaperTable {
             title: table.title.to_owned(),
-            source: format!("Table {number}; 1000 sites, {} runs of ours for each row.", seeds.len()),
+            source: format!("Table {number}; 1000 sites, {} runs per row.", seeds.len()),
             key: "k",
             columns: ["missed", "+-", "traffic", "+-", "last cycle", "+-"].map(str::to_owned).to_vec(),
             rows: lines,

@@ -59,7 +59,7 @@ pub const PAPERS: &[Paper] = &[
     },
     Paper {
         name: "lifeguard-tuning",
-        citation: "The same, Table VII: other alphas and betas",
+        citation: "The Lifeguard paper, Table VII: other alphas and betas",
         run: lifeguard::tuning,
     },
     Paper {
@@ -69,7 +69,7 @@ pub const PAPERS: &[Paper] = &[
     },
     Paper {
         name: "rapid-exact",
-        citation: "The same, its failure scenarios over many seeds, with Thane's steady rules alone",
+        citation: "The Rapid paper: its failure scenarios over many seeds, with Thane's steady rules only",
         run: rapid::exact,
     },
     Paper {

@@ -365,22 +365,25 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     };
     let rows = Scenario::ALL.iter().map(|it| exact_row(*it, &of_scenario(*it).collect::<Vec<_>>())).collect();
     let mut notes = vec![
-        "`exact`: runs in which, within 30 s, all faulty members are removed at all healthy ones at one moment, and no healthy one ever is at \
-         a healthy one. `not in time` and `healthy gone`: runs that are not exact for that reason, or for the other."
+        "`exact`: runs in which, within 30 s, there is a moment when every healthy member has removed every \
+         faulty member, and no healthy member ever removes a healthy one. `not in time` and `healthy gone`: \
+         runs that fail the first or the second condition."
             .to_owned(),
     ];
     for ((scenario, seed), removal) in runs.iter().zip(&removals).filter(|(_, removal)| !removal.is_exact()) {
         notes.push(format!(
             "Not exact: {}, seed {seed}: all gone after {}, {} removals of healthy members.",
             scenario.title(),
-            removal.all_removed.map_or("no time at all".to_owned(), |seconds| format!("{seconds:.1} s")),
+            removal.all_removed.map_or("never".to_owned(), |seconds| format!("{seconds:.1} s")),
             removal.healthy_removed
         ));
     }
     let columns = ["runs", "exact", "not in time", "healthy gone", "median s", "99 % s", "slowest s"];
     vec![PaperTable {
         title: format!("Removing exactly {FAULTY} faulty members of {MEMBERS}, with Detector::steady"),
-        source: "Section 7 of the paper, where Rapid removes exactly these in each of five runs.".to_owned(),
+        source:
+            "Section 7 of the paper, where Rapid removes exactly the faulty members in each of five runs."
+                .to_owned(),
         key: "what happens",
         columns: columns.map(str::to_owned).to_vec(),
         rows,
@@ -414,7 +417,7 @@ fn fault_table(repeats: usize, rows: Vec<Row>) -> PaperTable {
     PaperTable {
         title: format!("Removing {FAULTY} faulty members of {MEMBERS}"),
         source: if repeats == 1 {
-            "Section 7 of the paper. Our figures are those of one seed.".to_owned()
+            "Section 7 of the paper. Our figures are from one seed.".to_owned()
         } else {
             format!("Section 7 of the paper. Our figures are means over {repeats} seeds.")
         },
@@ -422,14 +425,17 @@ fn fault_table(repeats: usize, rows: Vec<Row>) -> PaperTable {
         columns: columns.map(str::to_owned).to_vec(),
         rows,
         notes: vec![
-            "`exact`: the share of runs in which, within 30 s, all faulty members are removed at all healthy ones at one moment, and no healthy one \
-             ever is at a healthy one. The paper's figure is memberlist's beside Serf's rules (\"never removes all\") and Rapid's beside `steady`."
+            "`exact`: the share of runs in which, within 30 s, there is a moment when every healthy member has \
+             removed every faulty member, and no healthy member ever removes a healthy one. The paper's figure \
+             is for memberlist in the rows with Serf's rules (\"never removes all\"), and for Rapid in the rows \
+             with `steady`."
                 .to_owned(),
-            "`each gone`: until each faulty member was removed at each healthy one at some time. `all gone`: until that was so of all at one moment; \
-             `stays so`: the share of the time after it in which it was. `came back`: returns of faulty members, summed over healthy ones. \
-             `sizes`: different sizes that healthy members reported, once a second each."
+            "`each gone`: time until every healthy member has removed every faulty member at least once. `all \
+             gone`: time until all are removed simultaneously. `stays so`: the share of the remaining time in \
+             which they stay removed. `came back`: returns of faulty members, summed over healthy members. \
+             `sizes`: distinct cluster sizes that healthy members reported, sampled once a second."
                 .to_owned(),
-            "`steady` is Thane's default with `Detector::unsteady`, which is off otherwise.".to_owned(),
+            "`steady` is Thane's default rules plus `Detector::unsteady`, which is normally off.".to_owned(),
         ],
     }
 }
@@ -480,14 +486,16 @@ fn start_row(name: &str, starts: &[(Option<f64>, usize)], paper: [f64; 2]) -> Ro
 
 fn start_table(rows: Vec<Row>) -> PaperTable {
     PaperTable {
-        title: "Starting through one seed, all others ten seconds after it".to_owned(),
-        source: "Figure 5 and table 1 of the paper; ours are the same beside both, by the default rules.".to_owned(),
+        title: "Bootstrap through one seed, with all other members starting ten seconds later".to_owned(),
+        source: "Figure 5 and table 1 of the paper; both systems are compared with the same runs of ours, which \
+             use the default rules.".to_owned(),
         key: "members",
         columns: vec!["seconds".to_owned(), "different sizes reported".to_owned()],
         rows,
         notes: vec![
-            "Every process reports the size that it sees once a second. Here packets take a quarter of a millisecond and handling them no time; the \
-             paper's processes shared 200 cores. Who was refused by the seed, which takes so many connections at a time, tries again every second."
+            "Every process reports the cluster size that it sees once a second. Here packets take a quarter of a \
+             millisecond and are handled instantly; the paper's processes shared 200 cores. The seed limits \
+             concurrent connections, and a member that it rejects retries every second."
                 .to_owned(),
         ],
     }

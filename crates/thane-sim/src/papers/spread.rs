@@ -159,7 +159,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     }
     let columns = ["half", "90 %", "99 %", "last", "copies", "all reached", "half, Serf's page"];
     vec![PaperTable {
-        title: "Gossip intervals (200 ms) until a user event is at so many members".to_owned(),
+        title: "Gossip intervals (200 ms) until a user event reaches a given share of the members".to_owned(),
         source: format!(
             "Serf's rules, gossip alone; {} runs of ours, up to 300 of the reference.",
             runs.len()
@@ -168,8 +168,9 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         columns: columns.map(str::to_owned).to_vec(),
         rows,
         notes: vec![format!(
-            "`all reached` is the share of runs in which no member was missed by gossip; state exchanges bring the event to those.{}",
-            if options.full { "" } else { " Clusters of 10,000 come with --full." }
+            "`all reached` is the share of runs in which gossip reached every member; state exchanges deliver \
+             the event to any that it missed.{}",
+            if options.full { "" } else { " Use --full to include clusters of 10,000." }
         )],
     }]
 }

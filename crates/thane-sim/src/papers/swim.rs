@@ -283,13 +283,14 @@ fn detection_table(repeats: usize, found: &[f64], quiets: &[(f64, u64)]) -> Pape
     });
     PaperTable {
         title: "SWIM: first detection, load, completeness".to_owned(),
-        source: format!("Sections 3.1, 4.3 and Figures 2 and 3a; {repeats} crashes a row"),
+        source: format!("Sections 3.1, 4.3 and Figures 2 and 3a; {repeats} crashes per row"),
         key: "members",
         columns: ["first found, mean", "rings, exact", "p99", "sent a period", "longest gap"].map(str::to_owned).into(),
         rows: rows.collect(),
         notes: vec![
-            "All in periods of 2 s. The paper's mean is that of its analysis for large groups, e/(e-1); 'rings, exact' is that of what \
-             runs, a shuffled ring a member. The paper's gap is the most that it allows, 2n-1."
+            "All times are in periods of 2 s. The paper's mean comes from its analysis of large groups, e/(e-1); \
+             'rings, exact' is the mean for the implemented algorithm, with one shuffled ring per member. The \
+             paper's gap is its upper bound, 2n-1."
                 .to_owned(),
         ],
     }
@@ -311,7 +312,7 @@ fn false_positive_table(repeats: usize, failed: &[(u64, u64)]) -> PaperTable {
     });
     PaperTable {
         title: "SWIM: false positives, packet delivery 0.95, no suspicion".to_owned(),
-        source: format!("Section 3.2, PM(F); {repeats} runs a row, 30 members"),
+        source: format!("Section 3.2, PM(F); {repeats} runs per row, 30 members"),
         key: "relays k",
         columns: ["PM(F)", "probes", "failed"].map(str::to_owned).into(),
         rows: rows.collect(),
@@ -337,13 +338,13 @@ fn figure_4_table(repeats: usize, sizes: &[(f64, f64)]) -> PaperTable {
     });
     PaperTable {
         title: "SWIM: 17 processes that join one after the other, after 175 s".to_owned(),
-        source: format!("Figure 4, SWIM+Inf+Susp; {repeats} runs a row"),
+        source: format!("Figure 4, SWIM+Inf+Susp; {repeats} runs per row"),
         key: "loss",
         columns: ["stable members", "smallest view", "runs with 17 of 17 %"].map(str::to_owned).into(),
         rows: rows.collect(),
         notes: vec![
-            "Stable members are those that nobody has taken for failed. The paper's members stay out once they are; ours answer and \
-             come back, which the smallest view at the end shows."
+            "Stable members were never declared failed. In the paper, a member that is declared failed stays \
+             out; ours refute it and return, as the smallest view at the end shows."
                 .to_owned(),
         ],
     }

@@ -316,16 +316,16 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let mut columns: Vec<String> = CYCLES.iter().map(|cycles| format!("{cycles} cycles")).collect();
     columns.extend(["90 %".to_owned(), "error ms".to_owned()]);
     let accuracy = PaperTable {
-        title: "Median relative error of coordinates after so many cycles".to_owned(),
+        title: "Median relative error of coordinates, by number of cycles".to_owned(),
         source: format!(
-            "Beside ours: the same rules, written by others, on the same matrices. {} seeds each.",
+            "Compared with an independent implementation of the same rules, on the same matrices. {} seeds each.",
             seeds.len()
         ),
         key: "matrix and rules",
         columns,
         rows,
         notes: vec![
-            "The paper reports a median error of 11 % on 1740 hosts (the King matrix, which is not to be had any more)."
+            "The paper reports a median error of 11 % on 1740 hosts (the King matrix, which is no longer available)."
                 .to_owned(),
         ],
     };
@@ -346,9 +346,9 @@ fn wandering_table(seeds: &[u64]) -> PaperTable {
         Row { name: name.to_owned(), cells }
     };
     PaperTable {
-        title: "Coordinates while times change: 99 personal devices in Seattle".to_owned(),
+        title: "Coordinates under changing latencies: 99 personal devices in Seattle".to_owned(),
         source: format!(
-            "{} slices of time, {NEIGHBOURS} fixed peers measured in each; Serf's rules, counted after {WARM_UP} slices.",
+            "{} time slices, {NEIGHBOURS} fixed peers measured in each; Serf's rules, counted after {WARM_UP} slices.",
             slices.len()
         ),
         key: "latency filter",

@@ -119,10 +119,11 @@ impl Compared {
     /// The explanation of the columns.
     pub const NOTES: [&str; 4] = [
         "missed: members that gossip alone does not reach.",
-        "copies, bytes: what a member sends until everybody has the message, without headers of packets.",
-        "last after: rounds until gossip reaches the last one that it reaches, times the time between rounds. It assumes that members \
-         wait for their next round. Those that pass news on at once are faster.",
-        "periods: how often each member has to compare with another one until everybody has the message, in the best and the worst run.",
+        "copies, bytes: traffic per member until every member has the message, excluding packet headers.",
+        "last after: the number of rounds until gossip reaches its last member, times the gossip interval. This \
+         assumes that members wait for their next round; members that forward immediately are faster.",
+        "periods: the number of anti-entropy exchanges per member until every member has the message, in the \
+         best and the worst run.",
     ];
 
     /// The packet loss as a percentage, rounded to remove floating-point noise.

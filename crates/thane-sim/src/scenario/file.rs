@@ -15,7 +15,7 @@ pub struct PlanError(String);
 
 impl std::fmt::Display for PlanError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "not a plan: {}", self.0)
+        write!(f, "invalid plan: {}", self.0)
     }
 }
 
@@ -50,7 +50,7 @@ impl Scenario {
             }
         }
         if !scenario.plan.is_sorted_by_key(|planned| planned.at) {
-            return Err(PlanError("its steps are not in order of time".into()));
+            return Err(PlanError("its steps are not in chronological order".into()));
         }
         Ok(scenario)
     }
@@ -161,7 +161,7 @@ mod tests {
         );
         assert!(
             refused(&good.replacen("\"plan\":[", "\"plan\":[{\"at\":9e5,\"action\":\"heal\"},", 1))
-                .contains("not in order of time")
+                .contains("not in chronological order")
         );
         assert!(
             refused(&good.replacen("\"plan\":[", "\"plan\":[{\"at\":-1,\"action\":\"heal\"},", 1))

@@ -311,7 +311,7 @@ impl fmt::Display for FailureCause {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.scenario)?;
-        writeln!(f, "the last things that happened:")?;
+        writeln!(f, "most recent events:")?;
         for line in &self.history {
             writeln!(f, "  {line}")?;
         }

@@ -31,7 +31,7 @@ impl Run<'_> {
         self.act(&Action::UserEvent(sender));
         self.act(&Action::UserEvent(another));
         self.act(&Action::SetTags(another));
-        assert!(self.sent == before + 2, "a node in good order refused a user event");
+        assert!(self.sent == before + 2, "a healthy node rejected a user event");
         self.events_spread()?;
         self.agree("tags")?;
         self.all_answer(sender)?;
@@ -47,7 +47,7 @@ impl Run<'_> {
             } else {
                 self.act(&Action::Crash(host, Crash::Process));
             }
-            self.agree("a member that went in good order")?;
+            self.agree("a member that left gracefully")?;
         }
         self.still_fine()
     }
@@ -79,7 +79,7 @@ impl Run<'_> {
             QueryParams { request_ack: true, timeout: Some(QUERY_TIMEOUT), ..QueryParams::default() };
         let asked = self.world.command(asker, |node, now| node.query(now, "who", b"is there", &params));
         let (Some(Ok(query)), Some(process)) = (asked, self.world.process(asker)) else {
-            return Ok(BTreeSet::from([format!("{} could not ask", self.world.name(asker))]));
+            return Ok(BTreeSet::from([format!("{} could not send the query", self.world.name(asker))]));
         };
         let now = self.world.now();
         // A slow clock makes the query take longer.
@@ -92,7 +92,7 @@ impl Run<'_> {
             let name = self.world.name(host);
             let (acked, answered) = replies.of(process, query, name);
             if !(acked && answered) {
-                missing.insert(format!("{name} did not acknowledge and answer"));
+                missing.insert(format!("{name} did not acknowledge and respond"));
             }
         }
         Ok(missing)
@@ -144,7 +144,7 @@ impl Run<'_> {
             match report.map(|report| (report.result(), report)) {
                 Some((Ok(()), _)) => return Ok(()),
                 Some((Err(error), report)) => complaints = vec![format!("{error}: {:?}", report.messages)],
-                None => complaints = vec!["the command did not end".to_owned()],
+                None => complaints = vec!["the command did not finish".to_owned()],
             }
         }
         Err(FailureCause::Disagreement {

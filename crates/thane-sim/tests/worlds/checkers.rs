@@ -87,7 +87,7 @@ fn a_node_that_believes_itself_failed_is_caught() {
         }
         true
     });
-    assert_eq!(rule, "a node's own view of itself never fails while it runs");
+    assert_eq!(rule, "a running node never considers itself failed");
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_node_that_believes_itself_suspect_is_caught() {
         }
         true
     });
-    assert_eq!(rule, "a node's own view of itself never fails while it runs");
+    assert_eq!(rule, "a running node never considers itself failed");
 }
 
 #[test]
@@ -114,10 +114,7 @@ fn an_incarnation_that_falls_is_caught() {
         }
         true
     });
-    assert_eq!(
-        rule,
-        "the incarnation that a node holds of a member never falls while it remembers the member"
-    );
+    assert_eq!(rule, "a member's incarnation never decreases at a node that still remembers the member");
 }
 
 #[test]
@@ -136,7 +133,7 @@ fn a_lamport_clock_that_falls_is_caught() {
             }
             true
         });
-        assert_eq!(rule, "Lamport clocks never fall", "clock {clock}");
+        assert_eq!(rule, "Lamport clocks never decrease", "clock {clock}");
     }
 }
 
@@ -148,7 +145,7 @@ fn a_node_that_stops_itself_is_caught() {
         }
         true
     });
-    assert_eq!(rule, "a node does not stop itself while its name is its own");
+    assert_eq!(rule, "a node never stops itself while it owns its name");
 }
 
 #[test]
@@ -169,7 +166,7 @@ fn an_event_that_is_delivered_twice_is_caught() {
 
 #[test]
 fn an_event_that_nobody_sent_or_whose_time_changed_is_caught() {
-    let rule = "a user event that is delivered was sent by somebody, exactly so";
+    let rule = "every delivered user event matches one that was sent";
     let name = broken(|_, _, seen| {
         if let Observation::Told(Event::User(event)) = seen {
             event.name = "forged".into();
@@ -248,12 +245,18 @@ fn believes(name: &'static str, change: impl Fn(&mut thane_core::Member) + Clone
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn views_that_are_wrong_in_the_end_are_caught() {
     let of = |text: String, part: &str| assert!(text.contains(part), "{text:?} does not say {part:?}");
-    of(believes("n2", |member| member.status = Status::Failed), "n1 about n2, which runs: failed / alive");
-    of(believes("n2", |member| member.status = Status::Leaving), "n1 about n2, which runs: leaving");
-    of(believes("n2", |member| member.state = State::Suspect), "n1 about n2, which runs: alive / suspect");
-    of(believes("n2", |member| member.incarnation += 1), "n1 about n2, which runs: incarnation");
+    of(
+        believes("n2", |member| member.status = Status::Failed),
+        "n1 about n2, which is running: failed / alive",
+    );
+    of(believes("n2", |member| member.status = Status::Leaving), "n1 about n2, which is running: leaving");
+    of(
+        believes("n2", |member| member.state = State::Suspect),
+        "n1 about n2, which is running: alive / suspect",
+    );
+    of(believes("n2", |member| member.incarnation += 1), "n1 about n2, which is running: incarnation");
     of(believes("n0", |member| member.meta = "x".into()), "n1 about n0, which runs: tags");
-    of(believes("n2", |member| member.addr.set_port(1)), "n1 about n2, which runs: at");
+    of(believes("n2", |member| member.addr.set_port(1)), "n1 about n2, which is running: at");
     of(believes("n3", |member| member.status = Status::Alive), "n1 believes n3 alive");
     of(believes("n3", |member| member.status = Status::Failed), "opinions about n3 differ");
     of(believes("n3", |member| member.name = "ghost".into()), "n1 lists ghost, which never was");
@@ -268,7 +271,7 @@ fn views_that_are_wrong_in_the_end_are_caught() {
         }
         true
     });
-    of(unknown, "n1 does not know n2, which runs");
+    of(unknown, "n1 does not know n2, which is running");
 }
 
 #[test]

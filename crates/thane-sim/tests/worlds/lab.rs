@@ -64,7 +64,7 @@ fn the_timeline_of_a_crash_says_who_accused_and_who_confirmed() {
     assert_eq!((count(EntryKind::Down), count(EntryKind::Failed), count(EntryKind::Back)), (1, 29, 0));
     assert!(count(EntryKind::Suspected) >= 20 && count(EntryKind::Confirmed) > 0);
     let first = timeline.entries.iter().find(|entry| entry.kind == EntryKind::Suspected).unwrap();
-    assert!(first.why.contains("its own probe got no answer"), "{first:?}");
+    assert!(first.why.contains("its own probe got no response"), "{first:?}");
     assert!(timeline.entries.iter().is_sorted_by(|a, b| a.at <= b.at));
 }
 
@@ -178,39 +178,42 @@ fn a_run_that_is_stopped_tells_what_was_measured_so_far() {
 #[test]
 fn setups_are_refused_with_the_reason() {
     for (setup, what) in [
-        ("nodse=3", "there is no key 'nodse'; did you mean 'nodes'?"),
-        ("nodes=0", "nodes: \"0\" is no whole number from 1 to"),
-        ("nodes=3, fault=crash 5 at 10s", "hits 5 of 3 nodes"),
-        ("nodes=3, fault=crash node-9 at 10s", "hits a node that is not there"),
-        ("loss=2", "loss: \"2\" is no share"),
+        ("nodse=3", "unknown key 'nodse'; did you mean 'nodes'?"),
+        ("nodes=0", "nodes: \"0\" is not an integer from 1 to"),
+        ("nodes=3, fault=crash 5 at 10s", "targets 5 of 3 nodes"),
+        ("nodes=3, fault=crash node-9 at 10s", "targets a node that does not exist"),
+        ("loss=2", "loss: invalid share \"2\""),
         ("probe_timeout=5s", "probe_timeout is 5s, but it must not be longer than probe_interval"),
-        ("other.nodes=3", "there is no setting of a member 'nodes'"),
+        ("other.nodes=3", "unknown member setting 'nodes'"),
         ("other.detector=serf", "other_share=50%"),
-        ("fault=crash 1 at 90s, duration=60s", "begins after the end"),
-        ("duration=60d", "at most 31 days"),
-        ("duration=10000h", "at most 31 days"),
+        ("fault=crash 1 at 90s, duration=60s", "begins after the run ends"),
+        ("duration=60d", "the maximum is 31 days"),
+        ("duration=10000h", "the maximum is 31 days"),
         ("zone_latency=5ms", "there are no zones"),
-        ("matrix=there.csv", "the file there.csv cannot be read: no files are read here"),
+        ("matrix=there.csv", "the file there.csv cannot be read: reading files is not supported here"),
         ("detector=magic", "'magic' is no detector"),
-        ("nothing", "there is no scenario 'nothing'"),
-        ("crash, what", "'what' is no setting"),
-        ("watch=node-500", "watch names a member that is not there"),
+        ("nothing", "unknown scenario 'nothing'"),
+        ("crash, what", "invalid setting 'what'"),
+        ("watch=node-500", "watch names a member that does not exist"),
         ("start_every=1s", "start=one-by-one"),
-        ("latency=10ms..30ms, jitter=5ms", "a distribution already"),
-        ("zones=3, matrix=azure", "give one of them"),
+        ("latency=10ms..30ms, jitter=5ms", "already a distribution"),
+        ("zones=3, matrix=azure", "use only one of them"),
         ("regions=3", "set matrix as well"),
-        ("matrix=azure, regions=60", "60 regions; the matrix has 50 places"),
-        ("matrix=azure, regions=Japan Est+East US", "no place \"Japan Est\"; did you mean \"Japan East\"?"),
-        ("matrix=azure, regions=East US", "is a single place"),
-        ("matrix=azure, regions=East US+east us", "\"East US\" is there twice"),
-        ("age=1m, start=together", "age is for start=formed"),
+        ("matrix=azure, regions=60", "60 regions; the minimum is 2, and the matrix has 50 locations"),
+        (
+            "matrix=azure, regions=Japan Est+East US",
+            "no location \"Japan Est\"; did you mean \"Japan East\"?",
+        ),
+        ("matrix=azure, regions=East US", "is a single location"),
+        ("matrix=azure, regions=East US+east us", "\"East US\" appears twice"),
+        ("age=1m, start=together", "age requires start=formed"),
         ("reordering_delay=1s", "nothing without reordering"),
         ("events=1001", "at most 1000"),
-        ("nodes=12, fault=partition 12 at 10s", "splits all 12 nodes off from nobody"),
-        ("fault=partition 100% at 10s", "splits all 100 nodes off"),
-        ("fault=crash 0% at 10s", "'0%' names nobody"),
+        ("nodes=12, fault=partition 12 at 10s", "puts all 12 nodes on the same side"),
+        ("fault=partition 100% at 10s", "puts all 100 nodes on the same side"),
+        ("fault=crash 0% at 10s", "invalid target '0%'"),
         ("fault=disk-full 1 at 10s", "set snapshots=true"),
-        ("clock_drift=60%", "half is the most"),
+        ("clock_drift=60%", "the maximum is 50%"),
         ("fault=byzantine forged of 1 without key", "set encrypted=true"),
     ] {
         let wrong = Setup::parse(setup).expect_err(setup).to_string();
@@ -471,9 +474,9 @@ fn values_of_a_file_mean_what_they_say() {
     // An empty list overrides the scenario's faults.
     assert_eq!(read("scenario = \"crash\"\nfaults = []").unwrap().faults, []);
     for (file, says) in [
-        ("nodes = [5, 10]", "line 1: nodes takes one value, and this is a list"),
+        ("nodes = [5, 10]", "line 1: nodes takes one value, not a list"),
         ("loss = [0.1]", "takes one value"),
-        ("nodes = 5\n[cluster]\nnodes = 7", "line 3: nodes is given in line 1 already"),
+        ("nodes = 5\n[cluster]\nnodes = 7", "line 3: nodes is already set in line 1"),
         ("nodes = 5\nnodes = 7", "line 2: duplicate key"),
         ("[setings]\nsuspicion_mult = 3", "did you mean 'settings'?"),
         ("[cluster]\nfaults = []", "belongs before the first table"),
@@ -527,10 +530,10 @@ fn a_file_says_the_same_as_keys_and_values() {
     assert_eq!(from_file.faults.len(), 2, "those of the scenario are replaced");
     for (file, what) in [
         ("nodes = 3\nloss = 5\n", "line 2: loss"),
-        ("[network]\nnodes = 3\n", "line 2: 'nodes' belongs into the table 'cluster'"),
+        ("[network]\nnodes = 3\n", "line 2: 'nodes' belongs in the table 'cluster'"),
         ("[netwrok]\nloss = 0.1\n", "did you mean 'network'?"),
         ("\n\nnodes = [3\n", "line 3"),
-        ("nodes = 1979-05-27\n", "line 1: nodes is of a kind"),
+        ("nodes = 1979-05-27\n", "line 1: nodes has an unsupported type"),
         ("gossip_intervall = \"1s\"\n", "did you mean 'gossip_interval'"),
     ] {
         let wrong = Setup::default().with_toml(file).expect_err(file).to_string();
@@ -661,10 +664,7 @@ fn an_event_that_is_under_way_at_the_end_is_not_told_as_missed() {
     let under_way = |report: &Report| report.events.iter().any(|event| event.reached < event.members);
     assert!(study.reports.iter().any(under_way), "no event was sent at the end");
     let told = text::findings(&study).join("\n");
-    assert!(
-        told.contains("still on the way when the run ended") && !told.contains("did not reach"),
-        "{told}"
-    );
+    assert!(told.contains("still in flight when the run ended") && !told.contains("did not reach"), "{told}");
     let missed = MEASURES.iter().find(|measure| measure.key == "event_missed").unwrap();
     assert!(study.reports.iter().all(|report| (missed.of)(report) == Some(0.0)));
 }

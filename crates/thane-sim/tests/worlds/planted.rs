@@ -138,7 +138,7 @@ fn an_event_that_is_delivered_with_another_payload_is_found() {
         }
         vec![output]
     }));
-    assert_eq!(rule, "a user event that is delivered was sent by somebody, exactly so");
+    assert_eq!(rule, "every delivered user event matches one that was sent");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_node_that_forgets_its_clocks_is_found() {
         },
         0,
     ));
-    assert_eq!(rule, "Lamport clocks never fall");
+    assert_eq!(rule, "Lamport clocks never decrease");
 }
 
 #[test]
@@ -183,10 +183,7 @@ fn a_node_whose_incarnation_falls_is_found() {
         },
         0,
     ));
-    assert_eq!(
-        rule,
-        "the incarnation that a node holds of a member never falls while it remembers the member"
-    );
+    assert_eq!(rule, "a member's incarnation never decreases at a node that still remembers the member");
 }
 
 #[test]
@@ -205,7 +202,7 @@ fn a_node_that_forgets_whom_it_knew_is_found() {
     ));
     assert_eq!(
         rule,
-        "a member of which nobody said that it left is listed or looked for by everyone who knew it"
+        "unless a member is reported to have left, every node that knew it still lists it or tries to reconnect"
     );
 }
 
@@ -247,7 +244,7 @@ fn a_departed_member_that_comes_back_by_hearsay_is_found() {
         },
         0,
     ));
-    assert_eq!(rule, "a member that left gracefully is not alive again without its own restart");
+    assert_eq!(rule, "a member that left gracefully does not become alive again unless it restarts");
 }
 
 /// The node keeps accusing a member, however often that member refutes it.
@@ -265,7 +262,10 @@ fn a_node_that_never_believes_a_refutation_is_found() {
         },
         0,
     ));
-    assert!(text.starts_with("members: ") && text.contains("n1 about n4, which runs: failed"), "{text}");
+    assert!(
+        text.starts_with("members: ") && text.contains("n1 is wrong about n4, which is running: failed"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn a_node_that_stops_without_reason_is_found() {
             vec![output]
         }
     }));
-    assert_eq!(rule, "a node does not stop itself while its name is its own");
+    assert_eq!(rule, "a node never stops itself while it owns its name");
 }
 
 /// Drops all incoming packets and opens no streams for a while, before any faults begin.
@@ -299,7 +299,7 @@ impl Saboteur for Deaf {
 
 #[test]
 fn a_node_that_accuses_members_in_peace_is_found() {
-    assert_eq!(broken_by(&Deaf), "while there is no fault nobody who runs is suspected or failed");
+    assert_eq!(broken_by(&Deaf), "without a fault, no running member is suspected or declared failed");
 }
 
 /// Plants the bug in all hosts, because the final query comes from a random host.
@@ -315,7 +315,7 @@ fn query_broken_by(bug: fn(Time, Output) -> Vec<Output>) -> String {
 
 #[test]
 fn a_query_that_hears_a_member_twice_or_never_ends_or_goes_unanswered_is_found() {
-    let rule = "a query hears each member at most once, and ends by its deadline";
+    let rule = "a query receives each member's reply at most once, and ends by its deadline";
     let twice = query_broken_by(|_, output| match output {
         Output::Reply { reply: QueryReply::Response { .. }, .. } => vec![output.clone(), output],
         _ => vec![output],
@@ -335,7 +335,7 @@ fn a_query_that_hears_a_member_twice_or_never_ends_or_goes_unanswered_is_found()
         Output::Event(Event::Query(_)) => Vec::new(),
         _ => vec![output],
     }));
-    assert_eq!(unanswered, "a query: n1 did not acknowledge and answer");
+    assert_eq!(unanswered, "a query: n1 did not acknowledge and respond");
 }
 
 /// A process re-adds a removed key to its keyring.

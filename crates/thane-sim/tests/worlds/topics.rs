@@ -165,14 +165,14 @@ fn the_checker_catches_each_broken_promise() {
     for (plant, complaint) in [
         ((|told: &mut Vec<Delivery>| told.push(told[4].clone())) as fn(&mut Vec<Delivery>), "twice"),
         (|told: &mut Vec<Delivery>| told.swap(4, 5), "before message"),
-        (|told: &mut Vec<Delivery>| drop(told.pop()), "was never told"),
+        (|told: &mut Vec<Delivery>| drop(told.pop()), "never received"),
         (
             |told: &mut Vec<Delivery>| {
                 if let Delivery::Message { payload, .. } = &mut told[2] {
                     *payload = "forged".into();
                 }
             },
-            "with another text",
+            "with a different payload",
         ),
         (
             |told: &mut Vec<Delivery>| {
@@ -180,7 +180,7 @@ fn the_checker_catches_each_broken_promise() {
                     *number = 77;
                 }
             },
-            "which nobody sent",
+            "which was never sent",
         ),
     ] {
         let found: String = planted(plant);

@@ -26,7 +26,7 @@ macro_rules! names {
 }
 
 names! {
-    "handshake" Handshake: "the first of every connection",
+    "handshake" Handshake: "the first command of every connection",
     "auth" Auth,
     "event" Event: "send a user event",
     "force-leave" ForceLeave,
@@ -36,18 +36,18 @@ names! {
     "stream" Stream: "events as they happen",
     "monitor" Monitor: "log lines as they are written",
     "stop" Stop: "end a stream or monitor",
-    "leave" Leave: "leave the cluster and end the agent",
+    "leave" Leave: "leave the cluster and stop the agent",
     "install-key" InstallKey,
     "use-key" UseKey,
     "remove-key" RemoveKey,
     "list-keys" ListKeys,
     "tags" Tags: "change the agent's tags",
     "query" Query: "start a query",
-    "respond" Respond: "answer a query that a stream delivered",
+    "respond" Respond: "respond to a query that a stream delivered",
     "stats" Stats,
     "get-coordinate" GetCoordinate,
     // These are Thane-only. Newer commands use `Command::Thane`, and need no variant.
-    "explain" Explain: "why a member is in the state it is in",
+    "explain" Explain: "why a member is in its current state",
     "diagnose" Diagnose: "counters and settings of the agent, beyond `stats`",
     "create-topic" CreateTopic: "define a topic on all members",
     "delete-topic" DeleteTopic,
@@ -58,12 +58,12 @@ names! {
     "trust-member-key" TrustMemberKey,
     "distrust-member-key" DistrustMemberKey,
     "renew-member-key" RenewMemberKey,
-    "order-status" OrderStatus: "who gives messages one order",
-    "change-order" ChangeOrder: "change who does",
+    "order-status" OrderStatus: "the status of the voters",
+    "change-order" ChangeOrder: "change the set of voters",
     "kv-read" ReadKeys: "keys of the store with their values",
     "kv-write" WriteKeys: "change keys",
     "kv-watch" WatchKeys: "keys, and then each change to them",
-    "kv-status" KeysStatus: "how the store is",
+    "kv-status" KeysStatus: "the status of the store",
 }
 
 impl Command {

@@ -109,7 +109,7 @@ impl<T: Wire, const N: usize> Form<T> for Nested<N> {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError> {
         match r.array(field)? {
             Some(count) if count == N => T::read(r, field),
-            _ => Err(DecodeError::Malformed("an array has another number of fields")),
+            _ => Err(DecodeError::Malformed("an array has the wrong number of fields")),
         }
     }
 }
@@ -186,7 +186,7 @@ impl<const N: usize> Wire for [u8; N] {
         let bytes = r.bytes(field)?.unwrap_or_default();
         bytes
             .try_into()
-            .map_err(|_wrong_length| DecodeError::Malformed("a key or signature has a wrong length"))
+            .map_err(|_wrong_length| DecodeError::Malformed("a key or signature has the wrong length"))
     }
 }
 

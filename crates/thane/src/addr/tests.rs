@@ -31,19 +31,16 @@ fn unusable_addresses_to_join_are_explained() {
         (":7946", "host is empty"),
         ("/10.0.0.1", "name before the slash is empty"),
         ("name/", "host is empty"),
-        ("10.0.0.1:65536", "\"65536\" is no port"),
-        ("10.0.0.1:", "\"\" is no port"),
-        ("10.0.0.1:http", "\"http\" is no port"),
-        ("10.0.0.1:0", "nobody listens on port 0"),
+        ("10.0.0.1:65536", "invalid port \"65536\""),
+        ("10.0.0.1:", "invalid port \"\""),
+        ("10.0.0.1:http", "invalid port \"http\""),
+        ("10.0.0.1:0", "port 0 is not valid here"),
         ("10.0.0.1, 10.0.0.2", "several addresses"),
         ("10.0.0.1 10.0.0.2:7946", "several addresses"),
-        ("http://10.0.0.1:7946", "no protocol before their address"),
+        ("http://10.0.0.1:7946", "must not include a scheme"),
         ("[::1", "brackets"),
         ("[[::1]]:80", "brackets"),
-        (
-            "[fe80::1]:80",
-            "fe80::1 is link-local: name the interface that it is on, as in [fe80::1%eth0]:7946",
-        ),
+        ("[fe80::1]:80", "fe80::1 is link-local; add its interface, as in [fe80::1%eth0]:7946"),
     ] {
         let problem = split_join(text, 7946);
         assert!(problem.as_ref().is_err_and(|problem| problem.contains(part)), "{text:?}: {problem:?}");

@@ -98,7 +98,8 @@ impl Cells {
             match (answer, self.get(&cell)) {
                 (Ok(report), _) => {
                     let silent = report.nodes.saturating_sub(report.responses);
-                    let silent = (silent > 0).then(|| (0, format!("no answer from {silent} of its members")));
+                    let silent =
+                        (silent > 0).then(|| (0, format!("no response from {silent} of its members")));
                     if let Some((errors, reason)) = report.objection(planned).or(silent) {
                         all.errors += errors as usize;
                         all.messages.insert(cell.clone(), reason);

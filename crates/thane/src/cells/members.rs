@@ -107,7 +107,7 @@ impl Cells {
                 return Ok(members);
             }
         }
-        Err(CallError::Failed("its list of members has no end".to_owned()))
+        Err(CallError::Failed("its member list has too many pages".to_owned()))
     }
 }
 

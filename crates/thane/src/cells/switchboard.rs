@@ -34,7 +34,7 @@ struct State {
 }
 
 /// A service that other cells can call: see [`Cells::serve`].
-#[must_use = "the service ends when this is dropped"]
+#[must_use = "the service stops when this is dropped"]
 pub struct Serving {
     switchboard: Arc<Switchboard>,
     service: u8,
@@ -86,7 +86,7 @@ impl Switchboard {
             }
             (Ok(Told::Called { .. }), None) => {}
             (Err(error), _) => {
-                tracing::error!(target: "thane::driver", kind = "call_unread", %error, "a call cannot be read: a bug in thane, please report it");
+                tracing::error!(target: "thane::driver", kind = "call_unread", %error, "cannot decode a call; this is a bug in thane, please report it");
             }
         }
     }
@@ -106,7 +106,7 @@ async fn execute(node: &Node, service: u8, body: Bytes) -> Result<Bytes, CallErr
         _ => {
             let found = node.inner.switchboard.state().services.get(&service).cloned();
             let (runtime, execute) = found.ok_or_else(|| {
-                CallError::Unreached(format!("{} does not answer such requests", node.name()))
+                CallError::Unreached(format!("{} does not handle this kind of request", node.name()))
             })?;
             let mut task = JoinSet::new();
             task.spawn_on(async move { execute(body).await }, &runtime);

@@ -189,7 +189,7 @@ impl ConsistentKv {
     pub async fn open_session(&self, session: Session) -> Result<SessionId, ConsistentError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| {
-            thane_core::CommandError::Layer(format!("there are no random numbers for a session: {error}"))
+            thane_core::CommandError::Layer(format!("cannot generate a random session ID: {error}"))
         })?;
         // Set the version and variant bits of a random UUID.
         id[6] = id[6] & 0x0f | 0x40;

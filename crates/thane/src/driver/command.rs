@@ -67,7 +67,7 @@ impl Told {
     /// application.
     pub(crate) fn unexpected(&self) -> CommandError {
         debug_assert!(false, "a command was answered with {self:?}");
-        tracing::error!(target: "thane::driver", kind = "unknown_outcome", "a command was answered with {self:?}: a bug in thane, please report it");
+        tracing::error!(target: "thane::driver", kind = "unknown_outcome", "unexpected result of a command: {self:?}; this is a bug in thane, please report it");
         CommandError::Stopped
     }
 }
@@ -154,7 +154,7 @@ impl Driver {
         } else {
             // The core completes each command exactly once.
             debug_assert!(false, "{op:?} ended as {outcome:?}, and is not known");
-            tracing::error!(target: "thane::driver", kind = "unknown_outcome", "{op:?} ended as {outcome:?}: a bug in thane, please report it");
+            tracing::error!(target: "thane::driver", kind = "unknown_outcome", "unexpected result of {op:?}: {outcome:?}; this is a bug in thane, please report it");
         }
     }
 }

@@ -35,7 +35,7 @@ pub struct Taken {
 impl fmt::Display for Taken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
-        write!(f, "{path} is in use by another agent or node on this machine; give each a file of its own")
+        write!(f, "{path} is in use by another agent or node on this machine; give each its own file")
     }
 }
 
@@ -87,7 +87,7 @@ impl Claim {
                 }
                 Err(TryLockError::WouldBlock) => std::thread::sleep(LOOK_INTERVAL),
                 Err(TryLockError::Error(error)) => {
-                    tracing::debug!(target: "thane::driver", kind = "no_lock", %error, "{} cannot be locked: whether another node uses {} is not known", beside.display(), path.display());
+                    tracing::debug!(target: "thane::driver", kind = "no_lock", %error, "cannot lock {}, so cannot check whether another node is using {}", beside.display(), path.display());
                     return Ok(Self { lock: None });
                 }
             }
@@ -113,7 +113,7 @@ impl Drop for Claim {
 fn open(path: &Path) -> io::Result<File> {
     // Opening anything but a regular file could block.
     if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
-        return Err(io::Error::other("something else has its name"));
+        return Err(io::Error::other("the path exists and is not a regular file"));
     }
     match OpenOptions::new().append(true).create(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => File::open(path),

@@ -27,8 +27,7 @@ const AT_ONCE_MAX: usize = KEEPING_MAX;
 const FINISH_MAX: Duration = Duration::from_secs(5);
 
 /// The error for a layer without a store.
-const NO_STORE: &str =
-    "nothing keeps records here; give the node's builder a store with Builder::keep_records";
+const NO_STORE: &str = "this node has no record store; set one with Builder::keep_records";
 
 /// The result of persisting a record.
 #[derive(Debug)]
@@ -71,7 +70,7 @@ impl Keeper {
                 .name("thane-records".to_owned())
                 .spawn(move || run(keep, records, &tell))
                 .map_err(|error| StartError::Runtime {
-                    problem: format!("no thread for records: {error}"),
+                    problem: format!("cannot start the record store's thread: {error}"),
                 })?;
             waiting = Some(to_keep);
         }
@@ -97,13 +96,13 @@ impl Keeper {
                     self.unanswered += 1;
                     return Ok(());
                 }
-                Err(_full_or_gone) => "the store of records does not answer",
+                Err(_full_or_gone) => "the record store is not responding",
             },
             None => NO_STORE,
         };
         self.lost += 1;
         if !std::mem::replace(&mut self.has_refused, true) {
-            tracing::error!(target: "thane::driver", kind = "record_refused", "layer {layer} wants to keep a record: {refused}");
+            tracing::error!(target: "thane::driver", kind = "record_refused", "layer {layer} cannot save a record: {refused}");
         }
         Err(Kept { layer, record, result: Err(refused.to_owned()) })
     }
@@ -140,7 +139,7 @@ impl Keeper {
             }
         };
         if tokio::time::timeout(FINISH_MAX, answered).await.is_err() {
-            tracing::error!(target: "thane::driver", kind = "records_unfinished", "the store does not take the records of layers within {FINISH_MAX:?}; the last ones may be missing");
+            tracing::error!(target: "thane::driver", kind = "records_unfinished", "the record store did not finish writing within {FINISH_MAX:?}; the latest records may be missing");
         }
         self.lost
     }
@@ -152,7 +151,7 @@ fn run(mut keep: Keep, mut records: mpsc::Receiver<(u64, Record)>, tell: &mpsc::
     while records.blocking_recv_many(&mut waiting, AT_ONCE_MAX) > 0 {
         let (numbers, records): (Vec<u64>, Vec<Record>) = waiting.drain(..).unzip();
         let result: Result<(), String> = panic::catch_unwind(AssertUnwindSafe(|| keep(&records)))
-            .unwrap_or_else(|_panic| Err("the store of records has panicked".to_owned()));
+            .unwrap_or_else(|_panic| Err("the record store panicked".to_owned()));
         for (record, Record { layer, .. }) in numbers.into_iter().zip(records) {
             // The channel has capacity for every pending record. Once the node has stopped, the result is not needed.
             _ = tell.blocking_send(Kept { layer, record, result: result.clone() });

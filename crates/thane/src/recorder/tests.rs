@@ -102,16 +102,16 @@ fn other_files_are_left_alone() {
     let path = directory.0.join("notes");
     fs::write(&path, "not a recording").unwrap();
     let problem = open(path.clone(), u64::MAX).unwrap_err().to_string();
-    assert!(problem.contains("exists and is no recording"), "{problem}");
+    assert!(problem.contains("exists and is not a recording"), "{problem}");
     assert_eq!(fs::read(&path).unwrap(), b"not a recording");
     let problem = open(directory.0.clone(), u64::MAX).unwrap_err().to_string();
-    assert!(problem.contains("exists and is no recording"), "{problem}");
+    assert!(problem.contains("exists and is not a recording"), "{problem}");
     // The path to which the previous recording would be moved.
     let (path, beside) = (directory.0.join("trace"), directory.0.join("trace.1"));
     fs::write(&path, MAGIC).unwrap();
     fs::write(&beside, "not a recording either").unwrap();
     let problem = open(path.clone(), u64::MAX).unwrap_err().to_string();
-    assert!(problem.contains("trace.1 exists and is no recording"), "{problem}");
+    assert!(problem.contains("trace.1 exists and is not a recording"), "{problem}");
     assert_eq!(
         (fs::read(&path).unwrap(), fs::read(&beside).unwrap()),
         (MAGIC.to_vec(), b"not a recording either".to_vec())

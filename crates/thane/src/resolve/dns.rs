@@ -59,10 +59,8 @@ impl Kind {
     /// Advice for the owner of a name that has no record of this kind.
     pub(super) fn remedy(self) -> &'static str {
         match self {
-            Self::Srv => "give it one for each member to join: PRIORITY WEIGHT PORT HOST",
-            _ => {
-                "give it one for each member to join; SRV records are asked for with dnssrv+ before the name"
-            }
+            Self::Srv => "add one for each member to join: PRIORITY WEIGHT PORT HOST",
+            _ => "add one for each member to join, or prefix the name with dnssrv+ to look up SRV records",
         }
     }
 }
@@ -321,7 +319,7 @@ async fn ask(
     let answer = loop {
         let asked = timeout(patience, exchange(server, patience, question, kind.rtype(), size)).await;
         let answer = asked
-            .map_err(|_elapsed| unanswered(format!("none within {patience:?}")))?
+            .map_err(|_elapsed| unanswered(format!("timed out after {patience:?}")))?
             .map_err(|error| unanswered(error.to_string()))?;
         // Very old servers do not support EDNS.
         if answer.header().rcode() != Rcode::FORMERR || size.take().is_none() {
@@ -329,7 +327,9 @@ async fn ask(
         }
     };
     match answer.header().rcode() {
-        Rcode::NOERROR => Answer::read(&answer).ok_or_else(|| unanswered("it cannot be read".to_owned())),
+        Rcode::NOERROR => {
+            Answer::read(&answer).ok_or_else(|| unanswered("the response is malformed".to_owned()))
+        }
         Rcode::NXDOMAIN => Err(Problem::NoHost { name, server: Some(server) }),
         other => Err(Problem::Refused { name, server, kind, answer: other.to_string() }),
     }

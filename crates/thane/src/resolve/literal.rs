@@ -79,11 +79,12 @@ mod tests {
             let start = format!("lookup {text}: no such host; an IPv4 address has four numbers");
             assert!(problem.starts_with(&start), "{problem}");
         }
-        assert!(ip("127.070.0.1").unwrap_err().to_string().ends_with("is 127.70.0.1 meant?"));
+        assert!(ip("127.070.0.1").unwrap_err().to_string().ends_with("did you mean 127.70.0.1?"));
         for text in ["1::2::3", "::1:", "10.0.0.1:7946:1", "::ffff:127.070.0.1"] {
             let problem = ip(text).unwrap_err().to_string();
             assert!(
-                problem.starts_with(&format!("lookup {text}: no such host; this is no IPv6 address")),
+                problem
+                    .starts_with(&format!("lookup {text}: no such host; this is not a valid IPv6 address")),
                 "{problem}"
             );
         }

@@ -14,18 +14,19 @@ use super::dns::Kind;
 pub(crate) enum Problem {
     /// The string is not a valid DNS name.
     #[cfg(feature = "dns")]
-    #[error("lookup {name}: this is no DNS name: {reason}")]
+    #[error("lookup {name}: invalid DNS name: {reason}")]
     NoName { name: String, reason: String },
     /// A numeric form that different software interprets as different addresses.
-    #[error("lookup {text}: no such host; an IPv4 address has four numbers from 0 to 255 without zeros before them{}", is_meant(.meant.as_ref()))]
+    #[error("lookup {text}: no such host; an IPv4 address has four numbers from 0 to 255 without leading zeros{}", is_meant(.meant.as_ref()))]
     NoIpv4 { text: String, meant: Option<Ipv4Addr> },
     /// The string contains colons but is not an IPv6 address.
     #[error(
-        "lookup {text}: no such host; this is no IPv6 address: write one as fd00::7, and with a port as [fd00::7]:7946"
+        "lookup {text}: no such host; this is not a valid IPv6 address: use the form fd00::7, or [fd00::7]:7946 \
+         with a port"
     )]
     NoIpv6 { text: String },
     /// The name does not exist.
-    #[error("lookup {name}{}: no such host; check the spelling, or ask a DNS server that knows this name", on(.server.as_ref()))]
+    #[error("lookup {name}{}: no such host; check the spelling, or use a DNS server that knows this name", on(.server.as_ref()))]
     NoHost { name: String, server: Option<SocketAddr> },
     /// The name exists, but has no record of the requested type.
     #[cfg(feature = "dns")]
@@ -33,7 +34,7 @@ pub(crate) enum Problem {
     NoRecord { name: String, server: SocketAddr, kind: Kind },
     /// The name's owner has marked the service as not offered.
     #[cfg(feature = "dns")]
-    #[error("lookup {name} on {server}: its SRV record says that this service is offered nowhere")]
+    #[error("lookup {name} on {server}: its SRV record says that the service is not available")]
     NotOffered { name: String, server: SocketAddr },
     /// The name has SRV records, but none of their hosts has an address.
     #[cfg(feature = "dns")]
@@ -42,13 +43,15 @@ pub(crate) enum Problem {
     /// The server refused the query or failed.
     #[cfg(feature = "dns")]
     #[error(
-        "lookup {name} on {server}: the DNS server answers {answer} for {kind} records; it may not serve this name: ask another one"
+        "lookup {name} on {server}: the DNS server returned {answer} for {kind} records; it may not serve this \
+         name, so try a different server"
     )]
     Refused { name: String, server: SocketAddr, kind: Kind, answer: String },
     /// The server did not respond, or its response was malformed.
     #[cfg(feature = "dns")]
     #[error(
-        "lookup {name} on {server}: no usable answer for {kind} records: {reason}; is a DNS server there, reachable by UDP and TCP?"
+        "lookup {name} on {server}: no usable response for {kind} records: {reason}; check that the DNS server \
+         is running and reachable over UDP and TCP"
     )]
     Unanswered { name: String, server: SocketAddr, kind: Kind, reason: String },
     /// The name can only be resolved by the DNS client, which was not compiled in.
@@ -58,14 +61,15 @@ pub(crate) enum Problem {
     )]
     NoDnsClient { name: String },
     /// None of this machine's DNS servers responded.
-    #[error("lookup {name}: the DNS servers of this machine do not answer (see /etc/resolv.conf)")]
+    #[error("lookup {name}: this machine's DNS servers are not responding (see /etc/resolv.conf)")]
     SystemSilent { name: String },
     /// Any other operating system error.
     #[error("lookup {name}: {reason}")]
     System { name: String, reason: String },
     /// The lookup timed out.
     #[error(
-        "lookup {name}: not done within {limit:?}; are the DNS servers reachable? If the answer comes late, the next try has it"
+        "lookup {name}: timed out after {limit:?}; check that the DNS servers are reachable. If the response \
+         arrives late, the next attempt will use it"
     )]
     TooLong { name: String, limit: Duration },
 }
@@ -75,7 +79,7 @@ fn on(server: Option<&SocketAddr>) -> String {
 }
 
 fn is_meant(meant: Option<&Ipv4Addr>) -> String {
-    meant.map_or_else(|| ", such as 10.0.0.1".to_owned(), |meant| format!(": is {meant} meant?"))
+    meant.map_or_else(|| ", such as 10.0.0.1".to_owned(), |meant| format!(": did you mean {meant}?"))
 }
 
 impl Problem {

@@ -100,7 +100,7 @@ fn configured(text: &str) -> ResolvConf {
     for line in text.lines() {
         let line = line.split(['#', ';']).next().unwrap_or_default();
         if let Err(error) = conf.parse(&mut line.as_bytes()) {
-            tracing::debug!(target: "thane::driver", kind = "resolv_conf", %error, "a line of {SYSTEM_CONFIGURATION} is ignored");
+            tracing::debug!(target: "thane::driver", kind = "resolv_conf", %error, "ignoring a line of {SYSTEM_CONFIGURATION}");
         }
     }
     conf.finalize();

@@ -46,7 +46,7 @@ pub(super) async fn look_up(host: &str) -> Found {
         lookups.remove(host);
     }
     found.unwrap_or_else(|| {
-        Err(Problem::System { name: host.to_owned(), reason: "the look-up broke off".to_owned() })
+        Err(Problem::System { name: host.to_owned(), reason: "the lookup was aborted".to_owned() })
     })
 }
 
@@ -77,7 +77,7 @@ async fn begin(host: &str) -> Result<Answer, Problem> {
     thread::Builder::new()
         .name("lookup".to_owned())
         .spawn(work)
-        .map_err(|error| failed(format!("no thread can be started for it: {error}")))?;
+        .map_err(|error| failed(format!("cannot start a thread for the lookup: {error}")))?;
     lookups.insert(host.to_owned(), answer.clone());
     Ok(answer)
 }

@@ -15,11 +15,11 @@ fn the_systems_reasons_become_go_s_and_say_what_to_do() {
     for (said, expected) in [
         (
             "failed to lookup address information: Name or service not known",
-            "lookup x.example: no such host; check the spelling, or ask a DNS server that knows this name",
+            "lookup x.example: no such host; check the spelling, or use a DNS server that knows this name",
         ),
         (
             "failed to lookup address information: Temporary failure in name resolution",
-            "lookup x.example: the DNS servers of this machine do not answer (see /etc/resolv.conf)",
+            "lookup x.example: this machine's DNS servers are not responding (see /etc/resolv.conf)",
         ),
         ("something else", "lookup x.example: something else"),
     ] {

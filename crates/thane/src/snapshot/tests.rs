@@ -92,14 +92,14 @@ async fn a_file_that_is_something_else_is_refused_and_stays_as_it_is() {
     let directory = Directory::new("foreign");
     let path = directory.file();
     for (content, kind) in [
-        ("[\"MDEyMzQ1Njc4OWFiY2RlZg==\"]", "a JSON list, such as a key ring"),
+        ("[\"MDEyMzQ1Njc4OWFiY2RlZg==\"]", "a JSON list, such as a keyring"),
         ("{\n  \"node_name\": \"a\"\n}\n", "a JSON file, such as a configuration"),
-        (&"a line of my notes\n".repeat(20_000), "a text"),
+        (&"a line of my notes\n".repeat(20_000), "a text file"),
     ] {
         fs::write(&path, content).unwrap();
         let refused = open(path.clone(), false).unwrap_err().to_string();
         assert!(
-            refused.contains(&format!("is no snapshot but {kind}; it stays as it is; give")),
+            refused.contains(&format!("is not a snapshot but {kind}, and was left unchanged; give")),
             "{refused}"
         );
         assert_eq!(fs::read_to_string(&path).unwrap(), content);
@@ -117,7 +117,7 @@ async fn a_file_that_is_something_else_is_refused_and_stays_as_it_is() {
         fs::remove_file(&compact).unwrap();
     }
     let refused = open("/dev/null".into(), false).unwrap_err().to_string();
-    assert!(refused.contains("/dev/null is no plain file; give the snapshot"), "{refused}");
+    assert!(refused.contains("/dev/null is not a regular file; give the snapshot"), "{refused}");
 }
 
 #[tokio::test]

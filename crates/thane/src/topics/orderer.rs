@@ -54,7 +54,7 @@ const PAUSE: Duration = Duration::from_millis(25);
 const LOOK: Duration = Duration::from_millis(100);
 
 const NO_LEADER: &str = "the voters have no leader at the moment";
-const BUSY: &str = "busy: the authority has too much to order";
+const BUSY: &str = "busy: the voters have too many messages to order";
 
 /// The node's state for totally ordered publishing.
 #[derive(Debug, Default)]
@@ -122,7 +122,7 @@ impl Topic {
     /// order.
     pub(super) async fn order(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Option<Outcome> {
         if let Some(size) = payloads.iter().map(Bytes::len).find(|size| *size > MESSAGE_BYTES_MAX) {
-            let message = format!("a message has {size} bytes, but {MESSAGE_BYTES_MAX} are the most");
+            let message = format!("a message has {size} bytes, and the maximum is {MESSAGE_BYTES_MAX}");
             return Some(Err(self.node.layer_error(Error::invalid(message))));
         }
         let mut first: Option<Published> = None;
@@ -220,7 +220,7 @@ impl Topic {
                 }
                 if Instant::now() > until {
                     return Err(self.node.unavailable(format!(
-                        "this member has not got the last messages to topic {:?} yet",
+                        "this member has not yet received the latest messages of topic {:?}",
                         self.name
                     )));
                 }
@@ -232,7 +232,9 @@ impl Topic {
 }
 
 fn unexpected_reply(reply: &Reply) -> CommandError {
-    CommandError::Layer(format!("topics answered {reply:?}: a bug in thane, please report it"))
+    CommandError::Layer(format!(
+        "unexpected response from the topics layer: {reply:?}; this is a bug in thane, please report it"
+    ))
 }
 
 /// The group that orders an unsharded topic.
@@ -369,9 +371,9 @@ impl Node {
 
     async fn no_authority(&self) -> CommandError {
         self.unavailable(match self.missing_authority().await {
-            Some(why) => format!("nobody gives messages one order yet: {why}"),
+            Some(why) => format!("total order is not available yet: {why}"),
             None => {
-                "nobody gives messages one order yet; start three members with -order-voters and a -data-dir"
+                "total order is not available yet; start three members with -order-voters and a -data-dir"
                     .to_owned()
             }
         })
@@ -674,7 +676,7 @@ async fn order(
             }
             Err(Failed::Refused(error)) => return end_all(node, all, doubtful_if(may_be_there, error)),
             Ok(Answer::Forgotten) if may_be_there => {
-                let why = "nobody knows any more whether the messages were published; look before you send them again";
+                let why = "nobody knows any more whether the messages were published; check the topic before you send them again";
                 return end_all(node, all, Error::in_doubt(why));
             }
             Ok(Answer::Forgotten) => {
@@ -685,7 +687,7 @@ async fn order(
                     Err(error) => return end_all(node, all, error.into()),
                 }
                 standing.next_number();
-                (Error::unavailable("this member publishes as another sender from now on"), false)
+                (Error::unavailable("this member has switched to a new publisher identity"), false)
             }
             Ok(Answer::NoQuorum { reached, voters }) => {
                 (Error::unavailable(no_quorum(reached, voters)), true)
@@ -700,7 +702,7 @@ async fn order(
                 may_be_there |= may_have_arrived && is_known;
                 failures += 1;
                 (
-                    Error::unavailable(format!("no voter can be reached; the last one: {problem}")),
+                    Error::unavailable(format!("no voter can be reached; last error: {problem}")),
                     failures >= card.voters.len(),
                 )
             }
@@ -772,7 +774,8 @@ async fn end_published(
         let end = first + item.payloads.len() as u64;
         if is_doubted && item.topic != KEYS_TOPIC && !node.has_told((group, item.topic), end, until).await {
             from.end(Err(node.layer_error(Error::in_doubt(format!(
-                "the voters have ordered it, but this member does not trust their new key, and takes nothing from them; if they were set up anew, run 'thane topics trust \"{}\"' on each member",
+                "the voters ordered the message, but this member does not trust their new key and rejects their \
+                 messages; if the voters were re-created, run 'thane topics trust \"{}\"' on each member",
                 name(group)
             )))));
         } else {
@@ -793,7 +796,7 @@ impl Node {
     async fn renew_sender(&self, before: &Sender) -> Result<Sender, CommandError> {
         let mut life = [0; 4];
         getrandom::fill(&mut life)
-            .map_err(|error| CommandError::Layer(format!("there is no chance: {error}")))?;
+            .map_err(|error| CommandError::Layer(format!("cannot generate a random number: {error}")))?;
         // 0 means that there is no publisher yet.
         let life = u32::from_le_bytes(life).max(1);
         self.tell_from_authority(Request::Renew { before: before.life, life }).await?;

@@ -12,7 +12,8 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
         voters.iter().filter(|it| !is_member(it)).map(|it| described(it, members)).collect();
     if strangers.is_empty() {
         return format!(
-            "the voters {} wait for each other; the first time, all must be there, with the same -order-voters and a -data-dir",
+            "the voters {} are waiting for each other; for the first start, all must be running with the same \
+             -order-voters and a -data-dir",
             voters.join(", ")
         );
     }
@@ -22,13 +23,15 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
     }
     if voters.iter().filter(|it| !is_member(it)).all(|it| meant(it, members).is_none()) {
         return format!(
-            "the voters {} are not there yet; the first time, all must be. If they have other names, -order-voters takes those of members, which are {}",
+            "the voters {} have not joined yet, and all are required for the first start. -order-voters takes \
+             member names; the current members are {}",
             strangers.join(", "),
             known.join(", ")
         );
     }
     format!(
-        "-order-voters has {}, but no member is called so; give all agents the names of members, which are {}",
+        "-order-voters lists {}, but no member has such a name; use member names on all agents. The current \
+         members are {}",
         strangers.join(", "),
         known.join(", ")
     )
@@ -36,7 +39,7 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
 
 fn described(voter: &str, members: &[(&str, SocketAddr)]) -> String {
     match meant(voter, members) {
-        Some(name) => format!("{voter:?} (is that {name:?}?)"),
+        Some(name) => format!("{voter:?} (did you mean {name:?}?)"),
         None => format!("{voter:?}"),
     }
 }
@@ -87,9 +90,9 @@ mod tests {
         };
         assert_eq!(
             said(&["a", "A", "web-9"]),
-            "-order-voters has \"A\" (is that \"a\"?), \"web-9\", but no member is called so; give all agents the names of members, which are a, b, B2"
+            "-order-voters lists \"A\" (did you mean \"a\"?), \"web-9\", but no member has such a name; use member names on all agents. The current members are a, b, B2"
         );
-        assert!(said(&["a", "web-9"]).starts_with("the voters \"web-9\" are not there yet"));
-        assert!(said(&["a", "b"]).starts_with("the voters a, b wait for each other"));
+        assert!(said(&["a", "web-9"]).starts_with("the voters \"web-9\" have not joined yet"));
+        assert!(said(&["a", "b"]).starts_with("the voters a, b are waiting for each other"));
     }
 }

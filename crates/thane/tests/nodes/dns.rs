@@ -143,12 +143,12 @@ async fn sf_305_what_is_wrong_with_a_name_is_said_with_the_remedy() {
                 "PRIORITY WEIGHT PORT HOST".into(),
             ],
         ),
-        ("_closed._tcp.test", ["offered nowhere".into(), server.clone()]),
+        ("_closed._tcp.test", ["the service is not available".into(), server.clone()]),
         (
             "_lost._tcp.test",
             ["none of the hosts in its SRV records has an address".into(), "lookup nowhere.test".into()],
         ),
-        ("dnssrv+a..b", ["no DNS name".into(), "lookup a..b".into()]),
+        ("dnssrv+a..b", ["invalid DNS name".into(), "lookup a..b".into()]),
     ] {
         let text = problem(&c, name).await;
         assert!(text.starts_with(&format!("Failed to resolve {name}: lookup ")), "{text}");
@@ -158,7 +158,7 @@ async fn sf_305_what_is_wrong_with_a_name_is_said_with_the_remedy() {
     }
     dns.behave(Manner::Refusing);
     let text = problem(&c, "nowhere.test").await;
-    assert!(text.contains("answers REFUSED for A") && text.contains("ask another one"), "{text}");
+    assert!(text.contains("returned REFUSED for A") && text.contains("try a different server"), "{text}");
 }
 
 #[tokio::test]
@@ -167,19 +167,19 @@ async fn sf_305_servers_that_say_nothing_or_nonsense_cost_a_limited_time() {
     let c = asking("c", &dns).await;
     dns.behave(Manner::Babbling);
     let text = problem(&c, "_serf._tcp.test").await;
-    assert!(text.contains("no usable answer for SRV records: it cannot be read"), "{text}");
+    assert!(text.contains("no usable response for SRV records: the response is malformed"), "{text}");
     dns.behave(Manner::Silent);
     let start = Instant::now();
     let text = problem(&c, "_serf._tcp.test").await;
-    assert!(text.contains("no usable answer for SRV records"), "{text}");
-    assert!(text.contains("reachable by UDP and TCP?"), "{text}");
+    assert!(text.contains("no usable response for SRV records"), "{text}");
+    assert!(text.contains("reachable over UDP and TCP"), "{text}");
     assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
     // The question was repeated meanwhile: packets get lost.
     assert!(dns.take_asked().len() >= 3);
     let server = dns.addr();
     drop(dns);
     let text = problem(&c, "_serf._tcp.test").await;
-    assert!(text.contains(&format!("on {server}: no usable answer")), "{text}");
+    assert!(text.contains(&format!("on {server}: no usable response")), "{text}");
 }
 
 #[tokio::test]
@@ -190,7 +190,7 @@ async fn dns_servers_are_addresses_and_not_too_many() {
         "{text}"
     );
     let text = builder("a").dns_servers(["127.0.0.1"; 9]).start().await.unwrap_err().to_string();
-    assert!(text.contains("there are 9, and 8 is the most"), "{text}");
+    assert!(text.contains("9 were given, and the maximum is 8"), "{text}");
 }
 
 /// SF-605 too: no partition is too long, wherever the cluster is now.

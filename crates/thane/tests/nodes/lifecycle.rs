@@ -29,7 +29,7 @@ async fn an_occupied_port_is_named_with_the_remedy() {
     let error = builder("b").bind(first.local_addr().to_string()).start().await.unwrap_err();
     let text = error.to_string();
     assert!(text.contains(&first.local_addr().to_string()), "{text}");
-    assert!(text.contains("another node? choose another port with Builder::bind"), "{text}");
+    assert!(text.contains("another node: choose another port with Builder::bind"), "{text}");
 }
 
 #[tokio::test]
@@ -42,7 +42,7 @@ async fn unusable_settings_are_reported_together_and_by_name() {
     for (bind, part) in [
         ("::1", "too many colons in address"),
         ("name.invalid", "lookup name.invalid"),
-        ("127.0.0.1:x", "no port"),
+        ("127.0.0.1:x", "invalid port"),
     ] {
         let text = builder("a").bind(bind).start().await.unwrap_err().to_string();
         assert!(text.contains("bind") && text.contains(part), "{bind}: {text}");

@@ -38,7 +38,7 @@ fn runtime() -> Runtime {
 fn without_a_runtime_that_can_run_it_no_node_starts() {
     let error = plainly(builder("a").start()).unwrap_err();
     assert!(matches!(error, StartError::Runtime { .. }));
-    assert!(error.to_string().contains("there is no tokio runtime here"), "{error}");
+    assert!(error.to_string().contains("no tokio runtime is running"), "{error}");
 
     let bare = Builder::new_current_thread().build().unwrap();
     let error = bare.block_on(builder("a").start()).unwrap_err();

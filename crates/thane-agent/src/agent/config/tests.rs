@@ -86,7 +86,7 @@ fn toml_has_the_same_keys_and_types() {
 #[test]
 fn problems_are_told_with_their_place_and_remedy() {
     for (file, text, message) in [
-        ("c.json", "", "Error decoding 'c.json': EOF; the file is empty: write at least {}"),
+        ("c.json", "", "Error decoding 'c.json': EOF; the file is empty, but must contain at least {}"),
         (
             "c.json",
             "{\"node_name\":\n }",
@@ -120,7 +120,7 @@ fn problems_are_told_with_their_place_and_remedy() {
     }
     let large = format!("{{\"node_name\": \"{}\"}}", "x".repeat(1024 * 1024));
     let refused = layered(&[("c.json", &large)], &["c.json"], &[]).unwrap_err();
-    assert!(refused.contains("the file has more than 1048576 bytes"), "{refused}");
+    assert!(refused.contains("the file is larger than 1048576 bytes"), "{refused}");
 }
 
 #[test]
@@ -290,7 +290,7 @@ fn a_wrong_definition_is_told_with_file_line_and_key() {
         ),
         (
             ("d/b.hcl", "service {\n  name = b\n}"),
-            "Error decoding 'd/b.hcl': texts stand between double quotes: \"b\"; at d/b.hcl:2:10\n      name = b\n             ^",
+            "Error decoding 'd/b.hcl': strings must be in double quotes: \"b\"; at d/b.hcl:2:10\n      name = b\n             ^",
         ),
     ] {
         assert_eq!(everything(&[good, file], &["d"], &[]), Err(expected.to_owned()));

@@ -138,10 +138,7 @@ async fn sf_256_a_network_or_an_interface_of_the_machine_can_be_advertised() {
         assert_eq!(place.advertise, Some(expected.parse().unwrap()), "{given}");
     }
     let found = refusal(&["-advertise=198.51.100.0/24"]).await;
-    assert!(
-        found.starts_with("Invalid advertise address: no address of this machine is in 198.51"),
-        "{found}"
-    );
+    assert!(found.starts_with("Invalid advertise address: this machine has no address in 198.51"), "{found}");
 }
 
 #[tokio::test]

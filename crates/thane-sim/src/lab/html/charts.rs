@@ -119,9 +119,10 @@ fn detection(studies: &[(&str, &Study)]) -> Chart {
     }
     Chart {
         id: "detection",
-        title: "How fast crashes are known".to_owned(),
-        about: "The share of crashes of which the first member knew, and of all members that knew of a crash, within a \
-                time. Right is slow; a curve that does not reach the top leaves members untold."
+        title: "Crash detection time".to_owned(),
+        about: "The share of crashes detected by at least one member, and the share of members that know of a \
+             crash, over time. Further right is slower; if a curve does not reach the top, some members never \
+             learned of a crash."
             .to_owned(),
         x: Axis { label: "time since the crash", unit: "s", max: None },
         y: Axis { label: "share", unit: "share", max: Some(1.0) },
@@ -151,15 +152,16 @@ fn spreading(studies: &[(&str, &Study)]) -> Chart {
             points.push([at(0.5), share]);
             band.push([at(0.05), at(0.95)]);
         }
-        let name = named(name, "events, half of them faster");
+        let name = named(name, "median event");
         series.push(Series { name, colour: number, kind: "line", points, band });
     }
     Chart {
         id: "spread",
         title: "How a user event spreads".to_owned(),
-        about: "The share of the members that have an event within a time after it was sent: the event in the middle, and \
-                between which times 90 % of the events are."
-            .to_owned(),
+        about:
+            "The share of members that have received an event, by time since it was sent. The line is the \
+             median event, and the band covers 90 % of events."
+                .to_owned(),
         x: Axis { label: "time since it was sent", unit: "s", max: None },
         y: Axis { label: "members", unit: "share", max: Some(1.0) },
         series,
@@ -205,8 +207,8 @@ fn views(studies: &[(&str, &Study)]) -> Chart {
     over_time(
         studies,
         "views",
-        "Members whose list is wrong",
-        "How many members list somebody who is not there, or miss somebody who is.",
+        "Members with an incorrect member list",
+        "The number of members that list an absent member or omit a running one.",
         Axis { label: "members", unit: "count", max: None },
         |report| {
             let curve: Vec<[f64; 2]> =
@@ -221,8 +223,8 @@ fn alarms(studies: &[(&str, &Study)]) -> Chart {
         studies,
         "alarms",
         "Suspicions and false alarms",
-        "How many suspicions members began, and how often one was declared failed that was up, well and reachable; for each \
-         stretch of time.",
+        "For each interval, the number of new suspicions, and the number of times a healthy, reachable member \
+         was declared failed.",
         Axis { label: "number", unit: "count", max: None },
         |report| {
             let bins = coarse(&report.samples);
@@ -243,9 +245,9 @@ fn traffic(studies: &[(&str, &Study)]) -> Chart {
     over_time(
         studies,
         "traffic",
-        "What a member sends",
-        "Bytes a second that a member sends on average, without the headers of UDP, TCP and IP.",
-        Axis { label: "a member, a second", unit: "bytes", max: None },
+        "Traffic per member",
+        "Average bytes per second sent by a member, excluding UDP, TCP and IP headers.",
+        Axis { label: "per member per second", unit: "bytes", max: None },
         |report| {
             let bins = coarse(&report.samples);
             let mut before = 0.0;

@@ -83,14 +83,14 @@ pub(super) fn lanes(report: &Report) -> Option<Lanes> {
         lane(name, is_own, entries, from, until)
     });
     let each = lanes.collect();
-    let title = format!("The suspicions of {}", timeline.member);
+    let title = format!("Suspicions about {}", timeline.member);
     Some(Lanes { title, entries: timeline.entries.clone(), from, until, each, more })
 }
 
 fn lane(name: &str, is_own: bool, entries: &[&Entry], from: f64, until: f64) -> Lane {
     let mut lane = Lane { name: name.to_owned(), ..Lane::default() };
     let mut open: Option<Bar> =
-        is_own.then(|| Bar { from, until, what: "up", why: "its process runs".to_owned() });
+        is_own.then(|| Bar { from, until, what: "up", why: "its process is running".to_owned() });
     for entry in entries {
         if lane.bars.len() + lane.dots.len() >= MARKS_MAX {
             break;

@@ -201,7 +201,7 @@
       }
     });
     const words = Object.keys(LANE_WORDS).map((what) => [LANE_WORDS[what], LANE_COLOURS[what]]);
-    words.push(["a further accuser", "var(--ink)"], ["it answered", "var(--good)"]);
+    words.push(["another accuser", "var(--ink)"], ["refuted", "var(--good)"]);
     const more = it.more > 0 ? `<p class="faults">${it.more} more members took part.</p>` : "";
     place.innerHTML = legend(words) + `<svg viewBox="0 0 ${width} ${height}" height="${height}" role="img">${svg}</svg>${more}`;
     const picture = place.querySelector("svg");

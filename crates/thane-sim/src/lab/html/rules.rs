@@ -6,7 +6,7 @@ use crate::rumour::{Compared, Costs};
 
 /// Renders the page for a comparison of rules. `command` is the command that reproduces it.
 pub fn rules_page(compared: &Compared, command: &str) -> String {
-    const TITLE: &str = "When gossip of a message ends";
+    const TITLE: &str = "Comparison of gossip stop rules";
     let mut body: String = String::new();
     let Compared { nodes, bytes, runs, .. } = compared;
     push(&mut body, &format!("<header>\n<p class=\"brand\">thane sim</p>\n<h1>{TITLE}</h1>"));
@@ -62,9 +62,10 @@ fn chart(compared: &Compared) -> Chart {
     Chart {
         id: "rules",
         title: "How gossip spreads the message".to_owned(),
-        about: "The share of the members that have it after each round, on average. A curve that ends below the top leaves the rest to \
-                comparing."
-            .to_owned(),
+        about:
+            "The average share of members that have the message after each round. If a curve ends below the \
+             top, anti-entropy delivers the message to the rest."
+                .to_owned(),
         x: Axis { label: "time since it was sent", unit: "s", max: None },
         y: Axis { label: "members", unit: "share", max: Some(1.0) },
         series: series.collect(),

@@ -114,7 +114,7 @@ fn says_other_unit(table: &Table<'_>, row: usize) -> Result<(), String> {
     match words.find(|word| OTHERS.contains(word)) {
         None => Ok(()),
         Some(unit) => Err(format!(
-            "line {}: the title speaks of {unit}; a matrix has milliseconds, or times with their unit, as 0.25s",
+            "line {}: the title mentions {unit}; times must be in milliseconds or have a unit, such as 0.25s",
             table.line(row)
         )),
     }
@@ -145,9 +145,10 @@ fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str])
         return match is_mark(table, top) {
             true => Ok(false),
             false if are_whole && !corner.contains(char::is_numeric) => Ok(true),
-            false => {
-                Err(format!("{}: {corner:?} is neither a time nor above any names", table.place(top, 0)))
-            }
+            false => Err(format!(
+                "{}: {corner:?} is neither a time nor the header of a column of names",
+                table.place(top, 0)
+            )),
         };
     }
     if !table.is_missing(top, 0) || heading != names {
@@ -167,7 +168,7 @@ fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str])
     }
     let line = table.line(top);
     Err(format!(
-        "line {line} could be times or names of places; write 0 into its first cell if it is times, or a word if it is names"
+        "line {line} could be times or location names; put 0 in its first cell for times, or a word for names"
     ))
 }
 
@@ -188,20 +189,20 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
     for (index, name) in heading.iter().enumerate().filter(|(_, name)| !name.is_empty()) {
         if places.insert(key(name), index + 1).is_some() {
-            return Err(format!("{}: {name:?} is there twice", table.place(top, index + 1)));
+            return Err(format!("{}: {name:?} appears twice", table.place(top, index + 1)));
         }
     }
     let mut rows: BTreeMap<String, usize> = BTreeMap::new();
     for (index, name) in names.iter().enumerate() {
         if rows.insert(key(name), index).is_some() {
-            return Err(format!("{}: {name:?} is there twice", table.place(first_row + index, 0)));
+            return Err(format!("{}: {name:?} appears twice", table.place(first_row + index, 0)));
         }
     }
     let columns: Vec<Option<usize>> = names.iter().map(|name| places.get(&key(name)).copied()).collect();
     if columns.iter().flatten().count() < 2 {
         return Err(format!(
-            "the names in the first line are not those at the beginning of the rows; they must be the places, too \
-             (line {} begins with {:?})",
+            "the column names in the first line do not match the row names; both must name the locations (line \
+             {} begins with {:?})",
             table.line(first_row),
             names[0]
         ));
@@ -221,7 +222,7 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
         if let Some((_, near)) = lost.iter().find(|(_, lost)| is_slip(name, lost)) {
             let place = table.place(first_row + index, 0);
             return Err(format!(
-                "{place}: {name:?} is no column, but {near:?} is; write both the same, accents too"
+                "{place}: there is no column {name:?}, but there is {near:?}; spell both the same, including accents"
             ));
         }
     }
@@ -229,7 +230,7 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
     let bearable = lost.len().min(names.len() / STRANGERS_ONE_IN);
     if let Some((index, name)) = strangers.get(bearable) {
         let place = table.place(first_row + index, 0);
-        return Err(format!("{place}: there is no column {name:?}; each place needs a row and a column"));
+        return Err(format!("{place}: there is no column {name:?}; each location needs a row and a column"));
     }
     // Columns without a row are ignored, unless they suggest that the file's last rows were cut off.
     let last = columns.iter().flatten().max().copied().unwrap_or(0);
@@ -239,7 +240,8 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
     {
         let line = table.line(table.rows.len() - 1);
         return Err(format!(
-            "it ends after line {line}, and {name:?} has a column but no row; a matrix has as many rows as columns"
+            "the file ends after line {line}, and {name:?} has a column but no row; a matrix must have as many \
+             rows as columns"
         ));
     }
     Ok(Shape { first_row, columns, is_named: true })
@@ -258,12 +260,13 @@ fn is_slip(one: &str, other: &str) -> bool {
 }
 
 fn too_few(places: usize) -> String {
-    format!("a matrix has 2 to {} rows, this one has {places}", super::PLACES_MAX)
+    format!("a matrix must have 2 to {} rows, but this one has {places}", super::PLACES_MAX)
 }
 
 fn not_square(table: &Table<'_>, rows: usize, columns: usize) -> String {
     let line = table.line(table.rows.len() - 1);
     format!(
-        "a matrix has as many rows as columns, this has {rows} rows and {columns} columns of times; the last row is line {line}"
+        "a matrix must have as many rows as columns, but this one has {rows} rows and {columns} columns of \
+         times; the last row is line {line}"
     )
 }

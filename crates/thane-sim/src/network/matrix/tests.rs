@@ -159,7 +159,7 @@ fn what_is_no_matrix_is_refused_with_its_place() {
         ("1\n", "2 to"),
         ("0,x1\n3,0\n", "2 to"),
         (",\n,\n", "2 to"),
-        ("0,\n,0\n", "without a single"),
+        ("0,\n,0\n", "contains no round-trip time"),
         ("-,x,y\na,1,2\nb,3,4\n", "first line"),
         ("0,1\n-3,0\n", "line 2, column 1"),
         ("0,1\n1e9,0\n", "line 2, column 1"),
@@ -169,29 +169,32 @@ fn what_is_no_matrix_is_refused_with_its_place() {
         ("0,12.5\n12.5\n", "line 2 has 1 cells"),
         (&without_last(RIGHT), "3 rows and 4 columns"),
         (&without_last(&cities), "\"Rome\" has a column but no row"),
-        (RIGHT.trim_end().trim_end_matches(",341.5,0"), "line 4 has 2 cells, and others have 4"),
+        (RIGHT.trim_end().trim_end_matches(",341.5,0"), "line 4 has 2 cells, but other lines have 4"),
         (&cities.replace("Oslo,218.75,130.25,0,341.5", "Oslo,218.75"), "line 4 has 2 cells"),
         // Tables that are not times between places.
         ("1,12.5\n2,13.1\n3,12.9\n4,250\n5,12.7\n", "5 rows and 2 columns"),
-        ("1,12.5\n2,13.1\n", "is it a matrix"),
-        ("1,12,13,15\n2,12,13,19\n3,11,13,15\n4,12,13,16\n", "is it a matrix"),
-        ("seq,ttl,time\n1,64,12.5\n2,64,13.1\n", "is it a matrix"),
+        ("1,12.5\n2,13.1\n", "the diagonal of a matrix"),
+        ("1,12,13,15\n2,12,13,19\n3,11,13,15\n4,12,13,16\n", "the diagonal of a matrix"),
+        ("seq,ttl,time\n1,64,12.5\n2,64,13.1\n", "the diagonal of a matrix"),
         (&format!("{cities}\nAverage,64.2,38,172.6,94.1"), "no column \"Average\""),
         // Mismatched names.
-        (&cities.replacen("Berlin", "Berlln", 1), "\"Berlin\" is no column, but \"Berlln\" is"),
-        (&cities.replacen("Berlin", "Be\u{301}rlin", 1).replacen("Berlin", "B\u{e9}rlin", 1), "accents too"),
+        (&cities.replacen("Berlin", "Berlln", 1), "no column \"Berlin\", but there is \"Berlln\""),
+        (
+            &cities.replacen("Berlin", "Be\u{301}rlin", 1).replacen("Berlin", "B\u{e9}rlin", 1),
+            "including accents",
+        ),
         (&cities.replace("Berlin,0", "Lyon,0").replace("Rome,25.5", "Bonn,25.5"), "no column \"Lyon\""),
         // A word that is not a header.
         ("about 0,12.5,9\n12.5,0,7\n9,7,0\n", "line 1, column 1: \"about 0\""),
         ("from,12.5,9\n12.5,0,7\n9,7,0\n", "line 1, column 1: \"from\""),
         ("\u{ff10},12.5\n12.5,\u{ff10}\n", "line 1, column 1"),
-        (&cities.replacen("Berlin", "Paris", 1), "line 1, column 3: \"Paris\" is there twice"),
+        (&cities.replacen("Berlin", "Paris", 1), "line 1, column 3: \"Paris\" appears twice"),
         // Ambiguous numbers.
         ("0;1,012;130\n1,012;0;45\n130;45;0\n", "line 1, column 2: the comma in \"1,012\""),
-        ("0;12,5;13.5\n12,5;0;45\n13.5;45;0\n", "has a point, and other times a comma"),
-        (",10,20\n10,,30\n20,30,\n", "line 1 could be times or names"),
-        (&format!("Round trips in seconds\n{cities}"), "line 1: the title speaks of seconds"),
-        ("<html><body>\n<p>Not found</p>\n</body></html>\n", "a matrix has"),
+        ("0;12,5;13.5\n12,5;0;45\n13.5;45;0\n", "has a decimal point, but other times have a decimal comma"),
+        (",10,20\n10,,30\n20,30,\n", "line 1 could be times or location names"),
+        (&format!("Round trips in seconds\n{cities}"), "line 1: the title mentions seconds"),
+        ("<html><body>\n<p>Not found</p>\n</body></html>\n", "a matrix must have"),
     ] {
         let wrong = Matrix::from_csv(text).expect_err(text);
         assert!(wrong.contains(says), "{text:?}: {wrong}");

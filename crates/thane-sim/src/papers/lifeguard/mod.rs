@@ -233,10 +233,10 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let (first, then) = (runs(&grid, ROWS.len()), runs(&tuning_grid, tuning_rules().len()));
     let collected = collect(&ROWS, &grid, &options, &|done, _| progress(done, first + then));
     let runs = if options.full {
-        format!("{} Interval runs a row, as in the paper", grid.interval.len() * options.repeats)
+        format!("{} Interval runs per row, as in the paper", grid.interval.len() * options.repeats)
     } else {
         format!(
-            "{} Interval runs a row that stand for the 4320 of the paper; -full runs them all",
+            "{} Interval runs per row, representing the paper's 4320; -full runs them all",
             grid.interval.len() * options.repeats
         )
     };
@@ -292,8 +292,8 @@ fn false_positive_table(collected: &[Collected], runs: &str) -> PaperTable {
         columns: ["FP a run", "FP- a run", "FP % SWIM", "FP- % SWIM", "back s", "p99", "not %"].map(str::to_owned).into(),
         rows: rows(collected, cells),
         notes: vec![
-            "'back' is the time until a falsely failed member is back where it was failed, 'not' the share that is still failed when \
-             the run ends. The paper has no such columns."
+            "'back' is the time until a falsely failed member is alive again at the member that declared it \
+             failed; 'not' is the share that is still failed when the run ends. The paper has no such columns."
                 .to_owned(),
         ],
     }
@@ -319,7 +319,7 @@ fn by_members_table(collected: &[Collected], runs: &str) -> PaperTable {
         Row { name: members.to_string(), cells: cells.collect() }
     };
     PaperTable {
-        title: "Lifeguard: false positives a run by the number of anomalous members".to_owned(),
+        title: "Lifeguard: false positives per run, by the number of anomalous members".to_owned(),
         source: format!("Figure 2, read off the plot; {runs}"),
         key: "anomalous",
         columns: MAIN.map(|at| ROWS[at].name.to_owned()).into(),
@@ -343,13 +343,18 @@ fn latency_table(collected: &[Collected], runs: usize) -> PaperTable {
     };
     let found = collected[0].all(|outcome| &outcome.first).len();
     PaperTable {
-        title: "Lifeguard: seconds from the anomaly to its first detection, and until every healthy member knows".to_owned(),
-        source: format!("Table V, alpha 5, beta 6; {runs} Threshold runs a row, {found} detections by SWIM; the paper had 540 runs"),
+        title:
+            "Lifeguard: seconds from the anomaly to its first detection, and until every healthy member knows"
+                .to_owned(),
+        source: format!(
+            "Table V, alpha 5, beta 6; {runs} Threshold runs per row, {found} detections by SWIM; the paper had 540 runs"
+        ),
         key: "rules",
         columns: ["first", "p99", "p99.9", "all", "p99", "p99.9", "back", "p99"].map(str::to_owned).into(),
         rows: rows(collected, cells),
         notes: vec![
-            "'back' is the time from the end of the anomaly until nobody takes the member for failed. The paper has no such column."
+            "'back' is the time from the end of the anomaly until no member considers the affected member \
+             failed. The paper has no such column."
                 .to_owned(),
         ],
     }
@@ -374,7 +379,7 @@ fn load_table(collected: &[Collected], runs: &str) -> PaperTable {
         ]
     };
     PaperTable {
-        title: "Lifeguard: what a member sends in a second".to_owned(),
+        title: "Lifeguard: traffic per member per second".to_owned(),
         source: format!("Table VI, alpha 5, beta 6; {runs}"),
         key: "rules",
         columns: ["messages", "bytes", "messages % SWIM", "bytes % SWIM"].map(str::to_owned).into(),
@@ -422,7 +427,7 @@ fn tuning_tables(grid: &Grid, options: &Options, progress: &Progress<'_>) -> Vec
     vec![PaperTable {
         title: "Lifeguard with other alphas and betas, in percent of SWIM at alpha 5".to_owned(),
         source: format!(
-            "Table VII; {} Interval and {} Threshold runs a row",
+            "Table VII; {} Interval and {} Threshold runs per row",
             grid.interval.len() * options.repeats,
             grid.threshold.len() * options.repeats
         ),
@@ -430,8 +435,8 @@ fn tuning_tables(grid: &Grid, options: &Options, progress: &Progress<'_>) -> Vec
         columns: ["first", "p99", "p99.9", "all", "p99", "p99.9", "FP", "FP-"].map(str::to_owned).into(),
         rows: rows.collect(),
         notes: vec![
-            "The paper hopes for 3 confirmations throughout. The core, like memberlist, hopes for alpha - 2: with alpha 2 a suspicion \
-             does not wait for any, and beta changes nothing."
+            "The paper always expects 3 confirmations. Thane, like memberlist, expects alpha - 2, so with alpha \
+             2 a suspicion waits for none, and beta has no effect."
                 .to_owned(),
         ],
     }]

@@ -159,7 +159,7 @@ fn a_newcomer_that_insists_on_its_own_topic_is_found() {
     cluster.world.sabotage(newcomer, Insists::default());
     cluster.world.run_for(Duration::from_secs(20));
     let wrong = changed_by_newcomer(&mut cluster).join("; ");
-    assert!(wrong.contains("n0 has another topic: order is no longer causal"), "{wrong}");
+    assert!(wrong.contains("n0 has a different topic definition: order is no longer causal"), "{wrong}");
     assert!(wrong.contains("n0 has lost 20 messages"), "{wrong}");
 }
 
