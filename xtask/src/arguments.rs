@@ -50,7 +50,7 @@ impl Arguments {
         };
         match text.parse() {
             Ok(value) => Ok(value),
-            Err(error) => bail!("`{text}` is no value for {name}: {error}"),
+            Err(error) => bail!("invalid value `{text}` for {name}: {error}"),
         }
     }
 
@@ -58,7 +58,7 @@ impl Arguments {
     pub fn finish(self) -> Result<()> {
         match self.0.front() {
             None => Ok(()),
-            Some(unknown) => bail!("this chore has no option `{unknown}`; see `cargo xtask help`"),
+            Some(unknown) => bail!("this task has no option `{unknown}`; see `cargo xtask help`"),
         }
     }
 }

@@ -69,7 +69,7 @@ pub(crate) fn build() -> Result<Vec<TestBinary>> {
     if !output.status.success() {
         bail!("`{}` failed: the tests do not build", line_of(&command));
     }
-    let messages = String::from_utf8(output.stdout).context("cargo did not print text")?;
+    let messages = String::from_utf8(output.stdout).context("cargo's output is not UTF-8")?;
     let mut binaries = artifacts(&messages);
     binaries.sort_by(|a, b| (&a.package, &a.target).cmp(&(&b.package, &b.target)));
     for binary in &mut binaries {

@@ -25,7 +25,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let format = arguments.value("--format", "text".to_owned())?;
     arguments.finish()?;
     if !["text", "json"].contains(&format.as_str()) {
-        bail!("--format is `text` or `json`, not `{format}`");
+        bail!("--format must be `text` or `json`, not `{format}`");
     }
     let binaries = binaries::build()?;
     let (areas, mut complaints) = topics::check(is_test_of(&binaries))?;

@@ -53,11 +53,11 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let chosen: Vec<Target> =
         all.into_iter().filter(|target| only.is_empty() || target.name == only).collect();
     if chosen.is_empty() {
-        bail!("there is no target `{only}`; --list names them");
+        bail!("unknown target `{only}`; --list shows the targets");
     }
     let program = build()?;
     if !reproduce.is_empty() {
-        let [target] = &chosen[..] else { bail!("--input needs --target as well") };
+        let [target] = &chosen[..] else { bail!("--input requires --target") };
         return run::reproduce(&program, &target.name, Path::new(&reproduce));
     }
     println!("{} targets, {seconds} s each, {AT_ONCE} at a time\n", chosen.len());
@@ -87,7 +87,7 @@ struct Target {
 fn targets() -> Result<Vec<Target>> {
     let source = fs::read_to_string("fuzz/src/lib.rs").context("cannot read fuzz/src/lib.rs")?;
     let (_, table) = source.split_once("pub const TARGETS").context("fuzz/src/lib.rs has no TARGETS")?;
-    let (table, _) = table.split_once("];").context("TARGETS has no end")?;
+    let (table, _) = table.split_once("];").context("cannot find the end of TARGETS")?;
     let entries = table.split("Target {").skip(1);
     let targets: Option<Vec<Target>> = entries.map(target_of).collect();
     let targets = targets.context("TARGETS in fuzz/src/lib.rs cannot be read")?;
@@ -109,9 +109,12 @@ fn target_of(entry: &str) -> Option<Target> {
 
 /// Builds the fuzz binary, and returns its path.
 fn build() -> Result<PathBuf> {
-    let version = Command::new("rustc").arg("-vV").output().context("cannot ask rustc for its version")?;
-    let version = String::from_utf8(version.stdout).context("rustc's version is no text")?;
-    let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc names no host")?;
+    let version = Command::new("rustc").arg("-vV").output().context("cannot run `rustc -vV`")?;
+    let version = String::from_utf8(version.stdout).context("the output of `rustc -vV` is not UTF-8")?;
+    let host = version
+        .lines()
+        .find_map(|line| line.strip_prefix("host: "))
+        .context("the output of `rustc -vV` has no host line")?;
     // An explicit target keeps the flags away from build scripts, which would fail to link with them.
     let arguments = ["build", "--package=thane-fuzz", "--bin=fuzz", "--profile=fuzz", "--target", host];
     let built = cargo()
@@ -129,11 +132,11 @@ fn build() -> Result<PathBuf> {
 fn job(program: &Path, target: &Target, seconds: u32) -> Result<Job> {
     let folder = |of: &str| -> Result<PathBuf> {
         let path = Path::new(FOLDER).join(of).join(&target.name);
-        fs::create_dir_all(&path).with_context(|| format!("cannot make {}", path.display()))?;
+        fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(path)
     };
     let kept = Path::new(CORPUS).join(&target.name);
-    fs::create_dir_all(&kept).with_context(|| format!("cannot make {}", kept.display()))?;
+    fs::create_dir_all(&kept).with_context(|| format!("cannot create {}", kept.display()))?;
     Ok(Job {
         program: program.to_owned(),
         target: target.name.clone(),
@@ -172,12 +175,12 @@ fn minimise(program: &Path, target: &Target) -> Result<()> {
     let job = job(program, target, 0)?;
     let fresh = job.kept.with_extension("minimised");
     drop(fs::remove_dir_all(&fresh));
-    fs::create_dir_all(&fresh).with_context(|| format!("cannot make {}", fresh.display()))?;
+    fs::create_dir_all(&fresh).with_context(|| format!("cannot create {}", fresh.display()))?;
     job.merge_into(&fresh)?;
     fs::remove_dir_all(&job.kept).with_context(|| format!("cannot remove {}", job.kept.display()))?;
     fs::rename(&fresh, &job.kept).with_context(|| format!("cannot rename {}", fresh.display()))?;
     let count = fs::read_dir(&job.kept)?.count();
-    println!("{}: {count} inputs are kept", target.name);
+    println!("{}: kept {count} inputs", target.name);
     Ok(())
 }
 
@@ -186,7 +189,7 @@ fn tell(findings: &[Findings]) {
         findings.iter().filter(|one| !one.artifacts.is_empty() || !one.ended_well).collect();
     if failed.is_empty() {
         println!(
-            "\nnothing failed; what reached new code is in {FOLDER}/corpus, --keep puts it into {CORPUS}"
+            "\nno failures; inputs that reached new code are in {FOLDER}/corpus, and --keep adds them to {CORPUS}"
         );
         return;
     }
@@ -195,8 +198,8 @@ fn tell(findings: &[Findings]) {
         for artifact in &one.artifacts {
             let path = artifact.display();
             println!("  {path}");
-            println!("  see it fail:  cargo xtask fuzz --target {} --input {path}", one.target);
-            println!("  make it a test, run from then on by `cargo test -p thane-fuzz`:");
+            println!("  reproduce it: cargo xtask fuzz --target {} --input {path}", one.target);
+            println!("  keep it as a regression test for `cargo test -p thane-fuzz`:");
             println!("                cp {path} {CORPUS}/{}/", one.target);
         }
     }

@@ -39,10 +39,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     // Do the step that fails fastest first.
     let base = if base.is_empty() { find_or_make_base()? } else { base };
     let program = if program.is_empty() { process::build_agent("dist")? } else { program.into() };
-    println!("==> the image {TAG}");
+    println!("==> building the image {TAG}");
     build(TAG, &base, &program)?;
     println!(
-        "\n{TAG} is there. Three members of it find each other with `docker compose up`; see docs/operations/docker.md."
+        "\nBuilt {TAG}. Start a three-member cluster with `docker compose up`; see docs/operations/docker.md."
     );
     Ok(Outcome::Held)
 }
@@ -51,14 +51,14 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 pub(crate) fn engine() -> Result<(), String> {
     if process::find("docker").is_none() {
         return Err(
-            "there is no `docker` here; install Docker Engine, on Debian with `apt-get install docker.io`"
+            "`docker` is not installed; install Docker Engine, on Debian with `apt-get install docker.io`"
                 .to_owned(),
         );
     }
     let version = output_of(Command::new("docker").args(["version", "--format={{.Server.Version}}"]));
     version.map(drop).map_err(|failure| {
         format!(
-            "Docker's engine does not answer; start it, or run this as somebody who may use it: {failure:#}"
+            "the Docker daemon is not responding; start it, or run this as a user with access to it: {failure:#}"
         )
     })
 }
@@ -67,7 +67,7 @@ pub(crate) fn engine() -> Result<(), String> {
 pub(crate) fn build(tag: &str, base: &str, program: &Path) -> Result<()> {
     // A minimal build context, since all of it is sent to the engine.
     let context = target_folder().join("image").join(tag.replace([':', '/'], "-"));
-    fs::create_dir_all(&context).with_context(|| format!("cannot make {}", context.display()))?;
+    fs::create_dir_all(&context).with_context(|| format!("cannot create {}", context.display()))?;
     fs::copy(program, context.join("thane")).with_context(|| format!("cannot copy {}", program.display()))?;
     let mut docker = Command::new("docker");
     docker.args(["build", "--quiet", "--target=prebuilt", "--file=Dockerfile", "--tag", tag]);
@@ -78,7 +78,8 @@ pub(crate) fn build(tag: &str, base: &str, program: &Path) -> Result<()> {
     let version = output_of(Command::new("docker").args(["run", "--rm", "--network=none", tag, "version"]))
         .with_context(|| {
         format!(
-            "the program does not run on {base}; choose a base with --base that is no older than this machine"
+            "the binary does not run on {base}; use --base to choose an image that is at least as new as this \
+             machine's system"
         )
     })?;
     println!("    {}", version.lines().next().unwrap_or_default());
@@ -93,29 +94,29 @@ pub(crate) fn build(tag: &str, base: &str, program: &Path) -> Result<()> {
 pub(crate) fn find_or_make_base() -> Result<String> {
     let suite = suite();
     let tag = format!("thane-base:{suite}");
-    println!("==> the base {tag}");
+    println!("==> preparing the base image {tag}");
     let is_there = Command::new("docker")
         .args(["image", "inspect", &tag])
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status();
     if is_there.context("cannot start docker")?.success() {
-        println!("    is there; `docker rmi {tag}` lets the next run make it anew");
+        println!("    already exists; run `docker rmi {tag}` to rebuild it next time");
         return Ok(tag);
     }
-    let otherwise = "where a registry can be reached, `--base=debian:trixie-slim` needs none of this";
+    let otherwise = "if a registry is reachable, use `--base=debian:trixie-slim` instead";
     if find_debootstrap().is_none() {
         println!("    `debootstrap` is missing; installing the Debian package");
         install("debootstrap")?;
     }
     let debootstrap =
         find_debootstrap().with_context(|| format!("`debootstrap` could not be installed; {otherwise}"))?;
-    println!("    made of Debian's packages, which takes a minute or two");
+    println!("    building it from Debian packages, which takes a minute or two");
     let folder = target_folder().join("image/base");
     let made = bootstrap(&debootstrap, &suite, &folder).and_then(|()| import(&folder, &tag));
     // Its files belong to root.
     succeeds(as_root()?.args(["rm", "-rf", "--one-file-system"]).arg(&folder))?;
-    made.with_context(|| format!("no base could be made; {otherwise}"))?;
+    made.with_context(|| format!("cannot build a base image; {otherwise}"))?;
     Ok(tag)
 }
 
@@ -132,13 +133,13 @@ fn suite() -> String {
 }
 
 fn bootstrap(debootstrap: &Path, suite: &str, folder: &Path) -> Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let folder = fs::canonicalize(folder).with_context(|| format!("cannot find {}", folder.display()))?;
     let log = target_folder().join("image/debootstrap.log");
     let output = fs::File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = as_root()?;
     command.arg(debootstrap).args(["--variant=minbase", suite]).arg(folder).stdout(output);
-    ensure!(succeeds(&mut command)?, "debootstrap failed; {} tells why", log.display());
+    ensure!(succeeds(&mut command)?, "debootstrap failed; see {}", log.display());
     Ok(())
 }
 
@@ -147,7 +148,7 @@ fn import(folder: &Path, tag: &str) -> Result<()> {
     tar.args(["tar", "--create", "--one-file-system", "--directory"]).arg(folder);
     tar.args(LEFT_OUT.map(|pattern| format!("--exclude={pattern}"))).arg(".").stdout(Stdio::piped());
     let mut packing = tar.spawn().context("cannot start tar")?;
-    let packed = packing.stdout.take().context("tar has an output")?;
+    let packed = packing.stdout.take().context("cannot read tar's output")?;
     let imported = output_of(Command::new("docker").args(["import", "-", tag]).stdin(packed));
     ensure!(packing.wait()?.success(), "tar could not read all of {}", folder.display());
     imported.map(drop)

@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask CHORE`.
+//! Development tasks: `cargo xtask TASK`.
 //!
 //! This binary compiles in seconds, so that the first checks of `cargo xtask test` do not wait for a build. The tasks that
 //! link against Thane are in the package `xtask-lab`, which is built when one of them is requested.
@@ -18,7 +18,7 @@ use std::{env, os::unix::process::CommandExt as _, process::ExitCode};
 use xtask::{Outcome, arguments, clients, process, root, serf};
 
 const HELP: &str = "\
-Usage: cargo xtask CHORE [OPTIONS]
+Usage: cargo xtask TASK [OPTIONS]
 
   test [FILTER...]
            Runs the quick tier: formatting, tidy, doc tests, and every test that is not marked as long, including those against
@@ -30,62 +30,62 @@ Usage: cargo xtask CHORE [OPTIONS]
              --jobs N            maximum number of real-time tests that run concurrently (3 per core; 2 with --all)
              --list              print each test with the tier that runs it, and run nothing
 
-  compat   Replays everything that was recorded of Serf and memberlist, and prints how much of it Thane
-           answers the same, and which topics of their behaviour have a test or a line in COMPATIBILITY.md.
-             --format=json       for programs
-             --list              all topics with their tests, without replaying anything
+  compat   Replays all recordings of Serf and memberlist. Prints how many cases Thane matches, and which
+           topics of their behavior are covered by a test or listed in COMPATIBILITY.md.
+             --format=json       print machine-readable output
+             --list              list all topics with their tests, without replaying anything
              --topics            check the topics only
 
-  clients  Puts programs that others wrote for Serf and Consul into the target folder, for the tests.
-             --all               more of them, and run the tests of all
+  clients  Installs third-party Serf and Consul clients into the target directory, for the tests.
+             --all               install additional clients, and run the tests of every client
 
-  image    Builds the container image thane:latest, which compose.yaml runs. Makes its base of Debian's packages, which needs root,
-           and keeps it.
-             --base IMAGE        another base, such as debian:trixie-slim, where a registry can be reached
-             --program PATH      another program than the dist build
+  image    Builds the container image thane:latest, which compose.yaml runs. Builds the base image from Debian packages,
+           which requires root, and caches it.
+             --base IMAGE        use this base image, such as debian:trixie-slim; requires access to a registry
+             --program PATH      use this binary instead of the dist build
 
-  story    Tells the story of docs/operations/docker.md with real containers: three members up, one stopped, failed, started again, moved.
+  story    Runs the docs/operations/docker.md walkthrough in containers: starts three members, then stops, restarts and moves one.
            Exits with status 77 if Docker, Compose or a base image is unavailable.
-             --program PATH      another program than the debug build
+             --program PATH      use this binary instead of the debug build
              --prepare           only create the base image
 
   tidy     Checks the source without compiling it: dependencies and their features, leftover markers, links, and the test
            names in xtask/compat.
-             --bless             write the list of direct dependencies as it is now
+             --bless             update the list of direct dependencies
 
-  fuzz     Looks for bytes that break a decoder or the core: libFuzzer on every target, two at a time.
-           Fails on a panic, too much memory, or an input that takes too long, and says how to keep it.
-             --seconds N         how long for each target (60)
-             --target NAME       only this one
-             --list              names the targets
-             --input FILE        give the target this input only, and show what happens
-             --keep              put the fewest inputs that reach all that was reached into fuzz/corpus
+  fuzz     Fuzzes the decoders and the core: runs libFuzzer on every target, two at a time.
+           Fails on a panic, excessive memory use or a timeout, and shows how to keep the input as a test.
+             --seconds N         time for each target (60)
+             --target NAME       fuzz only this target
+             --list              list the targets
+             --input FILE        run the target on this input only, and show the result
+             --keep              save a minimized corpus with the same coverage to fuzz/corpus
 
   swarm    Runs many agents as processes on loopback: joins them through one seed, waits until each
-           knows all, watches that none is reported failed, and measures memory and CPU.
-             --agents N          how many (200)
-             --seconds N         how long to watch (60)
-             --patience N        seconds until full membership at most (120)
-             --program PATH      another program than the release build, such as `serf`
+           lists all the others, checks that none is declared failed, and measures memory and CPU.
+             --agents N          number of agents (200)
+             --seconds N         time to observe the cluster (60)
+             --patience N        maximum seconds to wait for full membership (120)
+             --program PATH      use this binary instead of the release build, such as `serf`
 
   memory   Measures the memory of Thane agents and of Serf agents in clusters of the same size.
-             --agents N          how many of each (50)
+             --agents N          number of agents of each kind (50)
              --settle N          seconds to wait between full membership and measuring (20)
-             --at-most RATIO     the share of Serf's memory to pass with (0.5)
-             --program PATH      another program than the release build
+             --at-most RATIO     maximum memory use to pass, as a fraction of Serf's (0.5)
+             --program PATH      use this binary instead of the release build
 
   bench [PART...]
-           Has clusters of Thane, of Serf and of both do the same work in turn, and prints medians, spread and ratios.
-           Writes them as JSON and as a page with plots, too. All parts together take some 20 minutes: start, join, idle, event,
-           rate, query, kills, members. Needs root, or a kernel that lets users make namespaces.
-             --agents N          only the clusters of this size
-             --rounds N          how often each cluster is measured
-             --clusters LIST     of serf,thane,mixed (all)
-             --out FOLDER        where results.json and page.html go (target/bench)
-             --program PATH      another program than the release build
+           Runs the same workload on Thane, Serf and mixed clusters in turn, and prints medians, spread and ratios.
+           Also writes them as JSON and as a page with charts. All parts together take about 20 minutes: start, join, idle, event,
+           rate, query, kills, members. Requires root or unprivileged user namespaces.
+             --agents N          measure only clusters of this size
+             --rounds N          number of measurements per cluster
+             --clusters LIST     any of serf,thane,mixed (all)
+             --out DIR           directory for results.json and page.html (target/bench)
+             --program PATH      use this binary instead of the release build
 
   bench peers
-           Has Thane's core do the same work as other libraries in Rust: foca, memberlist, chitchat. Builds these first.
+           Builds the Rust libraries foca, memberlist and chitchat, and compares Thane's core with them on the same workload.
 
   bench order [PART...]
            Measures total order, locks and consistent keys with three voters. Runs all parts unless some are named:
@@ -94,65 +94,65 @@ Usage: cargo xtask CHORE [OPTIONS]
              locks               lock and unlock cycles per second, compared with etcd
              queue               log entries while 100 waiters pass one lock along, compared with etcd
              delete              CPU time to delete a tree of keys, at three sizes, compared with Consul
-             replicas            bytes that the voters send while 8 new replicas load 20 MB; needs what chaos needs
+             replicas            bytes that the voters send while 8 new replicas load 20 MB; same requirements as chaos
              failover            how long publishers wait when the leader is killed
              spread              how soon 50 members have a message
              backlog             how fast a late subscriber reads
              --clients N         number of concurrent clients (500)
              --seconds N         duration of each rate measurement (10)
              --keys N            size of the largest tree to delete (60000)
-             --rounds N          how often leaders are killed, and messages spread (20)
-             --program PATH      another program than the release build
+             --rounds N          number of rounds for failover and spread (20)
+             --program PATH      use this binary instead of the release build
 
   bench services
-           Measures services found through Thane beside real Consul (from conda-forge, by micromamba): how soon others know of a new one and of
-           a killed agent, what answers cost, and 5,000 clients that wait.
-             --rounds N          how often each cluster is measured (1)
-             --program PATH      another program than the release build
+           Compares service discovery with real Consul (installed from conda-forge with micromamba): how soon other members
+           learn of a new service or a killed agent, the cost of responses, and 5,000 blocking queries.
+             --rounds N          number of measurements per cluster (1)
+             --program PATH      use this binary instead of the release build
 
   bench detection
-           Kills, stops and starves members of three clusters at the same time: Serf's, Thane's, and one of both.
-           Prints how soon the first and the last member knew, and which members that live were told failed.
-             --agents N          how many in each (16)
-             --kills N           how often one is killed (8)
-             --pauses N          how often one is stopped until all know (3)
-             --storm N           seconds in which members are stopped and starved at random (90)
-             --seed N            which members, and for how long (changes each time)
-             --json FILE         write the results as JSON, too
-             --logs FOLDER       keep what all agents log
-             --program PATH      another program than the release build
+           Kills, pauses and starves members of three clusters concurrently: Serf, Thane and mixed.
+           Prints how soon the first and the last member detected each failure, and which live members were declared failed.
+             --agents N          number of agents in each cluster (16)
+             --kills N           number of times a member is killed (8)
+             --pauses N          number of times a member is paused until all others detect it (3)
+             --storm N           seconds during which members are paused and starved at random (90)
+             --seed N            seed for the choice of members and durations (random)
+             --json FILE         also write the results as JSON
+             --logs DIR          save the agents' logs
+             --program PATH      use this binary instead of the release build
 
-  chaos    Real agents, half of them Serf's, each in a network namespace of its own: loss, delay where the kernel has netem,
-           one-way cuts, partitions, kills, stops; events are sent meanwhile. The simulator's checkers look on. Needs root,
-           or a kernel that lets users make namespaces; whatever ends it, nothing stays behind.
-             --agents N          how many (8)
-             --spell N           seconds that loss, delay and one-way cuts last (40)
-             --partition N       seconds that a partition lasts (90)
-             --logs FOLDER       keep what all agents log
-             --program PATH      another program than the release build
+  chaos    Runs real agents, half of them Serf, in separate network namespaces. Sends events while injecting loss, delay (if
+           the kernel has netem), one-way cuts, partitions, kills and pauses, and applies the simulator's checkers.
+           Requires root or unprivileged user namespaces. Leaves nothing behind, however it exits.
+             --agents N          number of agents (8)
+             --spell N           duration of loss, delay and one-way cuts, in seconds (40)
+             --partition N       duration of a partition, in seconds (90)
+             --logs DIR          save the agents' logs
+             --program PATH      use this binary instead of the release build
 
   chaos order
            A black-box test of locks, consistent keys and total order with three voters and three non-voters. Clients use Consul's
            API, the RPC and `thane lock` while agents are killed, paused, cut off, wiped and replaced. Each check must first catch
-           a planted bug. Needs what chaos needs, and otherwise exits with status 77.
+           a planted bug. Has the same requirements as chaos, and exits with status 77 if they are not met.
              --short             seven faults instead of 29, as in `test --all`
              --faults LIST       only these: kill, restart, pause, isolate, cut-outbound, cut-inbound, cut-from-voters,
                                  fill-disk, wipe, replace-voter, kill-all
              --seconds N         repeat the faults until this much time has passed
              --patience N        maximum seconds without progress for a client or a watcher (20; 40 with --short)
-             --seed N            the order, targets and durations of the faults (changes each time)
-             --logs FOLDER       where the agents' logs and the history go (target/chaos-order)
-             --program PATH      another program than the release build
+             --seed N            seed for the order, targets and durations of the faults (random)
+             --logs DIR          directory for the agents' logs and the history (target/chaos-order)
+             --program PATH      use this binary instead of the release build
 
   calibrate
-           Measures a cluster of real agents, simulates the same, and says how far apart they are.
-             --agents N          how many (50)
-             --kills N           how many members are killed, five at a time (150)
-             --events N          how many user events are sent (40)
-             --within PERCENT    how far apart they may be (15)
-             --seed N            which members (changes each time)
-             --logs FOLDER       keep what all agents log
-             --program PATH      another program than the release build
+           Measures a cluster of real agents, simulates the same cluster, and reports the difference.
+             --agents N          number of agents (50)
+             --kills N           number of members to kill, five at a time (150)
+             --events N          number of user events to send (40)
+             --within PERCENT    maximum difference allowed (15)
+             --seed N            seed for the choice of members (random)
+             --logs DIR          save the agents' logs
+             --program PATH      use this binary instead of the release build
 ";
 
 fn main() -> ExitCode {
@@ -162,7 +162,7 @@ fn main() -> ExitCode {
 fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
     let Some(chore) = arguments.chore() else {
         eprint!("{HELP}");
-        bail!("say which chore to run");
+        bail!("no task given");
     };
     match chore.as_str() {
         "test" => test::run(arguments),
@@ -179,7 +179,7 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         }
         unknown => {
             eprint!("{HELP}");
-            bail!("there is no chore `{unknown}`");
+            bail!("unknown task `{unknown}`");
         }
     }
 }

@@ -52,7 +52,8 @@ pub fn output_of(command: &mut Command) -> Result<String> {
         let errors = String::from_utf8_lossy(&output.stderr);
         bail!("`{}` failed with {}: {}", line_of(command), output.status, errors.trim());
     }
-    String::from_utf8(output.stdout).with_context(|| format!("`{}` did not print text", line_of(command)))
+    String::from_utf8(output.stdout)
+        .with_context(|| format!("the output of `{}` is not UTF-8", line_of(command)))
 }
 
 /// Formats a command as it would be typed.
@@ -112,7 +113,7 @@ impl Signals {
     /// Sends a signal, such as STOP. Does not report whether the processes exist.
     pub fn send(&mut self, signal: &str, to: impl Iterator<Item = u32>) -> Result<()> {
         let to: Vec<String> = to.map(|pid| pid.to_string()).collect();
-        let shell = self.0.0.stdin.as_mut().context("the shell has an input")?;
+        let shell = self.0.0.stdin.as_mut().context("cannot write to the shell")?;
         writeln!(shell, "kill -{signal} {}", to.join(" ")).context("cannot send a signal")
     }
 }

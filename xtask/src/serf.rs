@@ -13,12 +13,12 @@ const PACKAGE: &str = "serf";
 /// Finds `serf`, installing the Debian package if necessary. On failure, prints the reason and returns `None`.
 pub fn find_or_install() -> Result<Option<PathBuf>> {
     if let Some(path) = process::find("serf") {
-        println!("    {} is there", path.display());
+        println!("    found {}", path.display());
         return Ok(Some(path));
     }
     println!("    `serf` is not on PATH; installing the Debian package `{PACKAGE}` with apt-get");
     if process::find("apt-get").is_none() {
-        println!("    there is no apt-get on this machine; install Serf 0.9 or newer in another way");
+        println!("    apt-get is not available; install Serf 0.9 or newer manually");
         return Ok(None);
     }
     let found = if install(PACKAGE)? { process::find("serf") } else { None };

@@ -39,7 +39,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         return Ok(Outcome::Held);
     }
     let program = if program.is_empty() {
-        ensure!(succeeds(cargo().arg("build"))?, "the program could not be built");
+        ensure!(succeeds(cargo().arg("build"))?, "the binary could not be built");
         built_by_tests()
     } else {
         program.into()
@@ -146,13 +146,13 @@ impl Compose {
                     words.first() == line.first() && line.iter().all(|word| words.contains(word))
                 });
                 if let Some(words) = found {
-                    address = words.get(1).context("a member has an address")?.to_string();
+                    address = words.get(1).context("a member has no address")?.to_string();
                     break;
                 }
                 let line = line.join(" ");
                 ensure!(
                     started.elapsed() < PATIENCE,
-                    "{service} does not come to say `{line}`, but:\n{members}"
+                    "{service} never listed `{line}`; it lists:\n{members}"
                 );
                 thread::sleep(Duration::from_millis(200));
             }
@@ -176,7 +176,7 @@ impl Compose {
         ensure!(code.trim() != KILLED, "`docker stop` had to kill the agent");
         let address = self.wait_for(&["node2", "failed"], &others)?;
         let explained = self.ask("node1", &["explain", "node2"])?;
-        ensure!(explained.contains("suspect"), "nobody suspected node2 first:\n{explained}");
+        ensure!(explained.contains("suspect"), "no member suspected node2 first:\n{explained}");
 
         self.run(&["start", "node2"])?;
         self.wait_for(&["node2", "alive"], &others)?;
@@ -185,7 +185,7 @@ impl Compose {
         self.take_address()?;
         self.run(&["up", "--detach", "--no-build", "node2"])?;
         let moved = self.wait_for(&["node2", "alive"], &["node2"])?;
-        ensure!(moved != address, "node2 was to get another address than {address}");
+        ensure!(moved != address, "node2 should have a new address, but still has {address}");
         self.wait_for(&["node2", &moved, "alive"], &others)?;
         Ok(())
     }

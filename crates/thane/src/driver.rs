@@ -812,7 +812,7 @@ impl Driver {
             Output::Notice(notice) => log::tell(&notice),
             Output::Stop(reason) => self.must_stop = Some(Stopped::NameConflict(reason.to_string())),
             other => {
-                tracing::warn!(target: "thane::driver", kind = "unknown_output", "ignoring an unknown output: {other:?}")
+                tracing::warn!(target: "thane::driver", kind = "unknown_output", "ignoring an unknown output: {other:?}");
             }
         }
     }

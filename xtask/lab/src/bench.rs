@@ -92,11 +92,12 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         return compare::run(serf, thane, &wishes);
     }
     println!("==> Serf, to compare with");
-    let serf = serf::find_or_install()?.context("there is no `serf` to compare with")?;
+    let serf =
+        serf::find_or_install()?.context("`serf` is not installed, and is required for the comparison")?;
     for (tool, package) in [("ip", "iproute2"), ("nft", "nftables"), ("unshare", "util-linux")] {
         ensure!(
             find(tool).is_some() || serf::install(package)?,
-            "`{tool}` is not there; install the package `{package}`"
+            "`{tool}` is missing; install the package `{package}`"
         );
     }
     let thane = if program.is_empty() {

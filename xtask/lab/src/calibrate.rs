@@ -77,7 +77,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     ensure!(kills > 0 && events > 0, "there must be something to compare: at least one kill and one event");
     ensure!(
         agents >= 4 * KILLED_AT_ONCE,
-        "of {agents} agents {KILLED_AT_ONCE} cannot be killed at once; take at least {}",
+        "{agents} agents are too few to kill {KILLED_AT_ONCE} at a time; use at least {}",
         4 * KILLED_AT_ONCE
     );
     let program = if program.is_empty() {

@@ -42,7 +42,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         return phases::run(serf, thane, &wishes);
     }
     println!("==> Serf, to be in the same cluster");
-    let serf = serf::find_or_install()?.context("there is no `serf` to run beside")?;
+    let serf =
+        serf::find_or_install()?.context("`serf` is not installed, and is required for the mixed cluster")?;
     if !namespaces::are_available() {
         return Ok(Outcome::Unavailable);
     }

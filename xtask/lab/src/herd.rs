@@ -157,7 +157,7 @@ impl Herd {
         let most = if matches!(place, Place::Crowd(_)) { CROWD_MAX } else { AGENTS_MAX };
         ensure!((1..=most).contains(&programs.len()), "a herd has 1 to {most} agents");
         if let Some(folder) = logs {
-            fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+            fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
         }
         let (teller, news) = mpsc::channel();
         let logs = logs.map(Path::to_owned);
@@ -223,7 +223,7 @@ impl Herd {
         let log = String::from_utf8_lossy(&log.unwrap_or_default()).into_owned();
         let lines: Vec<_> = log.lines().collect();
         let end = lines[lines.len().saturating_sub(20)..].join("\n");
-        bail!("{} has ended; the end of its log:\n{end}", name(agent));
+        bail!("{} has exited; the end of its log:\n{end}", name(agent));
     }
 
     /// The agents that have exited unexpectedly.
@@ -261,7 +261,7 @@ impl Herd {
         match (self.place, log) {
             (Place::Crowd(_), Some(log)) => _ = command.stdout(log.try_clone()?).stderr(log),
             (_, copy) => {
-                let (reader, writer) = io::pipe().context("cannot make a pipe")?;
+                let (reader, writer) = io::pipe().context("cannot create a pipe")?;
                 command.stdout(writer.try_clone()?).stderr(writer);
                 let teller = self.teller.clone();
                 thread::spawn(move || read(reader, agent, &teller, copy));
@@ -335,7 +335,7 @@ impl Herd {
             let left = deadline.saturating_duration_since(Instant::now());
             ensure!(
                 !left.is_zero(),
-                "not all agents know all after {patience:?}: {} of {} joins were told",
+                "membership is incomplete after {patience:?}: {} of {} joins were reported",
                 known.len(),
                 count * count
             );
@@ -361,7 +361,7 @@ impl Herd {
             first
         };
         self.wait(patience, |news| times(news).len() == count - 1)
-            .with_context(|| format!("not all agents tell {what:?}"))?;
+            .with_context(|| format!("not all agents report {what:?}"))?;
         let times = times(&self.kept);
         let first = times.values().min().copied().context("a herd has more than one agent")?;
         let last = times.values().max().copied().context("a herd has more than one agent")?;

@@ -28,6 +28,6 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         "bench" => bench::run(arguments),
         "chaos" => chaos::run(arguments),
         "calibrate" => calibrate::run(arguments),
-        unknown => bail!("there is no chore `{unknown}`; see `cargo xtask help`"),
+        unknown => bail!("unknown task `{unknown}`; see `cargo xtask help`"),
     }
 }

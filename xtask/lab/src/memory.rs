@@ -14,7 +14,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = arguments.value("--program", String::new())?;
     arguments.finish()?;
     println!("==> Serf, to compare with");
-    let serf = serf::find_or_install()?.context("there is no `serf` to compare with")?;
+    let serf =
+        serf::find_or_install()?.context("`serf` is not installed, and is required for the comparison")?;
     let thane = if program.is_empty() { swarm::build_release()? } else { program.into() };
 
     let thane = measure(&thane, agents, settle)?;

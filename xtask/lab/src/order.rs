@@ -49,7 +49,7 @@ impl Folders {
     }
 
     fn at(folder: PathBuf) -> Result<Self> {
-        fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         fs::write(folder.join(CONFIG), serde_json::json!({"rpc_auth": TOKEN}).to_string())?;
         Ok(Self(folder))
     }
@@ -165,7 +165,7 @@ impl Link {
         let publish: Publish = Publish { topic: TOPIC.to_owned(), messages, key: Vec::new() };
         match self.ask(&Request::Publish(publish)).await?.body {
             Some(ResponseBody::Published(published)) => Ok(published.first),
-            other => bail!("publishing was answered with {other:?}"),
+            other => bail!("unexpected response to a publish: {other:?}"),
         }
     }
 
@@ -175,7 +175,7 @@ impl Link {
         let read = ReadTopic { topic, from, wait_ns, catches_up, ..ReadTopic::default() };
         match self.ask(&Request::ReadTopic(read)).await?.body {
             Some(ResponseBody::TopicPart(part)) => Ok(part),
-            other => bail!("reading was answered with {other:?}"),
+            other => bail!("unexpected response to a read: {other:?}"),
         }
     }
 
@@ -195,7 +195,7 @@ impl Link {
     async fn voters(&mut self) -> Result<Vec<OrderVoter>> {
         match self.ask(&Request::OrderStatus).await?.body {
             Some(ResponseBody::OrderVoters(voters)) => Ok(voters),
-            other => bail!("the voters were answered with {other:?}"),
+            other => bail!("unexpected response to a request for the voters' status: {other:?}"),
         }
     }
 

@@ -48,16 +48,16 @@ pub(crate) fn build_release() -> Result<PathBuf> {
 
 /// Waits for convergence, and prints progress periodically.
 pub(crate) fn join_all(fleet: &mut Fleet, patience: Duration) -> Result<()> {
-    println!("==> waiting until each of {} agents knows all", fleet.len());
+    println!("==> waiting until each of {} agents lists all members", fleet.len());
     let total = fleet.len();
     let mut told = Instant::now();
     let took = fleet.wait_for_full_membership(patience, |known_by| {
         if told.elapsed() > Duration::from_secs(1) {
-            println!("    {known_by} of {total} know all");
+            println!("    {known_by} of {total} list all members");
             told = Instant::now();
         }
     })?;
-    println!("    {total} of {total} know all, {took:.1?} after the last start");
+    println!("    {total} of {total} list all members, {took:.1?} after the last start");
     Ok(())
 }
 
@@ -79,7 +79,7 @@ fn watch(fleet: &mut Fleet, watched: Duration) -> Result<bool> {
     let used = fleet.cpu_time()?.saturating_sub(cpu_before).as_secs_f64();
     let share = 100.0 * used / started.elapsed().as_secs_f64();
     let each = share / fleet.len() as f64;
-    println!("    processor: {share:.1} % of one core for all, {each:.2} % for each, looking included");
+    println!("    CPU: {share:.1} % of one core in total, {each:.2} % per agent, including polling");
     Ok(steady)
 }
 

@@ -51,12 +51,12 @@ pub(super) fn replay(binaries: &[TestBinary]) -> Result<Replayed> {
         let found = errors.lines().filter_map(|line| line.strip_prefix("compat: ")).collect::<Vec<_>>();
         if found.len() < tests.len() {
             let (tests, lines) = (tests.join(", "), found.len());
-            complaints.push(format!("{}: {lines} lines came of {tests}", binary.package));
+            complaints.push(format!("{}: found {lines} result lines for {tests}", binary.package));
         }
         for line in found {
             match parse(line) {
                 Ok(set) if sets.iter().any(|other| other.name == set.name) => {
-                    complaints.push(format!("two tests call their recording `{}`", set.name));
+                    complaints.push(format!("two tests use the recording name `{}`", set.name));
                 }
                 Ok(set) => sets.push(set),
                 Err(complaint) => complaints.push(complaint),
@@ -80,7 +80,7 @@ fn chosen(binaries: &[TestBinary], complaints: &mut Vec<String>) -> Result<BTree
         }
         let texts = files.iter().map(fs::read_to_string).collect::<Result<Vec<_>, _>>()?;
         for (file, text) in files.iter().zip(&texts) {
-            let what = "says how many cases there are without having counted them";
+            let what = "reports a number of cases without counting them";
             let lines = scan::uncounted(text).into_iter();
             complaints.extend(lines.map(|line| format!("{}:{line}: {what}", file.display())));
         }
@@ -114,7 +114,7 @@ fn sources(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     if !folder.is_dir() {
         return Ok(());
     }
-    let unreadable = || format!("cannot read the folder {}", folder.display());
+    let unreadable = || format!("cannot read the directory {}", folder.display());
     let mut entries = fs::read_dir(folder).with_context(unreadable)?.collect::<Result<Vec<_>, _>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for path in entries.iter().map(fs::DirEntry::path) {
@@ -151,7 +151,7 @@ fn wrong(set: &Set) -> Option<String> {
         return Some(format!("`{name}`: the recording is empty"));
     }
     (same + listed != *cases)
-        .then(|| format!("`{name}`: of {cases} cases {same} are the same and {listed} are listed"))
+        .then(|| format!("`{name}`: of {cases} cases, {same} match and {listed} are listed as differences"))
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ pub(super) fn check(is_test: impl Fn(&str) -> bool) -> Result<(Vec<Area>, Vec<St
 
 fn read() -> Result<Vec<Area>> {
     let mut areas = Vec::new();
-    for entry in fs::read_dir(FOLDER).with_context(|| format!("cannot read the folder {FOLDER}"))? {
+    for entry in fs::read_dir(FOLDER).with_context(|| format!("cannot read the directory {FOLDER}"))? {
         let path = entry?.path();
         if path.extension().is_none_or(|extension| extension != "toml") {
             continue;
@@ -77,15 +77,17 @@ fn parse(text: &str) -> Result<Vec<Topic>> {
     let mut topics = Vec::new();
     for (key, value) in document {
         let (key, DeValue::Array(entries)) = (key.into_inner(), value.into_inner()) else {
-            bail!("there must be nothing but `[[topic]]`");
+            bail!("the file must contain only `[[topic]]` tables");
         };
         if key != "topic" {
-            bail!("there is no `[[{key}]]`, only `[[topic]]`");
+            bail!("unknown table `[[{key}]]`; only `[[topic]]` is allowed");
         }
         for entry in entries {
             let line = text[..entry.span().start].lines().count() + 1;
-            let DeValue::Table(entry) = entry.into_inner() else { bail!("line {line}: no `[[topic]]`") };
-            topics.push(topic(entry).with_context(|| format!("the topic of line {line}"))?);
+            let DeValue::Table(entry) = entry.into_inner() else {
+                bail!("line {line}: expected `[[topic]]`")
+            };
+            topics.push(topic(entry).with_context(|| format!("in the topic at line {line}"))?);
         }
     }
     Ok(topics)
@@ -99,17 +101,17 @@ fn topic(entry: DeTable<'_>) -> Result<Topic> {
             ("name", DeValue::String(name)) => topic.name = name.into_owned(),
             ("tests", value) => topic.tests = strings(value)?,
             ("differs", value) => topic.differs = strings(value)?,
-            (key, _) => bail!("`{key}` does not belong here, or is no text"),
+            (key, _) => bail!("`{key}` is an unknown key, or its value is not a string"),
         }
     }
     Ok(topic)
 }
 
 fn strings(value: DeValue<'_>) -> Result<Vec<String>> {
-    let DeValue::Array(values) = value else { bail!("`tests` and `differs` are lists of texts") };
+    let DeValue::Array(values) = value else { bail!("`tests` and `differs` must be lists of strings") };
     let text = |value: DeValue<'_>| match value {
         DeValue::String(text) => Ok(text.into_owned()),
-        other => bail!("{other:?} is no text"),
+        other => bail!("{other:?} is not a string"),
     };
     values.into_iter().map(|value| text(value.into_inner())).collect()
 }
@@ -121,15 +123,15 @@ fn complaints(area: &mut Area, is_test: impl Fn(&str) -> bool, differences: &str
     for topic in &mut area.topics {
         let mut wrong = Vec::new();
         if topic.name.is_empty() || !names.insert(topic.name.clone()) {
-            wrong.push("each topic has a name of its own".to_owned());
+            wrong.push("each topic must have a unique name".to_owned());
         }
         if topic.tests.is_empty() && topic.differs.is_empty() {
             wrong.push("has neither a test nor a difference".to_owned());
         }
         let unknown = topic.tests.iter().filter(|test| !is_test(test));
-        wrong.extend(unknown.map(|test| format!("there is no test `{test}`")));
+        wrong.extend(unknown.map(|test| format!("unknown test `{test}`")));
         let unsaid = topic.differs.iter().filter(|words| words.is_empty() || !differences.contains(*words));
-        wrong.extend(unsaid.map(|words| format!("{DIFFERENCES} does not say `{words}`")));
+        wrong.extend(unsaid.map(|words| format!("{DIFFERENCES} does not contain `{words}`")));
         topic.is_covered = wrong.is_empty();
         complaints.extend(
             wrong.iter().map(|what| format!("{FOLDER}/{}.toml: `{}`: {what}", area.name, topic.name)),
@@ -169,9 +171,9 @@ differs = ["says other words"]
         for (text, words) in [
             ("[[topic]]\nname = 3\n", "line 1"),
             ("[[topic]]\nname = \"x\"\n\n[[topic]]\nproof = []\n", "line 4"),
-            ("[[topic]]\ntests = \"x\"\n", "lists of texts"),
+            ("[[topic]]\ntests = \"x\"\n", "lists of strings"),
             ("[[subject]]\n", "subject"),
-            ("topic = 3\n", "nothing but"),
+            ("topic = 3\n", "must contain only"),
             ("[[topic]]\nname = \n", "line 2"),
         ] {
             let error = format!("{:#}", parse(text).unwrap_err());

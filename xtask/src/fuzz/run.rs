@@ -87,7 +87,7 @@ impl Job {
         let merged = merged.with_context(|| format!("cannot run {}", self.program.display()))?;
         if !merged.status.success() {
             bail!(
-                "{}: the corpus could not be minimised:\n{}",
+                "{}: the corpus could not be minimized:\n{}",
                 self.target,
                 String::from_utf8_lossy(&merged.stderr)
             );

@@ -111,11 +111,13 @@ fn is_ours(name: &str) -> bool {
 fn forbidden(edge: &Edge) -> Option<String> {
     let Edge { from, to, kind } = edge;
     let Some((_, allowed)) = MAY_KNOW.iter().find(|(name, _)| name == from) else {
-        return Some(format!("{from}: a new crate; say in xtask's tidy/crates.rs what it may know"));
+        return Some(format!(
+            "{from}: unknown crate; list its allowed dependencies in xtask's tidy/crates.rs"
+        ));
     };
     let fine =
         !is_ours(to) || allowed.contains(&to.as_str()) || (kind == "dev" && FOR_TESTS.contains(&to.as_str()));
-    (!fine).then(|| format!("{from}: must know nothing of {to} (a {kind} dependency)"))
+    (!fine).then(|| format!("{from}: must not depend on {to} (a {kind} dependency)"))
 }
 
 /// Formats the third-party dependencies, one per line.
@@ -140,7 +142,7 @@ fn differences(expected: &str, found: &str) -> Vec<String> {
     let mut complaints: Vec<_> = new.chain(gone).collect();
     if !complaints.is_empty() {
         complaints
-            .push(format!("{LIST}: if that is meant, run `cargo xtask tidy --bless` and commit the list"));
+            .push(format!("{LIST}: if this is intended, run `cargo xtask tidy --bless` and commit the list"));
     }
     complaints
 }

@@ -63,7 +63,7 @@ fn follow(source: &Source, target: &str, sources: &[Source]) -> Result<(), &'sta
     let (_, heading) = target.split_once('#').unwrap_or_default();
     let path = file_of(source, target);
     if !path.as_os_str().is_empty() && !path.exists() && !sources.iter().any(|source| source.path == path) {
-        return Err("leads to no file");
+        return Err("points to a missing file");
     }
     let Some(page) = sources.iter().find(|source| source.path == path && is_markdown(&path)) else {
         return Ok(());
@@ -71,7 +71,7 @@ fn follow(source: &Source, target: &str, sources: &[Source]) -> Result<(), &'sta
     if heading.is_empty() || headings_in(&page.text).any(|found| found == heading) {
         Ok(())
     } else {
-        Err("leads to no heading of that page")
+        Err("points to a missing heading")
     }
 }
 
@@ -121,8 +121,8 @@ mod tests {
         assert_eq!(
             complaints,
             [
-                "docs/one.md:7: the link `missing.md` leads to no file",
-                "docs/one.md:7: the link `../two.md#missing` leads to no heading of that page",
+                "docs/one.md:7: the link `missing.md` points to a missing file",
+                "docs/one.md:7: the link `../two.md#missing` points to a missing heading",
             ]
         );
     }

@@ -27,7 +27,7 @@ pub(super) fn check(sources: &[Source]) -> Vec<String> {
         for (_, module, strangers) in STRANGERS.iter().filter(|(place, ..)| *place == folder) {
             let named = imports.get(*module).into_iter().flatten();
             complaints.extend(named.filter(|name| strangers.contains(&name.as_str())).map(|name| {
-                format!("{folder}: `{module}` imports `{name}`, which it must not know; pass what it needs as an argument")
+                format!("{folder}: `{module}` imports `{name}`, which is not allowed; pass what it needs as an argument")
             }));
         }
     }
@@ -100,7 +100,8 @@ fn circles(folder: &str, imports: &Imports) -> Vec<String> {
     for (module, named) in imports {
         for other in named.iter().filter(|other| reaches(imports, other, module)) {
             complaints.push(format!(
-                "{folder}: `{module}` imports `{other}`, which stands on `{module}`; move what both need below them"
+                "{folder}: `{module}` imports `{other}`, which depends on `{module}`; move the shared code to a \
+                 lower module"
             ));
         }
     }

@@ -56,24 +56,27 @@ pub(super) fn check(source: &Source) -> Vec<String> {
         }
         let line_without_example = line.replace(EXAMPLE_HOME, "");
         for path in MACHINE_PATHS.iter().filter(|path| line_without_example.contains(**path)) {
-            complain(number, format!("`{path}` is a path of one machine; say it in another way"));
+            complain(number, format!("`{path}` is specific to one machine; use a portable path"));
         }
         if lock && line.starts_with("source = ") && line != REGISTRY {
             complain(number, "this crate does not come from crates.io".to_owned());
         }
         if cargo_config && line.trim_start().starts_with("[source") {
-            complain(number, "sources of crates belong into the user's own configuration".to_owned());
+            complain(number, "crate sources belong in the user's Cargo configuration".to_owned());
         }
         if source.path.starts_with(CLIENT_TESTS) {
             if line.trim() == LONG {
                 complain(number, "client tests are not in the quick tier; remove this marker".to_owned());
             }
         } else if source.path.starts_with("crates") && line.trim_start().starts_with("#[ignore") {
-            complain(number, format!("tests are not ignored; fix this one, or mark it with `{LONG}`"));
+            complain(number, format!("tests must not be ignored; fix this one, or mark it with `{LONG}`"));
         }
         if deterministic && !is_comment(line) && !is_test(&source.path) {
             for name in NOT_DETERMINISTIC.iter().filter(|name| line.contains(**name)) {
-                complain(number, format!("`{name}` has no place in a deterministic crate; make it an input"));
+                complain(
+                    number,
+                    format!("`{name}` is not allowed in a deterministic crate; make it an input"),
+                );
             }
         }
     }

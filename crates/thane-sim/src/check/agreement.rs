@@ -42,7 +42,7 @@ pub fn disagreements(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, V
         for (name, real) in truth {
             match (real, listed.get(name.as_str())) {
                 (Truth::Runs(..), None) => {
-                    wrong.push(format!("{holder} does not know {name}, which is running"))
+                    wrong.push(format!("{holder} does not know {name}, which is running"));
                 }
                 (Truth::Runs(_, own), Some(seen)) => {
                     if let Some(difference) = differs_from_itself(own, seen) {

@@ -210,7 +210,7 @@ fn course(
 }
 
 fn write(results: &Results, wishes: &Wishes) -> Result<()> {
-    fs::create_dir_all(&wishes.out).with_context(|| format!("cannot make {}", wishes.out.display()))?;
+    fs::create_dir_all(&wishes.out).with_context(|| format!("cannot create {}", wishes.out.display()))?;
     let took = results.took.iter().map(|(part, took)| (part.name().to_owned(), json!(took.as_secs_f64())));
     let json: Value = json!({
         "figures": results.figures.json(),

@@ -76,7 +76,8 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     arguments.finish()?;
     ensure!(kills > 0, "there must be something to compare: at least one kill");
     println!("==> Serf, to compare with");
-    let serf = serf::find_or_install()?.context("there is no `serf` to compare with")?;
+    let serf =
+        serf::find_or_install()?.context("`serf` is not installed, and is required for the comparison")?;
     let thane = if program.is_empty() {
         swarm::build_release()?
     } else {
@@ -92,7 +93,7 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     }
     for round in 1..=pauses {
         let victim = rng.below(agents);
-        println!("==> pause {round} of {pauses}, until all know: {}", name(victim));
+        println!("==> pause {round} of {pauses}, until all members detect it: {}", name(victim));
         strike(&mut clusters, Blow::Pause, victim)?;
     }
     println!(
@@ -119,7 +120,7 @@ fn start(serf: &Path, thane: &Path, agents: usize, logs: &Path) -> Result<Vec<Cl
         let logs = (logs != Path::new("")).then(|| logs.join(kind));
         let mut herd = Herd::start(&programs, Place::loopback(number as u8), logs.as_deref())?;
         herd.wait_for_all(PATIENCE).with_context(|| format!("the cluster {kind}"))?;
-        println!("    {kind}: all know all");
+        println!("    {kind}: membership is complete");
         let (killed, paused) = (Times::default(), Times::default());
         clusters.push(Cluster { kind, herd, killed, paused, alarms: Vec::new(), others_told: 0 });
     }

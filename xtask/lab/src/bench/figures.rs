@@ -29,7 +29,7 @@ impl Kind {
     pub(super) fn named(name: &str) -> Result<Self> {
         match Self::ALL.into_iter().find(|kind| kind.name().eq_ignore_ascii_case(name)) {
             Some(kind) => Ok(kind),
-            None => bail!("there is no cluster `{name}`; there are `serf`, `thane` and `mixed`"),
+            None => bail!("unknown cluster `{name}`; the choices are `serf`, `thane` and `mixed`"),
         }
     }
 

@@ -67,30 +67,30 @@ impl Part {
     pub(super) fn named(name: &str) -> Result<Self> {
         Self::ALL.into_iter().find(|part| part.name() == name).with_context(|| {
             let names = Self::ALL.map(Self::name).join("`, `");
-            format!("there is no bench `{name}`; there are `{names}`, `detection` and `peers`")
+            format!("unknown benchmark `{name}`; the choices are `{names}`, `detection` and `peers`")
         })
     }
 
     /// A short description of this part, for the page.
     pub(super) fn story(self) -> &'static str {
         match self {
-            Self::Start => "From the start of a process until its RPC answers.",
-            Self::Join => "Agents start at once and join through one that runs already, until all know all.",
+            Self::Start => "Time from the start of a process until its RPC responds.",
+            Self::Join => {
+                "Time until membership is complete, when agents start simultaneously and join through one running agent."
+            }
             Self::Idle => {
                 "Nothing happens, for as long as it takes until each has exchanged its state once. What a node sends, and what it costs."
             }
             Self::Event => {
-                "A user event, from the call at one member until the RPC of the others tells of it."
+                "Time from sending a user event at one member until the other members report it over RPC."
             }
             Self::Rate => "User events through one member, as fast as goes without one being lost anywhere.",
-            Self::Query => "A query to all, until each has acknowledged it.",
-            Self::Kills => "A process is killed. When the RPC of the others tells that it failed.",
+            Self::Query => "Time until every member has acknowledged a query.",
+            Self::Kills => "Time from killing a process until the other members report the failure over RPC.",
             Self::Members => "The list of members by RPC, asked for by one client again and again.",
-            Self::Topics => {
-                "Messages to a topic, which Serf does not have, until the RPC of all members has told them."
-            }
+            Self::Topics => "Time until every member delivers a topic message over RPC. Serf has no topics.",
             Self::Kv => {
-                "A key is written to the store, which Serf does not have, until the watches of all members have told it."
+                "Time from writing a key until the watches on all members report it. Serf has no store."
             }
         }
     }

@@ -37,7 +37,7 @@ pub(super) struct Told {
 impl Link {
     /// Connects to a running agent.
     pub(super) fn to(ip: Ipv4Addr) -> Result<Self> {
-        Self::open(ip).with_context(|| format!("no agent answers RPC on {ip}:{PORT}"))
+        Self::open(ip).with_context(|| format!("no agent responds to RPC on {ip}:{PORT}"))
     }
 
     /// Connects to an agent that may not be listening yet.
@@ -97,7 +97,7 @@ impl Link {
                 Ok(count) => self.decoder.push(&buffer[..count]),
                 // The agent was killed.
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return Ok(None),
-                Err(error) => return Err(error).context("the agent does not answer"),
+                Err(error) => return Err(error).context("the agent does not respond"),
             }
         }
     }
@@ -115,7 +115,7 @@ impl Link {
             // A header and a body.
             let mut values = 0;
             while values < 2 {
-                let count = self.stream.read(&mut buffer).context("the agent does not answer")?;
+                let count = self.stream.read(&mut buffer).context("the agent does not respond")?;
                 ensure!(count > 0, "the agent has closed the connection");
                 answers.push(&buffer[..count]);
                 while answers.next_value()?.is_some() {

@@ -43,8 +43,9 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let rounds = arguments.value("--rounds", 1)?;
     let given = arguments.value("--program", String::new())?;
     arguments.finish()?;
-    ensure!(rounds > 0, "there has to be a round");
-    let consul = clients::program("consul")?.context("there is no `consul` to compare with")?;
+    ensure!(rounds > 0, "--rounds must be at least 1");
+    let consul = clients::program("consul")?
+        .context("`consul` is not installed, and is required for the comparison")?;
     let thane = order::program(&given)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut samples = [Vec::new(), Vec::new()];
@@ -201,7 +202,7 @@ async fn total(mut work: JoinSet<Result<u32>>) -> Result<u32> {
     while let Some(count) = work.join_next().await {
         total += count??;
     }
-    ensure!(total > 0, "nothing was answered");
+    ensure!(total > 0, "no responses were received");
     Ok(total)
 }
 

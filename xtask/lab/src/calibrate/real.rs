@@ -14,11 +14,11 @@ pub(super) fn measure(program: &Path, course: Course, logs: Option<&Path>) -> Re
     for number in 0..course.events {
         send(&mut herd, rng.below(course.agents), number, &mut measured)?;
     }
-    println!("    {} events are told", course.events);
+    println!("    {} events were delivered", course.events);
     for round in 1..=course.rounds {
         kill(&mut herd, &mut rng, &mut measured)?;
         if round % 10 == 0 || round == course.rounds {
-            println!("    {} deaths are known", measured.all_know.len());
+            println!("    {} failures were detected", measured.all_know.len());
         }
     }
     Ok(measured)
@@ -56,7 +56,7 @@ fn kill(herd: &mut Herd, rng: &mut SimRng, measured: &mut Measured) -> Result<()
             let told = times(news, &what);
             told.len() - victims.iter().filter(|gone| told.contains_key(gone)).count() == others
         })
-        .with_context(|| format!("not all agents tell {what:?}"))?;
+        .with_context(|| format!("not all agents report {what:?}"))?;
     }
     let news = herd.take_news();
     for victim in &victims {

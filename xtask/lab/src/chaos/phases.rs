@@ -82,7 +82,7 @@ struct Chaos {
 pub(super) fn run(serf: &Path, thane: &Path, wishes: &Wishes) -> Result<Outcome> {
     let agents = wishes.agents;
     println!(
-        "==> {agents} agents, each in a network namespace of its own; even numbers are Thane's, odd ones Serf's"
+        "==> {agents} agents in separate network namespaces; even numbers run Thane, odd numbers run Serf"
     );
     network::build(agents)?;
     let programs: Vec<&Path> = (0..agents).map(|agent| if agent % 2 == 0 { thane } else { serf }).collect();
@@ -93,7 +93,7 @@ pub(super) fn run(serf: &Path, thane: &Path, wishes: &Wishes) -> Result<Outcome>
     for agent in 0..agents {
         witness.begins(&herd, agent)?;
     }
-    println!("    all know all");
+    println!("    membership is complete");
     let mut chaos = Chaos {
         herd,
         witness,
@@ -168,7 +168,7 @@ impl Chaos {
         let agreed_after = self.all_agree()?;
         self.look();
         for agent in self.herd.ended() {
-            self.wrong.push(format!("{} has ended by itself", name(agent)));
+            self.wrong.push(format!("{} exited unexpectedly", name(agent)));
         }
         for wrong in &self.wrong[wrong_before..] {
             println!("    WRONG: {wrong}");
@@ -267,7 +267,7 @@ impl Chaos {
             self.look();
             let (least, most) = (alive.iter().min().unwrap_or(&0), alive.iter().max().unwrap_or(&0));
             println!(
-                "    {:3.0} s: agents list {least} to {most} of {} members as alive; {} failures were told",
+                "    {:3.0} s: agents list {least} to {most} of {} members as alive; {} failures were reported",
                 begun.elapsed().as_secs_f64(),
                 self.agents,
                 self.told_failed
@@ -330,7 +330,10 @@ impl Chaos {
                 What::Failed(whom) => {
                     self.told_failed += 1;
                     if !self.may_fail.allows(news.agent, &whom, self.agents) {
-                        self.wrong.push(format!("{} tells {whom} failed, which lives", name(news.agent)));
+                        self.wrong.push(format!(
+                            "{} reports that {whom} failed, but it is alive",
+                            name(news.agent)
+                        ));
                     }
                 }
                 What::Joined(_) => {}
@@ -340,15 +343,13 @@ impl Chaos {
     }
 
     fn report(&self) -> Outcome {
-        println!(
-            "==> what was looked at: {} events and answers of agents, by these rules",
-            self.witness.seen()
-        );
+        println!("==> checked {} events and agent responses against these rules", self.witness.seen());
         for rule in self.witness.rules() {
             println!("    {rule}");
         }
         println!(
-            "    what is sent reaches everybody; nobody is told failed who lives and can be reached; in the end all agree"
+            "    every event reaches every member; no live, reachable member is declared failed; all members \
+             eventually agree"
         );
         println!("==> {:>6} {:>11} {:>9} {:>6}  phase", "took", "told failed", "agreed", "wrong");
         for done in &self.done {

@@ -90,7 +90,7 @@ impl Witness {
     pub(super) fn begins(&mut self, herd: &Herd, agent: usize) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
         while self.ask(herd, agent, "info").is_err() {
-            ensure!(Instant::now() < deadline, "{} does not answer within {PATIENCE:?}", name(agent));
+            ensure!(Instant::now() < deadline, "{} did not respond within {PATIENCE:?}", name(agent));
             thread::sleep(Duration::from_millis(50));
         }
         let life = self.listeners.get(&agent).map_or(1, |(life, _)| life + 1);
@@ -148,7 +148,7 @@ impl Witness {
 
     fn ask(&self, herd: &Herd, agent: usize, command: &str) -> Result<Value> {
         let answer = output_of(herd.client(agent, &self.client, false).args([command, "-format=json"]))?;
-        serde_json::from_str(&answer).with_context(|| format!("`{command}` does not answer in JSON"))
+        serde_json::from_str(&answer).with_context(|| format!("the output of `{command}` is not JSON"))
     }
 
     fn process(&self, agent: usize) -> ProcessId {

@@ -49,7 +49,11 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let given: String = arguments.value("--program", String::new())?;
     let mut parts: Vec<String> = Vec::new();
     while let Some(part) = arguments.word() {
-        ensure!(PARTS.contains(&part.as_str()), "there is no part `{part}`: {} are", PARTS.join(", "));
+        ensure!(
+            PARTS.contains(&part.as_str()),
+            "unknown part `{part}`; the choices are {}",
+            PARTS.join(", ")
+        );
         parts.push(part);
     }
     arguments.finish()?;
@@ -214,7 +218,7 @@ async fn failover(program: &Path, rounds: usize) -> Result<()> {
     pauses.sort_unstable();
     let (median, p99): (Duration, Duration) = (pauses[rounds / 2], pauses[rounds * 99 / 100]);
     println!(
-        "    publishing goes on after {:.2} s in the median, {:.2} s at most",
+        "    publishing resumes after {:.2} s (median), {:.2} s at most",
         median.as_secs_f64(),
         p99.as_secs_f64()
     );
@@ -223,7 +227,7 @@ async fn failover(program: &Path, rounds: usize) -> Result<()> {
 
 /// From the answer to the publisher until the last member has told its subscriber; the same of a user event.
 async fn spread(program: &Path, rounds: usize) -> Result<()> {
-    println!("==> A message reaches {MEMBERS} members, {rounds} times, beside a user event");
+    println!("==> Delivery of a message to {MEMBERS} members, {rounds} times, compared with a user event");
     let folders: Folders = Folders::make("spread")?;
     let herd: Herd = start(program, MEMBERS, 3, &folders)?;
     let mut link: Link = Link::wait_for(herd.place().ip(0)).await?;
@@ -285,7 +289,7 @@ async fn spread(program: &Path, rounds: usize) -> Result<()> {
                 }
                 Ok(Some(_)) => {}
                 _ => bail!(
-                    "{} was not told to {missing:?}",
+                    "{} was not delivered to {missing:?}",
                     if is_message { "the message" } else { "the event" }
                 ),
             }

@@ -67,7 +67,7 @@ fn watch(ip: Ipv4Addr, teller: &Sender<Instant>) -> Result<()> {
         let wait_ns: u64 = WAIT.as_nanos() as u64;
         let asked: Request = Request::WatchKeys(WatchKeys { prefix: "bench/".to_owned(), watch, wait_ns });
         let Response { body: Some(ResponseBody::KeyUpdates(told)), .. } = link.ask(&asked)? else {
-            bail!("a watch was answered with something else")
+            bail!("unexpected response to a watch")
         };
         let KeyUpdates { watch: number, updates } = told;
         watch = number;

@@ -31,8 +31,8 @@ pub(in crate::bench) fn measure(kind: Kind, program: &Path, figures: &mut Figure
     let started = Instant::now();
     let mut agent = Killed(command.spawn().with_context(|| format!("cannot start {}", program.display()))?);
     while Link::open(ip).is_err() {
-        ensure!(agent.0.try_wait()?.is_none(), "{} has ended at once", program.display());
-        ensure!(started.elapsed() < PATIENCE, "{} does not answer after {PATIENCE:?}", program.display());
+        ensure!(agent.0.try_wait()?.is_none(), "{} exited immediately", program.display());
+        ensure!(started.elapsed() < PATIENCE, "{} is not responding after {PATIENCE:?}", program.display());
         thread::sleep(RETRY);
     }
     figures.add(ANSWERS, 1, kind, started.elapsed().as_secs_f64() * 1e3);

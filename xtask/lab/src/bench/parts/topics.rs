@@ -116,7 +116,7 @@ fn read(link: &mut Link, topic: &str, count: usize) -> Result<Instant> {
         });
         let part: TopicPart = match link.ask(&request) {
             Ok(Response { body: Some(ResponseBody::TopicPart(part)), .. }) => part,
-            Ok(other) => bail!("an agent answers {other:?}"),
+            Ok(other) => bail!("unexpected response from an agent: {other:?}"),
             // The agent does not know the topic yet.
             Err(_refused) if begun.elapsed() < WAIT => {
                 thread::sleep(RETRY);

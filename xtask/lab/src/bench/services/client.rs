@@ -47,7 +47,7 @@ impl Http {
         let stream = loop {
             match TcpStream::connect((ip, HTTP_PORT)).await {
                 Ok(stream) => break stream,
-                Err(error) if begun.elapsed() > PATIENCE => return Err(error).context("no agent answers"),
+                Err(error) if begun.elapsed() > PATIENCE => return Err(error).context("no agent responds"),
                 Err(_) => sleep(Duration::from_millis(10)).await,
             }
         };

@@ -64,7 +64,7 @@ impl Cluster {
         let folder = self.folder.join(name(agent));
         // A killed agent restarts without its previous services.
         fs::remove_dir_all(&folder).ok();
-        fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let mut command = tied_to_us(&self.program);
         command.arg("agent").arg(format!("-node={}", name(agent))).arg(format!("-bind={ip}"));
         command.arg(format!("-data-dir={}", folder.display()));
