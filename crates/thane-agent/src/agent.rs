@@ -1,12 +1,12 @@
-//! `thane agent`: the process around a node. (Serf: `cmd/serf/command/agent`.)
+//! `thane agent`: the process that hosts a node. (Serf: `cmd/serf/command/agent`.)
 //!
-//! [`run`] reads the flags, starts the node and the RPC server, and waits for an event that ends the agent: a signal,
-//! a leave over RPC, the loss of its name, or a cluster that cannot be joined. All its messages go to standard
-//! output, as in Serf's agent.
+//! [`run`] reads the flags, starts the node and the RPC server, and waits for a reason to exit: a signal, a leave
+//! requested over RPC, a lost name conflict, or a failure to join. All messages go to standard output, as in Serf's
+//! agent.
 //!
-//! The node has a thread of its own, so that nothing here delays gossip. RPC, events, handlers and metrics share the
-//! main thread. Blocking work on files, names and standard output ([`crate::logging::Console`]) is done by other
-//! threads.
+//! The node runs on a dedicated thread, so that nothing here delays gossip. RPC, events, handlers and metrics share the
+//! main thread. Other threads do the blocking work: file I/O, name resolution and writes to standard output
+//! ([`crate::logging::Console`]).
 
 mod address;
 mod banner;
@@ -60,13 +60,13 @@ use crate::goflags::FlagError;
 use crate::logging::Console;
 use crate::output::complain;
 
-/// How long the end of the process waits for standard output.
+/// Maximum time to wait for standard output to drain on exit.
 const FLUSH_LIMIT: Duration = Duration::from_secs(2);
 
-/// Threads that write files: the key ring, the tags. Names are looked up by threads of their own.
+/// Maximum number of threads that write files such as the keyring and the tags. Name lookups use separate threads.
 const FILE_THREADS_MAX: usize = 4;
 
-/// Runs an agent until it ends. `arguments` begin after the command's name.
+/// Runs an agent until it exits. `arguments` excludes the command name.
 pub(crate) fn run(arguments: &[String]) -> Exit {
     let console = match Console::stdout() {
         Ok(console) => console,
@@ -96,7 +96,7 @@ fn run_on(console: &Console, arguments: &[String]) -> Exit {
                 _ => None,
             };
             if let Some(hint) = meant.or_else(|| flags.hint(&mistake)) {
-                // Last, where it is seen.
+                // Print the hint last, where the user will see it.
                 console.flush(FLUSH_LIMIT);
                 complain(&format!("{hint}\n"));
             }
@@ -111,7 +111,7 @@ fn run_on(console: &Console, arguments: &[String]) -> Exit {
         Ok(runtime) => {
             // Unboxed, the future would be copied several times into stack frames that last as long as the process.
             let exit = runtime.block_on(Box::pin(supervise::run(console, &parsed)));
-            // A disk that does not answer must not delay the end.
+            // A hung disk must not delay the exit.
             runtime.shutdown_background();
             exit
         }

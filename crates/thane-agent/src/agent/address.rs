@@ -1,18 +1,17 @@
-//! Addresses as the agent's flags have them. (Serf: `config.go`, `AddrParts`, and `command.go`,
-//! `setupAgent`.)
+//! Parsing of the addresses in the agent's flags. (Serf: `config.go`, `AddrParts`, and `command.go`, `setupAgent`.)
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::{hostport, interface as interfaces};
 
-/// Serf's port, for `-bind` and for `-advertise` alike.
+/// Serf's default port, for both `-bind` and `-advertise`.
 const DEFAULT_PORT: u16 = 7946;
 
-/// Reads and resolves an address to listen on or to announce. Without a port it is Serf's, without a host all addresses.
+/// Parses and resolves a bind or advertise address. The port defaults to Serf's, and the host to all addresses.
 ///
 /// # Errors
-/// In Go's words where it has some.
+/// If the address is invalid or does not resolve. Uses Go's message where there is one.
 pub(super) async fn resolve(text: &str) -> Result<SocketAddr, String> {
     let (host, port) = hostport::split(text)?;
     let port = port.map_or(Ok(DEFAULT_PORT), hostport::port)?;
@@ -24,10 +23,10 @@ pub(super) async fn resolve(text: &str) -> Result<SocketAddr, String> {
     ipv4.or(found.first()).copied().ok_or_else(|| format!("lookup {host}: no such host"))
 }
 
-/// Reads an address to announce, which may also be a network or an interface that this machine has an address on.
+/// Parses an advertise address, which may also name a network or an interface on which this machine has an address.
 ///
 /// # Errors
-/// As [`resolve`], and if the machine has no such address.
+/// Like [`resolve`], and also if the machine has no such address.
 pub(super) async fn resolve_own(text: &str) -> Result<SocketAddr, String> {
     let (host, port) = hostport::split(text)?;
     match thane::machine_ip(host)? {
@@ -36,12 +35,11 @@ pub(super) async fn resolve_own(text: &str) -> Result<SocketAddr, String> {
     }
 }
 
-/// The address to listen on for a named interface. With a wildcard `bind` it is the interface's first address that is
-/// not link-local, else `bind` itself, which must be one of them. The second value says whether the interface
-/// determined it.
+/// Returns the bind address for the named interface, and whether the interface determined it. A wildcard `bind` selects
+/// the interface's first address that is not link-local. Any other `bind` must be one of the interface's addresses.
 ///
 /// # Errors
-/// In Serf's words.
+/// Serf's message, if the interface has no suitable address.
 pub(super) fn on_interface(interface: &str, bind: SocketAddr) -> Result<(SocketAddr, bool), String> {
     let invalid = |reason| format!("Invalid network interface: {reason}");
     let own = addresses_of(interface).map_err(invalid)?;
@@ -53,10 +51,10 @@ pub(super) fn on_interface(interface: &str, bind: SocketAddr) -> Result<(SocketA
     choose(interface, &own, bind)
 }
 
-/// Whether there is such an interface.
+/// Checks that the interface exists.
 ///
 /// # Errors
-/// In Go's words if there is none, with the names of those that are.
+/// Go's message for an unknown interface, followed by the names of the existing interfaces.
 pub(super) fn check_interface(interface: &str) -> Result<(), String> {
     addresses_of(interface).map(drop)
 }

@@ -1,4 +1,4 @@
-//! The banner of a running agent.
+//! The banner that the agent prints at startup.
 
 use crate::logging::Console;
 
@@ -13,19 +13,18 @@ impl Row {
         Self { label, value: value.into() }
     }
 
-    /// A row whose value stands in quotes.
+    /// Creates a row with a quoted value.
     pub(super) fn quoted(label: &'static str, value: impl std::fmt::Display) -> Self {
         Self { label, value: format!("'{value}'") }
     }
 }
 
-/// The widest of Serf's labels; the colons of all stand below each other.
+/// The width of Serf's longest label, used to align the colons.
 const LABEL_WIDTH: usize = "Message Compression Enabled".len();
 
 /// The one label that Serf does not align.
 const NOT_ALIGNED: &str = "Advertise addr";
 
-/// Shows the rows.
 pub(super) fn show(console: &Console, rows: &[Row]) {
     for row in rows {
         let width = if row.label == NOT_ALIGNED { 0 } else { LABEL_WIDTH };

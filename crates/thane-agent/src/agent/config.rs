@@ -1,7 +1,7 @@
 //! The agent's configuration, from flags and files.
 //!
-//! [`keys::KEYS`] has every key once, with its flag, type, merge rule, default and help. Each source (the defaults, a
-//! file, the flags) becomes a [`Layer`]. [`read`] merges the layers: defaults, then files in the given order, then
+//! [`keys::KEYS`] defines each key, with its flag, type, merge rule, default and help text. Each source (the defaults,
+//! a file, the flags) becomes a [`Layer`]. [`read`] merges the layers: defaults, then files in the given order, then
 //! flags. [`super::settings`] interprets the result.
 
 mod decode;
@@ -25,10 +25,10 @@ use thane_wire::text;
 
 use crate::goflags::{FlagSet, Parsed, parse_duration};
 
-/// The flag that takes files and directories alike, in order.
+/// The flag that collects both files and directories, in order.
 pub(super) const FILES_FLAG: &str = "config-file";
 
-/// Adds the flag of each key that has one, and those that name files.
+/// Adds the flags for configuration keys, and the flags that name configuration files.
 pub(super) fn add_flags(set: FlagSet) -> FlagSet {
     let set = set
         .list(FILES_FLAG, "File with settings, JSON or TOML by its name; or a directory, as for -config-dir.")
@@ -47,7 +47,7 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
     })
 }
 
-/// Reads the flags and the files that they name: settings, and definitions of services and checks.
+/// Reads the settings and the service and check definitions from the flags and the files that they name.
 ///
 /// # Errors
 /// The first problem, as it is to be shown.
@@ -62,14 +62,14 @@ pub(super) fn read(given: &Parsed) -> Result<(Layer, Specs), String> {
     Ok((config, definitions))
 }
 
-/// The values of the given flags.
+/// Builds a layer from the flags that were given.
 fn from_flags(given: &Parsed) -> Result<Layer, String> {
     let mut layer = Layer::default();
     for (key, flag) in KEYS.iter().filter_map(|key| Some((key, key.flag?))) {
         if !given.is_set(flag.name) {
             continue;
         }
-        // As `-encrypt="$(cat FILE)"` gives it without the file.
+        // `-encrypt="$(cat FILE)"` yields an empty value if the file is missing.
         if ENCRYPTION.contains(&key.name) && given.string(flag.name).trim().is_empty() {
             layer.ask_in_vain(format!("-{}", flag.name));
             continue;
@@ -107,10 +107,10 @@ fn pairs(given: &Parsed, flag: &str) -> Result<BTreeMap<String, String>, String>
     Ok(pairs)
 }
 
-/// Reads a JSON file that is one map of texts, as a tags file is.
+/// Parses a JSON file that contains a map of strings, such as a tags file.
 ///
 /// # Errors
-/// In Go's words.
+/// Go's message for invalid JSON or a wrong type.
 pub(super) fn text_map(file: &[u8]) -> Result<BTreeMap<String, String>, String> {
     match only_value(file)? {
         Value::Null => Ok(BTreeMap::new()),
@@ -121,10 +121,10 @@ pub(super) fn text_map(file: &[u8]) -> Result<BTreeMap<String, String>, String> 
     }
 }
 
-/// Reads a JSON file that is one list of texts, as a key ring file is.
+/// Parses a JSON file that contains a list of strings, such as a keyring file.
 ///
 /// # Errors
-/// In Go's words.
+/// Go's message for invalid JSON or a wrong type.
 pub(super) fn text_list(file: &[u8]) -> Result<Vec<String>, String> {
     match only_value(file)? {
         Value::Null => Ok(Vec::new()),
@@ -133,7 +133,7 @@ pub(super) fn text_list(file: &[u8]) -> Result<Vec<String>, String> {
     }
 }
 
-/// The value in a file, without positions. Errors do not show the line, since these files have keys.
+/// Parses the single JSON value in a file. Errors do not quote the line, because it may contain a secret key.
 fn only_value(file: &[u8]) -> Result<Value, String> {
     let text = &*text::decode(file).map_err(|reason| reason.to_string())?;
     match json::only_value(text.as_bytes()) {
@@ -147,7 +147,7 @@ fn only_value(file: &[u8]) -> Result<Value, String> {
     }
 }
 
-/// A text; `null` is an empty one.
+/// Extracts a string, treating `null` as empty.
 fn text_of(value: Value) -> Result<String, String> {
     match value {
         Value::Text(text) => Ok(text),

@@ -1,18 +1,18 @@
-//! Paths that begin with `~`, which a shell leaves as they are behind `-flag=` and in files.
+//! Expansion of a leading `~`, which the shell does not expand after `-flag=` or in configuration files.
 
 use std::path::{Path, PathBuf};
 
-/// Expands a leading `~` to the home directory, unless a file of that name exists here.
+/// Expands a leading `~` to the home directory, unless the working directory has an entry with that name.
 ///
 /// # Errors
-/// If the home directory is unknown, or the path means that of another user.
+/// If the home directory is unknown, or the path refers to another user's home directory.
 pub(crate) fn expand(path: &str) -> Result<PathBuf, String> {
     expand_with(path, std::env::home_dir())
 }
 
 fn expand_with(path: &str, home: Option<PathBuf>) -> Result<PathBuf, String> {
     let (first, rest) = path.split_once('/').unwrap_or((path, ""));
-    // Some editors end the names of their copies with it: only the beginning counts.
+    // Only a leading `~` counts, since some editors append one to the names of backup files.
     if !first.starts_with('~') || Path::new(first).exists() {
         return Ok(PathBuf::from(path));
     }

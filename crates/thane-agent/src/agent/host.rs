@@ -1,11 +1,12 @@
-//! The machine's name.
+//! The host name.
 
-/// The host name of the system; `localhost` if it has none. It only labels what this machine reports about itself, so
-/// a wrong one is better than no agent. It comes from a system call, since not every machine has `/proc`.
+/// Returns the host name, or `localhost` if there is none. The name only labels what this machine reports about itself,
+/// so a wrong name is better than failing to start. It comes from a system call because `/proc` is not always
+/// available.
 pub(crate) fn name() -> String {
     let system = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let environment = std::env::var("HOSTNAME").unwrap_or_default();
-    // The kernel's word for none.
+    // The kernel reports "(none)" if no host name is set.
     let known = |name: &&str| !name.is_empty() && *name != "(none)";
     [system.trim(), environment.trim()].into_iter().find(known).unwrap_or("localhost").to_owned()
 }

@@ -1,4 +1,4 @@
-//! The key ring file before the node reads it: whether it can be used, in the words that Serf has for what is wrong.
+//! Validates the keyring file before the node reads it, so that problems are reported with Serf's messages.
 
 use std::io;
 use std::path::Path;
@@ -9,13 +9,13 @@ use super::config::{contents, text_list};
 use crate::base64_key;
 use crate::hostport::error_text;
 
-/// Largest file. Keys have at most 44 characters.
+/// Maximum file size. A key is at most 44 characters long.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// The number of keys in a file. (Serf: `agent.go`, loadKeyringFile.)
+/// Counts the keys in a file. (Serf: `agent.go`, loadKeyringFile.)
 ///
 /// # Errors
-/// If there is no such file, or what is in it is no list of keys.
+/// If the file cannot be read or is not a list of keys.
 pub(super) fn count(path: &Path) -> Result<usize, String> {
     let shown = path.display();
     let content = contents(path, FILE_BYTES_MAX).map_err(|error| {

@@ -1,4 +1,4 @@
-//! The files that an agent writes: where they are, and that no two of them are one.
+//! The paths of the files that the agent writes, and the check that they are all distinct.
 
 use std::path::{Path, PathBuf};
 
@@ -16,10 +16,10 @@ pub(super) struct OwnFiles {
 }
 
 impl OwnFiles {
-    /// Reads their paths. `configurations` are the files and directories that settings came from.
+    /// Reads the paths from the configuration. `configurations` lists the files and directories that it came from.
     ///
     /// # Errors
-    /// If a path cannot be used, or is given for two purposes: one would overwrite the other.
+    /// If a path is unusable, or is given for two purposes, so that one file would overwrite the other.
     pub(super) fn read(
         config: &Layer,
         configurations: &[String],
@@ -52,7 +52,7 @@ impl OwnFiles {
             }
             seen.push((flag, place));
         }
-        // `/dev/null` means no snapshot in Serf. Replacing the file would replace the device.
+        // In Serf, `/dev/null` disables the snapshot. Replacing that file would replace the device.
         if files.snapshot.as_deref() == Some(Path::new("/dev/null")) {
             warnings.push("Warning: -snapshot=/dev/null keeps nothing; leave it out".to_owned());
             files.snapshot = None;
@@ -71,7 +71,7 @@ impl OwnFiles {
     }
 }
 
-/// The file itself, whichever way leads to it.
+/// Canonicalizes a path that may not exist yet, so that two paths to the same file compare equal.
 fn place(path: &Path) -> PathBuf {
     if let Ok(place) = path.canonicalize() {
         return place;

@@ -1,7 +1,7 @@
 //! The agent's settings: flags and files, validated. (Serf: `config.go` and `command.go`, readConfig and setupAgent.)
 //!
-//! [`Settings::read`] is common to a start and a reload. [`Settings::place`] is only for a start: addresses, which
-//! have to be resolved, and keys.
+//! [`Settings::read`] runs at startup and on every reload. [`Settings::place`] runs only at startup, to resolve
+//! addresses and decode keys.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,47 +21,48 @@ use crate::handlers::HandlerSpec;
 use crate::hostport;
 use crate::metrics::MetricsConfig;
 
-/// Least interval between two attempts to join, and least time that a broadcast is given.
+/// Minimum for the join retry interval and the broadcast timeout.
 const DURATION_MIN: Duration = Duration::from_secs(1);
 
-/// Longest name that `validate_node_names` lets pass, in bytes. (Serf: `serf.go`, `MaxNodeNameLength`.)
+/// Maximum length in bytes of a name that `validate_node_names` accepts. (Serf: `serf.go`, `MaxNodeNameLength`.)
 const VALID_NAME_BYTES_MAX: usize = 128;
 
 /// The agent's settings.
 #[expect(clippy::struct_excessive_bools, reason = "each is a key of its own, as operators know it")]
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Settings {
-    /// `None` for the host name.
+    /// `None` to use the host name.
     pub(super) node_name: Option<String>,
     bind: String,
     interface: Option<String>,
     advertise: Option<String>,
-    /// Name and address, if it is not the advertised one. The node resolves them: their port is the one that it listens on.
+    /// The name of each network, and its address if that differs from the advertised address. The node resolves the
+    /// addresses, because their port is the one that it listens on.
     pub(super) networks: Vec<(String, Option<String>)>,
     encrypt_key: Option<String>,
     profile: String,
     pub(super) keyring_file: Option<PathBuf>,
     pub(super) snapshot_path: Option<PathBuf>,
-    /// Where topics are kept.
+    /// The directory in which topics are persisted.
     pub(super) data_dir: Option<PathBuf>,
     /// The voters of the total order, and the number of groups.
     pub(super) order: (Vec<String>, u32),
     pub(super) rejoin_after_leave: bool,
-    /// Where to record, and the size in bytes at which that ends, if it is not the default.
+    /// The path of the recording, and its size limit in bytes if that is not the default.
     pub(super) record: Option<(PathBuf, Option<u64>)>,
     pub(super) handlers: Vec<HandlerSpec>,
-    /// Longest run of a handler's script; `None` for no limit.
+    /// Maximum run time of a handler script, or `None` for no limit.
     pub(super) handler_timeout: Option<Duration>,
     pub(super) start_join: Vec<String>,
     pub(super) retry_join: Vec<String>,
     pub(super) dns_servers: Vec<String>,
     pub(super) replay_on_join: bool,
     pub(super) retry_interval: Duration,
-    /// Attempts beyond the first one; 0 for no limit.
+    /// Maximum number of retries after the first attempt, or 0 for no limit.
     pub(super) retry_max: u64,
-    /// As given: it is checked after the warnings.
+    /// Not validated yet: that happens after the warnings are printed.
     pub(super) log_level: String,
-    /// The facility, if the system's log is to have the lines as well.
+    /// The syslog facility, if logs also go to syslog.
     pub(super) syslog: Option<String>,
     pub(super) protocol: i64,
     pub(super) tags: Tags,
@@ -81,11 +82,11 @@ pub(super) struct Settings {
     /// Services and checks of the definition files.
     pub(super) definitions: Specs,
     config: Layer,
-    /// To be shown before the agent starts, and on each reload.
+    /// Printed before the agent starts and on each reload.
     pub(super) warnings: Vec<String>,
 }
 
-/// Settings that the node takes as they are; `None` for its defaults.
+/// Settings that are passed to the node unchanged. `None` keeps the node's default.
 #[derive(Debug, Clone, PartialEq, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a key of its own in configuration files too")]
 pub(super) struct Tuning {
@@ -104,7 +105,7 @@ pub(super) struct Tuning {
     pub(super) disable_kv: bool,
 }
 
-/// Multicast DNS.
+/// Settings for discovery by multicast DNS.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Discovery {
     /// The cluster's name.
@@ -115,17 +116,17 @@ pub(super) struct Discovery {
     pub(super) disable_ipv6: bool,
 }
 
-/// Addresses and protocol settings that are only read at a start.
+/// Addresses and protocol settings that are read only at startup.
 #[derive(Debug)]
 pub(super) struct Place {
     pub(super) bind: SocketAddr,
-    /// The interface that chose the address in `bind`.
+    /// The interface, if it determined the address in `bind`.
     pub(super) interface: Option<String>,
     pub(super) advertise: Option<SocketAddr>,
-    /// As given: base64, decoded. Its size is checked when the node starts, where Serf checks it.
+    /// The key, decoded from base64. Its length is checked when the node starts, as in Serf.
     pub(super) encrypt_key: Option<Vec<u8>>,
     pub(super) profile: Profile,
-    /// For the log, once there is one.
+    /// A warning to log once logging is set up.
     pub(super) warning: Option<String>,
 }
 
@@ -148,7 +149,7 @@ impl Settings {
     /// Reads and validates flags and files, in Serf's order.
     ///
     /// # Errors
-    /// The first error, as it is to be shown.
+    /// The first error, formatted for display.
     pub(super) fn read(given: &Parsed) -> Result<Self, String> {
         let (config, definitions) = config::read(given)?;
         if let Some(place) = config.missing_key() {
@@ -182,7 +183,7 @@ impl Settings {
         if rejoin_after_leave && snapshot_path.is_none() {
             warnings.push("Warning: 'RejoinAfterLeave' enabled without snapshot file".to_owned());
         }
-        // Serf ignores them silently, although they are often flags without a dash.
+        // Serf silently ignores positional arguments, although they are often flags with a missing dash.
         if let Some(first) = given.args().first() {
             warnings
                 .push(format!("Warning: ignoring '{first}' and what follows: the agent takes only flags"));
@@ -237,10 +238,10 @@ impl Settings {
         })
     }
 
-    /// Finds addresses and reads what follows them in Serf's order.
+    /// Resolves the addresses, then reads the key and the profile, in the same order as Serf.
     ///
     /// # Errors
-    /// The first problem, as it is to be shown.
+    /// The first problem, formatted for display.
     pub(super) async fn place(&self) -> Result<Place, String> {
         let bind = address::resolve(&self.bind).await.map_err(|reason| {
             format!("Invalid bind address: {reason}; write -bind=HOST:PORT with an address of this machine")
@@ -277,7 +278,7 @@ impl Settings {
         let encrypt_key = match &self.encrypt_key {
             None => None,
             Some(text) => {
-                // Files of keys end in a line end, and those of Windows begin with a mark.
+                // Key files end with a newline, and on Windows they may start with a byte order mark.
                 let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
                 let key = base64_key::decode(text);
                 Some(key.map_err(|reason| {
@@ -291,7 +292,8 @@ impl Settings {
         Ok((encrypt_key, read_profile(&self.profile)?))
     }
 
-    /// An address to advertise gets Serf's port, not the one listened on, which is seldom what was meant.
+    /// Warns if the advertise address has no port. It then gets Serf's default port rather than the bind port, which is
+    /// seldom what the user meant.
     fn port_warning(&self, bind: SocketAddr, advertise: SocketAddr) -> Option<String> {
         let (_host, port) = hostport::split(self.advertise.as_deref()?).ok()?;
         (port.is_none() && bind.port() != advertise.port()).then(|| {
@@ -310,12 +312,12 @@ impl Settings {
         &self.profile
     }
 
-    /// The name of the detector's rules if they are not the default, for the banner.
+    /// The name of the failure detector if it is not the default, for the banner.
     pub(super) fn other_detector(&self) -> Option<&str> {
         self.config.text("detector").filter(|_| self.tuning.detector != Detector::default())
     }
 
-    /// Where metrics go.
+    /// The configuration of the metrics sinks.
     pub(super) fn metrics(&self) -> MetricsConfig {
         MetricsConfig {
             host: host::name(),
@@ -325,17 +327,17 @@ impl Settings {
         }
     }
 
-    /// Whether an address to announce was given.
+    /// Whether an advertise address was given.
     pub(super) fn is_advertised(&self) -> bool {
         self.advertise.is_some()
     }
 
-    /// Whether a key was given, other than in a key ring file.
+    /// Whether a key was given directly, rather than in a keyring file.
     pub(super) fn is_keyed(&self) -> bool {
         self.encrypt_key.is_some()
     }
 
-    /// Keys whose values differ in `new`, but that a reload does not change.
+    /// Returns the keys that differ in `new` but only take effect after a restart.
     pub(super) fn changed_for_later(&self, new: &Self) -> Vec<&'static str> {
         self.config.changed_for_later(&new.config)
     }
@@ -344,7 +346,7 @@ impl Settings {
         self.config.text("cell").is_some()
     }
 
-    /// Puts the node into its cell, if it has one.
+    /// Applies the cell and fleet settings to `builder`.
     pub(super) fn with_cell(&self, builder: thane::Builder) -> thane::Builder {
         let builder = builder
             .fleet(self.config.text("fleet").unwrap_or_default())
@@ -355,7 +357,7 @@ impl Settings {
         }
     }
 
-    /// Whether this member lists its services, and knows those of the others.
+    /// Whether this member publishes its services and keeps a copy of the catalog.
     pub(super) fn has_services(&self) -> bool {
         let Specs { services, checks, .. } = &self.definitions;
         self.serving.is_on() || !services.is_empty() || !checks.is_empty()
@@ -371,8 +373,7 @@ fn owned(text: Option<&str>) -> Option<String> {
     text.map(str::to_owned)
 }
 
-/// Bytes, from MiB; `None` for the default.
-/// Names may stand in one text, as a flag has them.
+/// Returns the voters and the number of groups. One string may hold several comma-separated names, as in the flag.
 fn order(config: &Layer) -> (Vec<String>, u32) {
     let names = config.list("order_voters").iter().flat_map(|names: &String| names.split(','));
     let names: Vec<String> =
@@ -381,6 +382,7 @@ fn order(config: &Layer) -> (Vec<String>, u32) {
     (names, if groups == 0 { 1 } else { groups })
 }
 
+/// Returns the recording's size limit in bytes (it is configured in MiB), or `None` for the default.
 fn record_limit(config: &Layer) -> Option<u64> {
     let limit = u64::try_from(config.int("record_limit")).ok()?;
     (limit > 0).then(|| limit.saturating_mul(1 << 20))
@@ -408,7 +410,7 @@ fn discovery(config: &Layer) -> Result<Option<Discovery>, String> {
                     -mdns-disable-ipv6 out, or -discover"
             .to_owned());
     }
-    // Without an interface of its own it is on the one that the agent listens on.
+    // Default to the interface that the agent listens on.
     let interface = interface.or_else(|| owned(config.text("interface")));
     Ok(Some(Discovery { cluster: cluster.to_owned(), interface, disable_ipv4, disable_ipv6 }))
 }
@@ -437,7 +439,7 @@ fn networks(given: &[String]) -> Result<Vec<(String, Option<String>)>, String> {
     Ok(networks)
 }
 
-/// A time that is not negative; `None` if it was not given.
+/// Reads an optional duration, rejecting negative values.
 fn span(config: &Layer, key: &str) -> Result<Option<Duration>, String> {
     match config.duration(key) {
         None => Ok(None),
@@ -449,7 +451,7 @@ fn span(config: &Layer, key: &str) -> Result<Option<Duration>, String> {
 }
 
 fn tuning(config: &Layer) -> Result<Tuning, String> {
-    // Serf would take a negative one, and forget members at once, or never pause.
+    // Serf accepts negative durations, and then forgets members immediately or never pauses.
     let span = |key: &str| span(config, key);
     let size = |key: &str| match config.int(key) {
         0 => Ok(None),
@@ -477,10 +479,10 @@ fn tuning(config: &Layer) -> Result<Tuning, String> {
 }
 
 impl Tuning {
-    /// Whether the node can have these.
+    /// Checks that the node supports these values.
     ///
     /// # Errors
-    /// In Serf's words.
+    /// Serf's message, if the user event size limit is too large.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.user_event_size_limit.is_some_and(|limit| limit > USER_EVENT_BYTES_MAX) {
             return Err(format!(
@@ -490,7 +492,7 @@ impl Tuning {
         Ok(())
     }
 
-    /// Sets what was given.
+    /// Copies the values that were set into `config`.
     pub(super) fn apply(&self, config: &mut thane::Config) {
         fn set<T: Copy>(field: &mut T, given: Option<T>) {
             *field = given.unwrap_or(*field);
@@ -511,8 +513,9 @@ impl Tuning {
     }
 }
 
-/// A name that `validate_node_names` lets pass has letters, digits, dashes and dots, and is not too long. (Serf:
-/// `serf.go`, `ValidateNodeName`; its agent accepts the key and does not look.) The host name is what it is.
+/// Checks a name for `validate_node_names`: it may contain only letters, digits, dashes and dots, and its length is
+/// limited. A name that defaults to the host name is not checked. (Serf: `serf.go`, `ValidateNodeName`; its agent
+/// accepts the key but ignores it.)
 fn validate_name(name: Option<&str>) -> Result<(), String> {
     const { assert!(VALID_NAME_BYTES_MAX <= NAME_BYTES_MAX, "a valid name is one that can be announced") }
     let Some(name) = name else { return Ok(()) };
@@ -541,8 +544,7 @@ fn read_profile(name: &str) -> Result<Profile, String> {
     }
 }
 
-/// The duration, or [`DURATION_MIN`] if it is less than that or negative. The second value says whether it was
-/// raised.
+/// Clamps a duration to at least [`DURATION_MIN`], and returns whether it had to be raised.
 fn at_least_the_minimum(duration: GoDuration) -> (Duration, bool) {
     match duration.to_std() {
         Some(long_enough) if long_enough >= DURATION_MIN => (long_enough, false),

@@ -1,24 +1,24 @@
-//! The signals that an agent acts on.
+//! The signals that the agent handles.
 
 use std::fmt;
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// A signal that arrived.
+/// A received signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caught {
-    /// INT: leave, then end.
+    /// SIGINT: leave the cluster, then exit.
     Interrupt,
-    /// TERM: end.
+    /// SIGTERM: exit.
     Terminated,
-    /// HUP: read the configuration again.
+    /// SIGHUP: reload the configuration.
     Hangup,
-    /// QUIT: print the state, and end at once.
+    /// SIGQUIT: print the state and exit immediately.
     Quit,
 }
 
-/// As Go names them.
+/// Uses Go's names for the signals.
 impl fmt::Display for Caught {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -30,17 +30,17 @@ impl fmt::Display for Caught {
     }
 }
 
-/// Makes USR2 mean nothing from now on, as it means nothing to Go's runtime; its default is to end the process. PIPE is
-/// ignored by Rust's runtime.
+/// Ignores SIGUSR2, as Go's runtime does; by default it would terminate the process. Rust's runtime already ignores
+/// SIGPIPE.
 ///
 /// # Errors
-/// If the system allows no handler.
+/// If the signal handler cannot be installed.
 pub(super) fn ignore_usr2() -> io::Result<()> {
     // The handler stays registered after its stream is dropped.
     signal(SignalKind::user_defined2()).map(drop)
 }
 
-/// The agent's signals, from the moment this is created. Before that they end the process.
+/// Receives the agent's signals. Until this is created, they terminate the process.
 #[derive(Debug)]
 pub(super) struct Signals {
     interrupt: Signal,
@@ -59,7 +59,7 @@ impl Signals {
         })
     }
 
-    /// The next one. Cancel-safe.
+    /// Waits for the next signal. Cancel-safe.
     pub(super) async fn next(&mut self) -> Caught {
         tokio::select! {
             _ = self.interrupt.recv() => Caught::Interrupt,

@@ -1,4 +1,4 @@
-//! From settings to a running agent, in Serf's order.
+//! Starts an agent from its settings, in the same order as Serf.
 
 use std::io;
 use std::sync::Arc;
@@ -30,44 +30,44 @@ use crate::mdns::{self, MdnsConfig, MdnsHandle};
 use crate::metrics::Metrics;
 use crate::rpc_server::RpcServer;
 
-/// Room that the leave's time limit has beyond what the node itself may take.
+/// Slack added to the time that the node itself may need to leave.
 const LEAVE_MARGIN: Duration = Duration::from_secs(2);
 /// Maximum time that the store and the catalog wait for the first attempt to join, before they serve their local copies.
 const JOIN_PATIENCE: Duration = Duration::from_secs(15);
-/// The same for multicast DNS, where the lack of a response is the only sign that there is no other agent.
+/// The equivalent limit for multicast DNS, where silence is the only sign that there is no other agent.
 const DISCOVERY_PATIENCE: Duration = Duration::from_secs(1);
 
-/// An agent that is up, and what keeps it so.
+/// A running agent and its background tasks.
 pub(super) struct Running {
     pub(super) agent: Arc<Agent>,
-    /// Longest time that a leave can honestly take.
+    /// Maximum time that a leave can legitimately take.
     pub(super) leave_limit: Duration,
-    /// The RPC server with its clients; ends when dropped.
+    /// The RPC server and its connections. Stops when dropped.
     pub(super) server: JoinSet<()>,
-    /// Finds others; ends when dropped.
+    /// Discovery by multicast DNS. Stops when dropped.
     pub(super) discovery: Option<MdnsHandle>,
-    /// Delivers events. It ends by itself when the node has stopped.
+    /// Event delivery. Finishes once the node has stopped.
     pub(super) events: JoinSet<()>,
     /// The running handlers; replaced on a reload.
     pub(super) handlers: Arc<Handlers>,
-    /// The handlers' lanes. They end by themselves after the events and the handlers.
+    /// The handlers' lanes. They finish once event delivery has stopped and the handlers are dropped.
     pub(super) lanes: JoinSet<()>,
-    /// This agent's voter, if it is one; ends when dropped.
+    /// The local voter, if any. Stops when dropped.
     pub(super) order: Option<Order>,
-    /// The topics that are read for handlers; ends when dropped.
+    /// The topic subscriptions that feed handlers. Stops when dropped.
     pub(super) followed: Followed,
-    /// The keys that are watched for handlers; ends when dropped.
+    /// The key watches that feed handlers. Stops when dropped.
     pub(super) watched: Watched,
-    /// The servers for HTTP and DNS; they end when dropped.
+    /// The HTTP and DNS servers. They stop when dropped.
     pub(super) _serving: Serving,
-    /// The claim to the tags file, so that no other agent writes it.
+    /// An exclusive claim on the tags file, so that no other agent writes it.
     _tags_claim: Option<Claim>,
 }
 
-/// Starts the node and the RPC server and shows the banner.
+/// Starts the node and the RPC server, and prints the banner.
 ///
 /// # Errors
-/// What is to be shown. Nothing is left running then.
+/// A message formatted for display. Nothing is left running after an error.
 pub(super) async fn start(
     console: &Console,
     log: &Log,
@@ -160,7 +160,7 @@ pub(super) async fn start(
     })
 }
 
-/// Takes part in giving messages one order, if this agent is a voter or can become one.
+/// Starts the total order layer, if this agent is a voter or can become one.
 fn start_order(settings: &Settings, node: &Node) -> Result<Option<Order>, String> {
     let (voters, groups): &(Vec<String>, u32) = &settings.order;
     if settings.tuning.disable_topics {
@@ -181,7 +181,7 @@ fn start_order(settings: &Settings, node: &Node) -> Result<Option<Order>, String
     order.start(node).map(Some).map_err(|error: thane_order::StartError| error.to_string())
 }
 
-/// Logs why nothing can be ordered, as long as that is so.
+/// Logs why messages cannot be ordered yet, until they can.
 async fn watch_beginning(node: Node) {
     /// Voters that have just started need a moment to find each other.
     const LOOK: Duration = Duration::from_secs(5);
@@ -196,8 +196,7 @@ async fn watch_beginning(node: Node) {
     }
 }
 
-/// Notifies systemd that the agent listens. Finding other members may take long, and the start of the unit should not
-/// wait for that.
+/// Notifies systemd that the agent is listening. Joining can take a long time, and should not hold up the unit's start.
 fn tell_service_manager() {
     #[cfg(target_os = "linux")]
     if let Err(reason) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
@@ -205,7 +204,7 @@ fn tell_service_manager() {
     }
 }
 
-/// Starts to find others by multicast DNS, if that is wanted.
+/// Starts discovery by multicast DNS, if it is enabled.
 fn discover(settings: &Settings, agent: &Arc<Agent>) -> Result<Option<MdnsHandle>, String> {
     let Some(wanted) = settings.discovery.clone() else { return Ok(None) };
     if let Some(interface) = &wanted.interface {
@@ -228,7 +227,7 @@ fn discover(settings: &Settings, agent: &Arc<Agent>) -> Result<Option<MdnsHandle
     mdns::start(config, join).map(Some).map_err(|reason| reason.to_string())
 }
 
-/// Reads the tags and checks the keys that are kept in files; the tags to begin with, and the claim to their file.
+/// Reads the tags file and validates the keyring file. Returns the initial tags and the claim on the tags file.
 fn set_up(settings: &Settings) -> Result<(Tags, Option<Claim>), String> {
     let mut tags = settings.tags.clone();
     let mut claim = None;
@@ -266,7 +265,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
         )
     })?;
     settings.tuning.check().map_err(|reason| format!("Error creating Serf: {reason}"))?;
-    // Whatever the agent does for its clients and scripts, gossip goes on.
+    // A dedicated thread keeps gossip running however busy clients and scripts keep the agent.
     let mut builder = Node::builder()
         .own_thread()
         .typed_errors(true)
@@ -316,7 +315,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
         builder = builder.key(key);
     }
     if settings.has_cell() && !settings.replay_on_join {
-        // From the first moment on, so that an early command to all cells waits for the fleet.
+        // Set the seeds from the start, so that an early command to all cells waits for the fleet.
         builder = builder.seeds(settings.start_join.iter().chain(&settings.retry_join));
     }
     if !(settings.start_join.is_empty() && settings.retry_join.is_empty()) {
@@ -335,7 +334,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
     started.map_err(|failure| format!("Error creating Serf: {}", describe(&failure)))
 }
 
-/// Why the node did not start: in Serf's words where it has some, and with the flag to change.
+/// Explains why the node failed to start, using Serf's message where there is one and naming the flag to change.
 fn describe(failure: &StartError) -> String {
     match failure {
         StartError::Listen { addr, protocol, error } => {
@@ -390,7 +389,7 @@ pub(super) fn checked_protocol(given: i64) -> Result<Option<u8>, String> {
     }
 }
 
-/// The address as given, but with the port that was found where 0 asked for a free one.
+/// Returns the address as given, with port 0 replaced by the port that was actually bound.
 fn shown_rpc_addr(given: &str, server: &RpcServer) -> String {
     match (given.strip_suffix(":0"), server.local_addr()) {
         (Some(host), Ok(found)) => format!("{host}:{}", found.port()),
@@ -429,10 +428,10 @@ fn rows(settings: &Settings, agent: &Agent, rpc_addr: String) -> Vec<Row> {
     rows
 }
 
-/// The time limit of a leave: two broadcasts, and the time for them to spread. Differs from Serf, which gives up
-/// after 3 s, before its own broadcasts do.
+/// Returns the time limit for a leave: two broadcasts plus the time they need to propagate. Differs from Serf, which
+/// gives up after 3 s, before its own broadcasts time out.
 fn leave_limit(settings: &Settings, place: &Place) -> Duration {
-    // Only the propagation delay is asked of it; the address plays no part.
+    // Only the propagation delay is needed, so the address is irrelevant.
     let config = thane::Config::lan("", place.bind);
     2 * settings.broadcast_timeout + config.leave_propagate_delay + LEAVE_MARGIN
 }
@@ -458,7 +457,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_leave_is_given_two_broadcasts_the_time_to_spread_and_a_margin() {
-        // The word of a leave spreads for 1 s, and the margin is 2 s.
+        // The propagation delay is 1 s, and the margin is 2 s.
         for (argument, seconds) in [("", 13), ("-broadcast-timeout=1s", 5), ("-broadcast-timeout=1m", 123)] {
             let arguments: Vec<String> =
                 [argument].map(String::from).into_iter().filter(|a| !a.is_empty()).collect();

@@ -1,4 +1,4 @@
-//! The life of the process: start, wait for what ends it, stop. (Serf: `command.go`, Run and handleSignals.)
+//! The agent's life cycle: start, wait for a reason to exit, and stop. (Serf: `command.go`, Run and handleSignals.)
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,24 +22,24 @@ use crate::logging::{Console, Log, LogLevel, SyslogSink};
 use crate::metrics::Metrics;
 use crate::output::complain;
 
-/// The time for due handlers to start and end after the node has stopped. Its own leave is an event too, and scripts
-/// use it to remove a service from a load balancer. Events that the snapshot marks as delivered would otherwise be
-/// lost.
+/// Maximum time for pending handlers to finish after the node has stopped. The node's own leave is an event too, which
+/// scripts use to remove a service from a load balancer. Without this wait, events that the snapshot marks as delivered
+/// would be lost.
 const LAST_EVENTS_LIMIT: Duration = Duration::from_secs(2);
 
-/// The time for the node to report its state when the process is told to quit. The node itself may hang.
+/// Maximum time to wait for the node's state on SIGQUIT, since the node itself may be hung.
 const QUIT_STATS_LIMIT: Duration = Duration::from_secs(1);
-/// How long an agent that quits waits until its files are written.
+/// Maximum time to wait for files to be written on SIGQUIT.
 const QUIT_SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
 
-/// How long a reload may read files. Signals wait meanwhile.
+/// Maximum time that a reload may spend reading files. Signals are not handled in the meantime.
 const RELOAD_LIMIT: Duration = Duration::from_secs(10);
 
-/// The remedy for a name conflict. Containers and cloned machines often share a host name.
+/// Advice for a name conflict. Containers and cloned machines often share a host name.
 const NAME_TAKEN: &str = "Another member has this name already. Start this agent with a name of its own: -node=NAME, or \
                           'docker run --hostname=NAME' (in compose.yaml: hostname).";
 
-/// The remedy for a failed join.
+/// Advice for a failed join.
 const UNREACHABLE: &str = "Is an agent running there, with the same -encrypt? The address is its 'Bind addr', not its \
                            'RPC addr'. -retry-join keeps trying.";
 
@@ -96,7 +96,7 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
             running
         }
         Err(reason) => {
-            // Differs from Serf, which drops the log lines from before the failure.
+            // Differs from Serf, which drops the lines logged before the failure.
             log.open_gate();
             return refuse(console, &reason);
         }
@@ -109,7 +109,7 @@ pub(super) fn invalid_level(unknown: &str) -> String {
     format!("Invalid log level: {unknown}. Valid log levels are: [TRACE DEBUG INFO WARN ERR]")
 }
 
-/// Reads flags and files in a thread of its own: a disk may not answer, and the node must go on.
+/// Rereads flags and files on a separate thread, so that a hung disk cannot block the agent.
 async fn read_again(flags: &Parsed) -> Result<Settings, String> {
     static READING: Semaphore = Semaphore::const_new(1);
     let permit =
@@ -141,20 +141,20 @@ struct Supervisor<'a> {
     console: &'a Console,
     log: &'a Log,
     flags: &'a Parsed,
-    /// The settings of the start.
+    /// The settings at startup.
     settings: &'a Settings,
-    /// The settings of the latest reload, of which some apply.
+    /// The settings from the latest reload. Only some of them are in effect.
     latest: Settings,
     running: Running,
 }
 
-/// The way in which an agent ends.
+/// How the agent exits.
 enum End {
     /// It has left the cluster, as requested.
     Orderly,
-    /// It ends without a leave, or has failed.
+    /// It exits without leaving, or has failed.
     Abrupt,
-    /// It was told to quit, and stops at once.
+    /// It received SIGQUIT, and stops immediately.
     Quit,
 }
 
@@ -170,10 +170,10 @@ impl Supervisor<'_> {
                 End::Abrupt
             }
         };
-        // Log lines that were held back are printed on every way out.
+        // Print the buffered log lines on every exit path.
         self.log.open_gate();
         if matches!(end, End::Quit) {
-            // The unwritten rest of a recording is often the reason for quitting an agent.
+            // Operators often quit an agent in order to get its recording, so try to flush it.
             _ = timeout(QUIT_SHUTDOWN_LIMIT, self.running.agent.node.shutdown()).await;
             return Exit::Quit;
         }
@@ -185,7 +185,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Joins the members of `-join`; `None` if the agent goes on.
+    /// Joins the members given by `-join`. Returns `None` if the agent should keep running.
     async fn start_join(&mut self, signals: &mut Signals) -> Option<End> {
         let (console, settings) = (self.console, self.settings);
         if settings.start_join.is_empty() {
@@ -218,7 +218,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Waits for what ends the agent.
+    /// Runs until there is a reason to exit.
     async fn wait(&mut self, signals: &mut Signals) -> End {
         self.console.blank();
         self.console.output("Log data will now stream in as it occurs:");
@@ -234,7 +234,7 @@ impl Supervisor<'_> {
                     return end;
                 },
                 () = agent.shutdown_requested() => return End::Orderly,
-                // Whoever has asked may have stopped waiting.
+                // The requester may have stopped waiting.
                 reply = agent.next_reload() => drop(reply.send(self.reload().await)),
                 reason = agent.node.stopped() => return self.node_stopped(&reason),
                 joined = &mut retry_join, if retries => {
@@ -249,7 +249,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// The node has stopped by itself. The exit code tells the service manager that this is a failure.
+    /// Handles a node that stopped by itself. The exit code tells the service manager that this is a failure.
     fn node_stopped(&self, reason: &Stopped) -> End {
         match reason {
             Stopped::NameConflict(outcome) => {
@@ -263,13 +263,13 @@ impl Supervisor<'_> {
         End::Abrupt
     }
 
-    /// Joined names and addresses become seeds, in case the agent is ever alone. Serf forgets them.
+    /// Keeps the join addresses as seeds, in case the agent is ever isolated. Serf forgets them.
     async fn keep_seeds(&self) {
         let Settings { start_join, retry_join, .. } = self.settings;
         self.running.agent.node.set_seeds(start_join.iter().chain(retry_join)).await;
     }
 
-    /// Does what a signal asks for; `None` if the agent goes on.
+    /// Handles a signal. Returns `None` if the agent should keep running.
     async fn react(&mut self, caught: Caught, signals: &mut Signals) -> Option<End> {
         if caught == Caught::Quit {
             return Some(self.quit().await);
@@ -280,7 +280,7 @@ impl Supervisor<'_> {
             Caught::Terminated if !self.latest.leave_on_terminate => Some(End::Abrupt),
             Caught::Interrupt | Caught::Terminated => Some(self.leave(signals).await),
             Caught::Hangup => {
-                // It has said what is wrong.
+                // `reload` has already reported any error.
                 _ = self.reload().await;
                 None
             }
@@ -288,11 +288,11 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Leaves before the end; a second signal or the time limit ends it without.
+    /// Leaves the cluster before exiting. A second signal or the time limit cuts the leave short.
     async fn leave(&self, signals: &mut Signals) -> End {
         let Running { agent, leave_limit, .. } = &self.running;
         self.console.output("Gracefully shutting down agent...");
-        // The leave begins even if the second signal is there already, so that other members learn of it.
+        // Start the leave even if a second signal is already pending, so that other members learn of it.
         tokio::select! {
             biased;
             left = agent.leave_or_wait() => match left {
@@ -331,7 +331,7 @@ impl Supervisor<'_> {
         End::Quit
     }
 
-    /// Reads flags and files again, and applies them as far as possible. If they cannot be read, nothing changes.
+    /// Rereads flags and files, and applies the settings that can change at runtime. If reading fails, nothing changes.
     async fn reload(&mut self) -> Result<(), String> {
         self.console.output("Reloading configuration...");
         let new = match read_again(self.flags).await {
@@ -376,7 +376,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Later events go to the new handlers; those that wait for the old ones still do, and run first.
+    /// Routes future events to the new handlers. Events already queued for the old handlers still run, and run first.
     fn replace_handlers(&mut self, new: &Settings) {
         let unchanged = new.handlers == self.latest.handlers;
         if unchanged && new.handler_timeout == self.latest.handler_timeout {
@@ -391,8 +391,8 @@ impl Supervisor<'_> {
         watched.watch(&HandlerSpec::keys(&new.handlers), &agent.node, &agent.hub);
     }
 
-    /// Tags that clients have changed since go back to what is configured, as in Serf. With a tags file there is nothing to
-    /// go back to: what was set stays. (Serf empties the tags and the file.)
+    /// Resets the tags to the configured values, discarding changes made by clients, as in Serf. With a tags file there
+    /// are no configured tags, so the current tags are kept. (Serf clears both the tags and the file.)
     async fn replace_tags(&self, new: &Settings) {
         let failed = |reason: &str| self.console.output(&format!("Failed to update tags: {reason}"));
         if self.settings.tags_file.is_some() {
@@ -422,7 +422,7 @@ impl Supervisor<'_> {
             watched,
             ..
         } = self.running;
-        // No more joins and no more events for handlers from now on.
+        // Stop joining, and stop passing events to handlers.
         drop((discovery, handlers, followed));
         info!(target: "agent", "requesting serf shutdown");
         if agent.leaving() != Leaving::Done {
@@ -433,9 +433,9 @@ impl Supervisor<'_> {
             order.stop().await;
         }
         server.shutdown().await;
-        // They end without waiting for others, and the log should have the node's last events.
+        // These tasks finish promptly, and the log should include the node's last events.
         while events.join_next().await.is_some() {}
-        // A leave that was cut short ends the agent at once.
+        // If the leave was cut short, exit immediately.
         if agent.leaving() != Leaving::UnderWay {
             let last_events = async { while lanes.join_next().await.is_some() {} };
             if timeout(LAST_EVENTS_LIMIT, last_events).await.is_err() {
@@ -443,16 +443,16 @@ impl Supervisor<'_> {
             }
         }
         watched.stop().await;
-        // Scripts that have a time limit end here; the others outlive the agent, as with Serf.
+        // This kills scripts that have a timeout. Other scripts outlive the agent, as in Serf.
         lanes.shutdown().await;
         info!(target: "agent", "shutdown complete");
     }
 }
 
-/// Joins the members of `-retry-join`, again and again.
+/// Tries to join the members given by `-retry-join` until it succeeds.
 ///
 /// # Errors
-/// When the attempts are used up.
+/// If the maximum number of attempts is reached.
 async fn retry_join(agent: &Agent, settings: &Settings) -> Result<(), ()> {
     if settings.retry_join.is_empty() {
         return Ok(());

@@ -1,7 +1,7 @@
-//! The file that keeps the tags which were set while the agent ran. (Serf: `agent.go`, loadTagsFile and writeTagsFile.)
+//! The file that persists tags set at runtime. (Serf: `agent.go`, loadTagsFile and writeTagsFile.)
 //!
-//! Differs from Serf, which overwrites the file before it knows whether the tags fit: here the caller checks first, and the
-//! new content replaces the old one as a whole, so that a full disk or a loss of power loses nothing.
+//! Differs from Serf, which overwrites the file before it knows whether the tags fit. Here the caller checks first, and
+//! the file is replaced atomically, so a full disk or a power failure loses nothing.
 
 use std::fmt::Write as _;
 use std::io;
@@ -12,7 +12,7 @@ use thane::{Tags, files};
 use super::config::{contents, text_map};
 use crate::hostport::error_text;
 
-/// Largest file. Tags that fit have less than 4 KiB, whatever has to be escaped in them.
+/// Maximum file size. Valid tags take less than 4 KiB, even when fully escaped.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// A tags file that may not exist yet.
@@ -28,10 +28,10 @@ impl TagsFile {
         &self.0
     }
 
-    /// The tags in it; `None` if there is no such file, which is no error.
+    /// Reads the tags, or returns `None` if the file does not exist.
     ///
     /// # Errors
-    /// In Serf's words, if it cannot be read.
+    /// Serf's message, if the file cannot be read or decoded.
     pub(super) fn load(&self) -> Result<Option<Tags>, String> {
         let text = match contents(&self.0, FILE_BYTES_MAX) {
             Ok(text) => text,
@@ -53,10 +53,10 @@ impl TagsFile {
         Ok(Some(tags))
     }
 
-    /// Replaces what is in it.
+    /// Replaces the contents of the file.
     ///
     /// # Errors
-    /// In Serf's words. What was in it is still there then.
+    /// Serf's message, if the write fails. The old contents are left intact.
     pub(super) fn save(&self, tags: &Tags) -> Result<(), String> {
         files::replace(&self.0, encode(tags).as_bytes()).map_err(|error| {
             format!(
@@ -72,21 +72,21 @@ impl TagsFile {
 /// Decodes a tags file.
 ///
 /// # Errors
-/// In Go's words.
+/// Go's message for invalid JSON or a wrong type.
 pub(super) fn decode(text: &[u8]) -> Result<Tags, String> {
     text_map(text)
 }
 
-/// As Go writes it: sorted, two spaces deep, nothing that HTML would take for its own, no newline at the end.
+/// Encodes tags as Go does: sorted, indented by two spaces, with HTML characters escaped and no trailing newline.
 pub(super) fn encode(tags: &Tags) -> String {
     let text =
         serde_json::to_string_pretty(tags).unwrap_or_else(|error| unreachable!("texts are JSON: {error}"));
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         match character {
-            // None of them stands outside of quotes.
+            // These characters can only occur inside strings.
             '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                // Writing to a text cannot fail.
+                // Writing to a `String` cannot fail.
                 _ = write!(escaped, "\\u{:04x}", u32::from(character));
             }
             other => escaped.push(other),
@@ -144,8 +144,8 @@ mod tests {
         assert!(mode(&real) == 0o644 && fs::symlink_metadata(&link).unwrap().is_symlink());
     }
 
-    /// A failed attempt, at any moment, leaves the old content: here the new file cannot be made because something that
-    /// is no file has its name.
+    /// A save that fails at any point leaves the old contents. Here it fails because a directory has the name of the
+    /// temporary file.
     #[test]
     fn a_failed_save_loses_nothing() {
         let directory = TestDirectory::new("tags-fail");

@@ -1,9 +1,9 @@
-//! Directories of their own for tests.
+//! Temporary directories for tests.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// An empty directory that goes away with this.
+/// An empty directory that is removed on drop.
 #[derive(Debug)]
 pub(crate) struct TestDirectory(PathBuf);
 
@@ -16,7 +16,7 @@ impl TestDirectory {
         Self(path)
     }
 
-    /// The path of something in it.
+    /// Returns the path of an entry in the directory.
     pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {
         self.0.join(name)
     }

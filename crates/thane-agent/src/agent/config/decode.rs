@@ -1,5 +1,5 @@
-//! From the tree of a file to its keys, with the complaints that Serf has about wrong ones. (Serf: `config.go`,
-//! `DecodeConfig`, whose complaints are those of the mapstructure package.)
+//! Decodes a parsed file into configuration keys, and reports invalid keys with Serf's messages. (Serf: `config.go`,
+//! `DecodeConfig`, whose messages come from the mapstructure package.)
 
 use std::collections::BTreeMap;
 
@@ -14,18 +14,18 @@ use crate::goflags::parse_duration;
 /// An error in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Fault {
-    /// In Serf's words.
+    /// Serf's message.
     pub(super) message: String,
-    /// Where, as a byte of the file, and what to do about it.
+    /// Suggested fixes, each with the byte offset that it applies to.
     pub(super) remedies: Vec<(usize, String)>,
 }
 
 /// All errors in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// The file as a whole is of the wrong kind, or a value that has the right type cannot be read.
+    /// The top-level value has the wrong type, or a value of the right type does not parse.
     One(Fault),
-    /// Keys and types, sorted by message.
+    /// Unknown keys and wrong types, sorted by message.
     Many(Vec<Fault>),
 }
 
@@ -33,16 +33,16 @@ pub(super) enum Refusal {
 #[derive(Debug, Default)]
 pub(super) struct Decoded {
     pub(super) layer: Layer,
-    /// Values that are valid but perhaps not intended, with their lines.
+    /// Warnings about values that are valid but may be unintended, with their positions.
     pub(super) notes: Vec<(usize, String)>,
-    /// Where a key that turns encryption on has nothing in it, and which.
+    /// The position and name of each encryption key setting that is present but empty.
     pub(super) blank: Vec<(usize, &'static str)>,
 }
 
-/// Reads the keys.
+/// Decodes the keys of a file.
 ///
 /// # Errors
-/// All unknown keys and wrong types, or the first duration that is none.
+/// All unknown keys and wrong types, or else the first invalid duration.
 pub(super) fn decode(tree: &Tree, is_toml: bool) -> Result<Decoded, Refusal> {
     let mut decoder =
         Decoder { found: Decoded::default(), is_toml, faults: Vec::new(), late_faults: Vec::new() };
@@ -73,15 +73,15 @@ pub(super) fn decode(tree: &Tree, is_toml: bool) -> Result<Decoded, Refusal> {
 
 struct Decoder {
     found: Decoded,
-    /// Where a table goes on until the next one begins, so that what follows it easily gets into it.
+    /// A TOML table extends to the next header, so a top-level key can easily end up inside it by accident.
     is_toml: bool,
     faults: Vec<Fault>,
-    /// Of values whose type is right.
+    /// Errors in values that have the right type.
     late_faults: Vec<Fault>,
 }
 
 impl Decoder {
-    /// The keys of a group, or those of none.
+    /// Decodes the keys of a group, or the top-level keys if `group` is empty.
     fn group(&mut self, group: &str, entries: &[Entry]) {
         let mut taken: Vec<&str> = Vec::new();
         for key in KEYS.iter().filter(|key| split(key.name).0 == group) {
@@ -124,8 +124,8 @@ impl Decoder {
         });
     }
 
-    /// Checks whether a key occurs more than once. The last one counts, as in Serf. But of two encryption keys it is
-    /// impossible to know the right one.
+    /// Checks for a duplicate key. The last occurrence wins, as in Serf, except that a duplicate secret is an error
+    /// because we cannot tell which value is right.
     fn repeated(&mut self, key: &'static Key, last: &Entry, entries: &[Entry]) {
         let Some(first) = entries.iter().find(|entry| entry.name == last.name && entry.at != last.at) else {
             return;
@@ -162,7 +162,7 @@ impl Decoder {
                 _ => self.wrong_type(key, key.name, tree, "bool"),
             },
             Kind::Int | Kind::PositiveInt => match tree.value {
-                // Serf cuts off what is behind the point.
+                // Serf truncates the fractional part.
                 Value::Float(number) => Some(Setting::Int(number as i64)),
                 Value::Integer(number) => Some(Setting::Int(number)),
                 _ => self.wrong_type(key, key.name, tree, "int"),
@@ -179,7 +179,7 @@ impl Decoder {
     fn text(&mut self, key: &Key, path: &str, tree: &Tree) -> Option<String> {
         match &tree.value {
             Value::Text(text) => Some(text.clone()),
-            // Of an element: a whole value that is null was skipped before.
+            // This is an element of a list or map. A key whose whole value is null was skipped earlier.
             Value::Null => Some(String::new()),
             _ => self.wrong_type(key, path, tree, "string"),
         }
@@ -231,7 +231,7 @@ impl Decoder {
         Some(Setting::Map(pairs.collect::<BTreeMap<_, _>>()))
     }
 
-    /// Finds settings that were meant to be settings and became tags, which all members see.
+    /// Detects settings that ended up among the tags by mistake, where every member could see them.
     fn setting_among_tags(&mut self, tags: &Key, entry: &Entry) {
         let place = if self.is_toml { "above [tags]" } else { "outside of \"tags\"" };
         if let Some(secret) = secret_tag(&entry.name, &entry.tree.value) {
@@ -241,7 +241,7 @@ impl Decoder {
             });
             return;
         }
-        // In JSON a bracket shows what belongs where. A role is a tag.
+        // Only TOML is checked, since JSON's braces make the nesting obvious. `role` really is a tag.
         let is_setting = |key: &&Key| key.name == entry.name && key.name != "role";
         if self.is_toml && KEYS.iter().any(|key| is_setting(&key)) {
             let note = format!(
@@ -250,7 +250,7 @@ impl Decoder {
             );
             match &entry.tree.value {
                 Value::Text(_) => self.found.notes.push((entry.at, note)),
-                // This is refused, and the note gives the reason.
+                // A tag must be a string, so this fails anyway. Report the likely cause.
                 _ => self.faults.push(Fault {
                     message: format!("'{}' has the setting {}", tags.name, entry.name),
                     remedies: vec![(entry.at, format!("write {} {place}", entry.name))],
@@ -259,7 +259,7 @@ impl Decoder {
         }
     }
 
-    /// Complains about a type; gives `None`, for who has no value now.
+    /// Records a type error. Always returns `None`, which the caller can use as the value.
     fn wrong_type<T>(&mut self, key: &Key, path: &str, tree: &Tree, expected: &str) -> Option<T> {
         let (found, value) = (tree.value.type_name(), &tree.value);
         let value = if key.kind == Kind::Secret { "(not shown)".to_owned() } else { value.to_string() };
@@ -285,8 +285,8 @@ fn is_about_secrets(key: &Key) -> bool {
     key.kind == Kind::Secret || ENCRYPTION.contains(&key.name)
 }
 
-/// The secret setting that this tag was meant to be. The name of a key is enough. Another word, such as `encrypt`,
-/// counts only if the value is an encryption key.
+/// Returns the secret setting that this tag was probably meant to be. The setting's exact name always matches. An alias
+/// such as `encrypt` matches only if the value is an encryption key.
 pub(super) fn secret_tag(name: &str, value: &Value) -> Option<&'static str> {
     let key = meant::key_called(name).filter(|key| key.kind == Kind::Secret)?;
     let is_key = || match value {
@@ -298,12 +298,12 @@ pub(super) fn secret_tag(name: &str, value: &Value) -> Option<&'static str> {
     (key.name.eq_ignore_ascii_case(name) || is_key()).then_some(key.name)
 }
 
-/// The group of a key, empty for most, and its name there.
+/// Splits a key into its group (empty for most keys) and its name within the group.
 fn split(name: &'static str) -> (&'static str, &'static str) {
     name.split_once('.').unwrap_or(("", name))
 }
 
-/// The groups of keys.
+/// Returns the names of all key groups.
 fn groups() -> Vec<&'static str> {
     let mut groups: Vec<&str> =
         KEYS.iter().map(|key| split(key.name).0).filter(|group| !group.is_empty()).collect();
@@ -311,7 +311,7 @@ fn groups() -> Vec<&'static str> {
     groups
 }
 
-/// The entry for a key: one of exactly this name, else one that differs in case. Of several the last counts.
+/// Finds the entry for a key, preferring an exact match to a case-insensitive one. The last match wins.
 fn choose<'a>(entries: &'a [Entry], name: &str) -> Option<&'a Entry> {
     let exact = entries.iter().rfind(|entry| entry.name == name);
     exact.or_else(|| entries.iter().rfind(|entry| entry.name.eq_ignore_ascii_case(name)))

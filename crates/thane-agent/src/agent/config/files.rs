@@ -1,4 +1,4 @@
-//! The files that `-config-file` and `-config-dir` name. (Serf: `config.go`, `ReadConfigPaths`.)
+//! Loading of the files given by `-config-file` and `-config-dir`. (Serf: `config.go`, `ReadConfigPaths`.)
 
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
@@ -106,7 +106,7 @@ fn read_file(path: &Path) -> Result<Contents, Rejected> {
     understand(&shown, &text)
 }
 
-/// Decodes a file, which has either settings or definitions. It is JSON unless its name says otherwise.
+/// Decodes a file that contains either settings or definitions. The format is JSON unless the extension says otherwise.
 ///
 /// # Errors
 /// The first error with its position, or all of a definition file, as it is to be shown.
@@ -121,7 +121,7 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents,
     }
     let found = decode(&tree, format == Format::Toml).map_err(|refusal| explain(shown, text, refusal))?;
     let mut layer = found.layer;
-    // In TOML that is no mistake, but it is also what a full disk leaves.
+    // An empty file is valid TOML, but it can also be the result of a full disk.
     if text.trim().is_empty() {
         layer.warn(format!("Warning: '{shown}' is empty, so that it sets nothing"));
     }
@@ -134,7 +134,7 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents,
     Ok((layer, Specs::default()))
 }
 
-/// Serf's sentences, and then where and what to do.
+/// Formats Serf's messages, followed by the position and suggested fix for each.
 fn explain(shown: &str, text: &str, refusal: Refusal) -> String {
     let remedies = |faults: &[Fault]| {
         let mut remedies: Vec<&(usize, String)> = faults.iter().flat_map(|fault| &fault.remedies).collect();

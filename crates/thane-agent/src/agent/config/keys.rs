@@ -1,40 +1,40 @@
-//! Every key of a configuration file: its type and merge rule, its flag, its default and what it does. Flags, their
-//! help and the reading of files all follow this one table. (Serf: `config.go`, type `Config`, and `MergeConfig`.)
+//! The table of configuration keys, with the type, merge rule, flag, default and help text of each. Flags, help and
+//! file decoding are all driven by this table. (Serf: `config.go`, type `Config`, and `MergeConfig`.)
 
 /// The type of a key, which also determines how sources are merged. An empty value, zero or `null` changes nothing. A
 /// later value replaces an earlier one, except where noted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A text.
+    /// A string.
     Text,
-    /// A secret text, which messages leave out.
+    /// A secret string, which is omitted from messages.
     Secret,
-    /// A boolean that can be turned on, and never off again.
+    /// A boolean that a later source can turn on but not off.
     Bool,
-    /// A boolean that the last one decides who mentions it.
+    /// A boolean for which the last source that sets it wins.
     Switch,
-    /// A whole number.
+    /// An integer.
     Int,
-    /// A whole number; negative ones are ignored like zero.
+    /// An integer for which negative values are ignored, like zero.
     PositiveInt,
-    /// A time span in Go's syntax.
+    /// A duration in Go's syntax.
     Duration,
-    /// Texts; those of later sources follow those of earlier ones.
+    /// A list of strings. Later sources append to it.
     List,
-    /// Texts by name; of two for one name the later one counts.
+    /// A map of strings. Later sources override individual entries.
     Map,
-    /// A boolean that Serf accepts and ignores, and Thane too.
+    /// A boolean that both Serf and Thane accept and ignore.
     Ignored,
 }
 
-/// How a flag gives the value of its key.
+/// How a flag's value maps to the value of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// As the key has it.
+    /// Unchanged.
     Same,
-    /// The opposite of it.
+    /// Negated.
     Opposite,
-    /// As `KEY=VALUE`, once for each pair.
+    /// One `KEY=VALUE` pair per occurrence of the flag.
     Pairs,
 }
 
@@ -48,17 +48,17 @@ pub(super) struct Flag {
 /// A configuration key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Key {
-    /// Its name, after the name of its group and a dot.
+    /// The name, prefixed with `GROUP.` if the key is in a group.
     pub(super) name: &'static str,
     pub(super) kind: Kind,
     pub(super) flag: Option<Flag>,
-    /// Its names in earlier releases of Serf, and in Consul, whose files look much the same.
+    /// The key's names in earlier Serf releases and in Consul, whose files look much the same.
     pub(super) also: &'static [&'static str],
-    /// As one would write it; empty for none.
+    /// The default as a user would write it, or empty if there is none.
     pub(super) default: &'static str,
-    /// Whether a duration of zero replaces an earlier value. For Serf's keys it does not.
+    /// Whether a zero duration overrides an earlier value. This is false for Serf's keys.
     pub(super) zero_counts: bool,
-    /// Whether a reload changes it in a running agent.
+    /// Whether a reload applies the key to a running agent.
     pub(super) reloads: bool,
     pub(super) help: &'static str,
 }
@@ -99,18 +99,18 @@ impl Key {
     }
 }
 
-/// Keys that turn encryption on. Their mere presence shows that the user wants it.
+/// Keys that enable encryption. Their presence alone shows that the user wants encryption.
 pub(super) const ENCRYPTION: [&str; 2] = ["encrypt_key", "keyring_file"];
 
-/// The key of this name.
+/// Looks up a key by name.
 ///
 /// # Panics
-/// If there is none: the name is a constant of this program.
+/// If there is no such key. Callers pass constants, so that would be a bug.
 pub(super) fn key(name: &str) -> &'static Key {
     KEYS.iter().find(|key| key.name == name).unwrap_or_else(|| panic!("no key {name} is defined"))
 }
 
-/// All keys, in the order of the help.
+/// All keys, in the order in which the help lists them.
 pub(super) const KEYS: &[Key] = &[
     Key::new("node_name", Kind::Text, "Name of this node, unique in the cluster; the host name unless given.")
         .flag("node"),
@@ -346,7 +346,7 @@ mod tests {
         );
     }
 
-    /// The reference that people look things up in.
+    /// Keeps the configuration reference in sync with the table.
     #[test]
     fn the_page_of_settings_has_each_key_as_it_is() {
         let page =

@@ -1,4 +1,4 @@
-//! The values of one source, and merging several sources. (Serf: `config.go`, `MergeConfig`.)
+//! The values from one configuration source, and the merging of sources. (Serf: `config.go`, `MergeConfig`.)
 
 use std::collections::BTreeMap;
 
@@ -30,14 +30,14 @@ impl Setting {
     }
 }
 
-/// Keys with their values, from one source or merged. The getters take the name of a key of that kind. Any other name
-/// is a bug, and panics.
+/// Keys and their values, from one source or merged from several. The getters panic if the key is unknown or has a
+/// different kind.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(in crate::agent) struct Layer {
     settings: BTreeMap<&'static str, Setting>,
-    /// Warnings for the operator, as they are to be shown.
+    /// Warnings for the operator, formatted for display.
     warnings: Vec<String>,
-    /// Where encryption was asked for with nothing in the place of the key.
+    /// The places where encryption was requested with an empty key.
     asked_in_vain: Vec<String>,
 }
 
@@ -69,7 +69,7 @@ impl Layer {
         self.warnings.push(warning);
     }
 
-    /// Notes that a key for encryption was asked for here, and that there is none.
+    /// Records that encryption was requested at `place` with an empty key.
     pub(super) fn ask_in_vain(&mut self, place: String) {
         self.asked_in_vain.push(place);
     }
@@ -98,13 +98,13 @@ impl Layer {
         &self.warnings
     }
 
-    /// Where encryption was asked for in vain, if no other source gives a key.
+    /// Returns the place where encryption was requested with an empty key, unless another source supplies a key.
     pub(in crate::agent) fn missing_key(&self) -> Option<&str> {
         let has_key = ENCRYPTION.iter().any(|name| self.text(name).is_some());
         self.asked_in_vain.first().map(String::as_str).filter(|_place| !has_key)
     }
 
-    /// Keys whose values differ in `new`, but that a reload does not change.
+    /// Returns the keys that differ in `new` but only take effect after a restart.
     pub(in crate::agent) fn changed_for_later(&self, new: &Self) -> Vec<&'static str> {
         let keys = KEYS.iter().filter(|key| !key.reloads);
         keys.filter(|key| self.settings.get(key.name) != new.settings.get(key.name))
@@ -112,7 +112,7 @@ impl Layer {
             .collect()
     }
 
-    /// A text; `None` for an empty one.
+    /// Returns a string, or `None` if it is empty.
     pub(in crate::agent) fn text(&self, name: &str) -> Option<&str> {
         match self.get(name, &[Kind::Text, Kind::Secret]) {
             Some(Setting::Text(text)) if !text.is_empty() => Some(text),
@@ -120,12 +120,11 @@ impl Layer {
         }
     }
 
-    /// A boolean.
     pub(in crate::agent) fn bool(&self, name: &str) -> bool {
         matches!(self.get(name, &[Kind::Bool, Kind::Switch]), Some(Setting::Bool(true)))
     }
 
-    /// A number; 0 if it was not set.
+    /// Returns an integer, or 0 if it is not set.
     pub(in crate::agent) fn int(&self, name: &str) -> i64 {
         match self.get(name, &[Kind::Int, Kind::PositiveInt]) {
             Some(Setting::Int(number)) => *number,
@@ -133,7 +132,6 @@ impl Layer {
         }
     }
 
-    /// A duration, if it was set.
     pub(in crate::agent) fn duration(&self, name: &str) -> Option<GoDuration> {
         match self.get(name, &[Kind::Duration]) {
             Some(Setting::Duration(duration)) => Some(*duration),
@@ -141,7 +139,6 @@ impl Layer {
         }
     }
 
-    /// The elements of a list.
     pub(in crate::agent) fn list(&self, name: &str) -> &[String] {
         match self.get(name, &[Kind::List]) {
             Some(Setting::List(elements)) => elements,
@@ -149,7 +146,6 @@ impl Layer {
         }
     }
 
-    /// The pairs of a map.
     pub(in crate::agent) fn map(&self, name: &str) -> BTreeMap<String, String> {
         match self.get(name, &[Kind::Map]) {
             Some(Setting::Map(pairs)) => pairs.clone(),

@@ -1,20 +1,20 @@
-//! Suggestions for unknown keys: the name of a flag, another spelling, the word of a similar program, or a typing
-//! error.
+//! Suggestions for unknown keys, which may be a flag name, a different spelling, a key from a similar tool, or a typo.
 
 use super::keys::{Flag, Form, KEYS, Key};
 use crate::goflags::nearest;
 
-/// Flags that name files, and so can stand in none.
+/// Flags that name configuration files, and therefore cannot appear in one.
 const FLAGS_ONLY: [&str; 2] = ["configfile", "configdir"];
 
-/// The key whose name, flag or other word this is, however it is spelt: `rpcAddr`, `rpc-addr` and `RPC_ADDR` are one.
+/// Finds a key by its name, flag or alias, ignoring case and punctuation: `rpcAddr`, `rpc-addr` and `RPC_ADDR` all
+/// match.
 pub(super) fn key_called(name: &str) -> Option<&'static Key> {
     let name = plain(name);
     let is = |spelling: &str| plain(spelling) == name;
     KEYS.iter().find(|key| is(key.name)).or_else(|| KEYS.iter().find(|key| spellings(key).any(is)))
 }
 
-/// The remedy for a name that is no key of this group.
+/// Suggests a fix for a name that is not a key in `group`.
 pub(super) fn remedy(name: &str, group: &str) -> String {
     if let Some(key) = key_called(name) {
         return suggestion(key, group);
@@ -47,7 +47,7 @@ fn suggestion(key: &Key, group: &str) -> String {
     }
 }
 
-/// The remedy for an unknown flag that is a key, or another word for one.
+/// Suggests a fix for an unknown flag that matches a key or one of its aliases.
 pub(in crate::agent) fn flag_remedy(name: &str) -> Option<String> {
     let key = key_called(name)?;
     Some(match key.flag {
@@ -59,13 +59,13 @@ pub(in crate::agent) fn flag_remedy(name: &str) -> Option<String> {
     })
 }
 
-/// The other names of a key: its flag, its name in its group, and those of other programs.
+/// Returns a key's aliases: its flag, its name within its group, and its names in other tools.
 fn spellings(key: &'static Key) -> impl Iterator<Item = &'static str> {
     let in_group = key.name.split_once('.').map(|(_group, name)| name);
     key.flag.map(|flag| flag.name).into_iter().chain(key.also.iter().copied()).chain(in_group)
 }
 
-/// Letters and digits, which is what all spellings have in common.
+/// Normalizes a name to lowercase letters and digits, so that all of its spellings compare equal.
 fn plain(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect()
 }

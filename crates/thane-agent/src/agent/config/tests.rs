@@ -7,12 +7,12 @@ fn parsed(arguments: &[String]) -> Parsed {
     add_flags(FlagSet::new("agent", "agent", "")).parse(arguments).unwrap()
 }
 
-/// The settings of these files, each in a directory of its own name, with `-config-file` for each of `order`.
+/// Writes `files` to a temporary directory, and reads the settings from the paths in `order`.
 fn layered<T: AsRef<[u8]>>(files: &[(&str, T)], order: &[&str], flags: &[&str]) -> Result<Layer, String> {
     everything(files, order, flags).map(|(layer, _definitions)| layer)
 }
 
-/// The same, and the services and checks that they define.
+/// Like `layered`, but also returns the service and check definitions.
 fn everything<T: AsRef<[u8]>>(
     files: &[(&str, T)],
     order: &[&str],
@@ -26,7 +26,7 @@ fn everything<T: AsRef<[u8]>>(
     }
     let mut arguments: Vec<String> = flags.iter().copied().map(String::from).collect();
     for (number, name) in order.iter().enumerate() {
-        // Both flags mean the same.
+        // The two flags are interchangeable.
         let flag = if number % 2 == 0 { "config-file" } else { "config-dir" };
         arguments.push(format!("-{flag}={}", directory.path(name).display()));
     }
@@ -198,7 +198,7 @@ fn of_a_directory_capitals_are_read_and_leftovers_are_not() {
     assert!(nothing.warnings()[0].contains("there is no *.json and no *.toml in "), "{nothing:?}");
 }
 
-/// Each of these once ran without encryption.
+/// Each of these mistakes could otherwise leave the agent running without encryption.
 #[test]
 fn whoever_asks_for_encryption_gets_it_or_is_refused() {
     const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
@@ -223,7 +223,7 @@ fn whoever_asks_for_encryption_gets_it_or_is_refused() {
     ] {
         let alone = layered(&[("c.json", text)], &["c.json"], &[]).unwrap();
         assert!(alone.missing_key().unwrap().ends_with("/c.json:1:17") || text.contains("ring"), "{text}");
-        // Another source may have it.
+        // Another source may supply the key.
         let keyed = layered(&[("c.json", text)], &["c.json"], &[&format!("-encrypt={KEY}")]).unwrap();
         assert_eq!((keyed.missing_key(), keyed.text("encrypt_key")), (None, Some(KEY)));
     }
@@ -295,7 +295,7 @@ fn a_wrong_definition_is_told_with_file_line_and_key() {
     ] {
         assert_eq!(everything(&[good, file], &["d"], &[]), Err(expected.to_owned()));
     }
-    // Whoever asks for encryption here does not go without it.
+    // A key in a definition file must be rejected rather than silently ignored.
     let key = ("d/b.json", r#"{"service": {"name": "b"}, "encrypt_key": "MDEyMzQ1Njc4OWFiY2RlZg=="}"#);
     let refused = everything(&[good, key], &["d"], &[]).unwrap_err();
     assert!(

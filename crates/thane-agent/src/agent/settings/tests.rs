@@ -27,7 +27,7 @@ async fn defaults_are_serfs() {
     assert_eq!((found.log_level.as_str(), found.syslog.as_deref()), ("INFO", None));
     assert!(found.compression && !found.replay_on_join && found.tags.is_empty() && !found.is_encrypted());
     assert!(found.warnings.is_empty() && found.node_name.is_none() && found.rpc_auth.is_none());
-    // The one that is not: a failed member's name is free at once.
+    // The only default that differs from Serf: a failed member's name can be reused immediately.
     let tuning = Tuning { dead_node_reclaim_time: Some(Duration::from_millis(1)), ..Tuning::default() };
     assert_eq!((found.tuning, found.discovery), (tuning, None));
 }
@@ -110,8 +110,8 @@ fn small_durations_are_raised_with_a_warning() {
     assert!(settings(&["-rejoin", "-snapshot=x"]).warnings.is_empty());
 }
 
-/// Serf's port is advertised whatever port is listened on (7, no. 26): that stays, because port mappings rely on it, but
-/// it is told.
+/// Serf advertises its default port regardless of the bind port (7, no. 26). We do the same, because port mappings rely
+/// on it, but print a warning.
 #[tokio::test]
 async fn an_advertised_address_without_a_port_gets_serfs_and_a_warning() {
     let place = settings(&["-bind=127.0.0.1:7950", "-advertise=10.1.2.3"]).place().await.unwrap();
