@@ -1,12 +1,12 @@
-//! Everything that a client can ask of a running agent, independent of the protocol that it speaks.
+//! The operations that clients can request from a running agent, independent of the protocol.
 //!
-//! A request is a value that implements [`Operation`]. An entrance (the RPC, HTTP, the web UI, another cell) translates
-//! its input into such a value, passes it to [`Caller::call`], and translates the result back. It has no other way to
-//! the node, so the checks in [`gate`] apply everywhere. A failure is a [`thane::Error`], and entrances act only on
-//! its kind and its code.
+//! A request is a value that implements [`Operation`]. A front end (the RPC, HTTP, the web UI, another cell) translates
+//! its input into such a value, passes it to [`Caller::call`], and translates the result back. Front ends have no other
+//! access to the node, so the checks in [`gate`] apply everywhere. Failures are [`thane::Error`]s, and front ends act
+//! only on their kind and code.
 //!
-//! Each feature is one module with its operations. Their JSON forms are next to them, because HTTP and the commands'
-//! `-format=json` share them. Programs rely on the keys of those forms and on their order.
+//! Each feature has one module with its operations. Their JSON forms live alongside them, because HTTP and the CLI's
+//! `-format=json` share them. Clients rely on the keys of those forms and on their order.
 
 pub(crate) mod access;
 pub(crate) mod agent;
@@ -65,7 +65,7 @@ impl Backend {
         }
     }
 
-    /// The agent's metrics, in which entrances count their clients.
+    /// The agent's metrics, in which front ends count their clients.
     pub(crate) fn metrics(&self) -> Option<&Metrics> {
         self.agent.metrics.as_ref()
     }
@@ -90,7 +90,7 @@ impl Backend {
     }
 }
 
-/// Converts the error of a write that is not idempotent. A node that is stopping may already have passed it on.
+/// Converts the error from a write that is not idempotent. A stopping node may already have forwarded the write.
 fn doubtful_if_stopped(error: impl Into<Error>) -> Error {
     let error = error.into();
     if error.code() == Some(ErrorCode::Stopped) { error.with_kind(ErrorKind::InDoubt) } else { error }
@@ -101,7 +101,7 @@ pub(crate) mod testing {
     use super::*;
     use crate::logging::{Console, Log, LogLevel};
 
-    /// The backend of an agent named `alpha`, which is alone on loopback.
+    /// Returns the backend of an agent named `alpha`, running alone on loopback.
     pub(crate) async fn backend(builder: thane::Builder) -> Arc<Backend> {
         Arc::new(Backend::new(agent(builder).await))
     }

@@ -1,4 +1,4 @@
-//! Who is calling, and whether they may.
+//! Authentication and authorization of callers.
 
 use std::fmt;
 
@@ -8,9 +8,9 @@ use thane_wire::rpc::error_text;
 /// The identity of a caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Principal {
-    /// May do everything: the caller has presented `rpc_auth`, or the agent has none.
+    /// Full access: the caller presented `rpc_auth`, or the agent does not require it.
     Root,
-    /// May do nothing: the agent has `rpc_auth`, and the caller has not presented it.
+    /// No access: the agent requires `rpc_auth`, and the caller has not presented it.
     Anonymous,
 }
 
@@ -23,7 +23,7 @@ impl Principal {
     }
 }
 
-/// The token that a client must present, if there is one. Its `Debug` does not show it.
+/// The token that clients must present, if any. `Debug` redacts it.
 #[derive(Clone, Default)]
 pub(crate) struct AuthKey(Option<String>);
 
@@ -34,7 +34,7 @@ impl fmt::Debug for AuthKey {
 }
 
 impl AuthKey {
-    /// A key that clients must present. The empty key means that none is required.
+    /// Creates a key that clients must present. An empty key disables authentication.
     pub(crate) fn required(key: &str) -> Self {
         Self((!key.is_empty()).then(|| key.to_owned()))
     }
@@ -44,7 +44,8 @@ impl AuthKey {
         if self.0.is_some() { Principal::Anonymous } else { Principal::Root }
     }
 
-    /// The identity of a client with this token. The time taken does not reveal how much of the token is right.
+    /// Returns the identity of a client that presents `token`. The comparison time does not reveal how much of the
+    /// token is correct.
     pub(super) fn authenticate(&self, token: &str) -> Result<Principal, Error> {
         let (ours, theirs) = (self.0.as_deref().unwrap_or_default().as_bytes(), token.as_bytes());
         let difference = ours.iter().zip(theirs).fold(0, |difference, (a, b)| difference | (a ^ b));
@@ -70,7 +71,7 @@ mod tests {
         for wrong in ["", "sesam", "sesame ", "tesame", "sesamf"] {
             assert!(key.authenticate(wrong).is_err(), "{wrong:?}");
         }
-        // Without a key only the empty one is right, as with Serf.
+        // Without a key, only the empty token is accepted, as in Serf.
         let none = AuthKey::required("");
         assert_eq!((none.anonymous(), none.authenticate("")), (Principal::Root, Ok(Principal::Root)));
         assert!(none.authenticate("x").is_err());

@@ -1,4 +1,4 @@
-//! The running agent: its state, and the operations on the agent itself. Log lines and messages are those of Serf's agent.
+//! The running agent: its state, and the operations on the agent itself. Log lines and messages match Serf's agent.
 
 mod json;
 mod operations;
@@ -21,13 +21,13 @@ use crate::events::hub::Hub;
 use crate::logging::Log;
 use crate::metrics::Metrics;
 
-/// Largest metadata of a node, in bytes: its tags, encoded.
+/// Maximum size in bytes of a node's metadata, which holds its encoded tags.
 const TAGS_BYTES_MAX: usize = thane_wire::limits::META_BYTES_MAX;
 
-/// The latest version of the protocol, and the default.
+/// The latest protocol version, which is also the default.
 pub(crate) const PROTOCOL_MAX: u8 = 5;
 
-/// Writes tags where the next start finds them.
+/// A callback that persists tags across restarts.
 #[derive(Clone)]
 pub(crate) struct KeepTags(Arc<SaveTags>);
 
@@ -45,16 +45,16 @@ impl fmt::Debug for KeepTags {
     }
 }
 
-/// A running agent, shared by all that serve it.
+/// A running agent, shared by all of its tasks.
 #[derive(Debug)]
 pub(crate) struct Agent {
     pub(crate) node: thane::Node,
     pub(crate) log: Log,
-    /// The hub of its events.
+    /// Distributes the agent's events.
     pub(crate) hub: Arc<Hub>,
-    /// For the stats: the scripts by their events.
+    /// The handler scripts by event, for the stats.
     handlers: Mutex<BTreeMap<String, String>>,
-    /// The metrics; none in tests.
+    /// `None` in tests.
     pub(crate) metrics: Option<Metrics>,
     keep_tags: Option<KeepTags>,
     /// The node's protocol version, which limits its tags.
@@ -63,20 +63,20 @@ pub(crate) struct Agent {
     tags_change: tokio::sync::Mutex<()>,
     leaving: watch::Sender<Leaving>,
     shutdown: watch::Sender<bool>,
-    /// Requests to read the configuration again, for the task that can.
+    /// Reload requests, sent to the task that performs reloads.
     reloads: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
     reload_requests: tokio::sync::Mutex<mpsc::Receiver<oneshot::Sender<Result<(), String>>>>,
-    /// The services of this member, if it lists any.
+    /// This member's services, if services are enabled.
     registry: OnceLock<Registry>,
-    /// Whether programs have registered services that would not outlive the agent.
+    /// Whether clients have registered services that would be lost on a restart.
     pub(crate) loses_services: AtomicBool,
-    /// Where it serves HTTP, if it does: `http://127.0.0.1:8500`.
+    /// The base URL if HTTP is enabled, such as `http://127.0.0.1:8500`.
     pub(crate) http: OnceLock<String>,
     /// The backend of `/v1/kv`, if the agent serves that route to clients or to other cells.
     pub(crate) http_kv: OnceLock<thane_http::KeysFrom>,
 }
 
-/// How far the agent's own leave has come.
+/// The progress of the agent's own leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leaving {
     /// The agent is a member.
@@ -110,28 +110,28 @@ impl Agent {
         }
     }
 
-    /// Counts here what it does.
+    /// Sets the metrics that the agent reports to.
     pub(crate) fn with_metrics(mut self, metrics: Metrics) -> Self {
         self.metrics = Some(metrics);
         self
     }
 
-    /// Has tags that change kept, if they fit into what this version of the protocol announces.
+    /// Persists changed tags with `keep`, provided that they fit the limit of this protocol version.
     pub(crate) fn with_tags_kept(mut self, keep: Option<KeepTags>, protocol: u8) -> Self {
         self.keep_tags = keep;
         self.protocol = protocol;
         self
     }
 
-    /// Lists other handlers in the stats.
+    /// Replaces the handlers listed in the stats.
     pub(crate) fn list_handlers(&self, handlers: BTreeMap<String, String>) {
         *lock(&self.handlers) = handlers;
     }
 
-    /// Joins a cluster; the number of addresses that answered. One is enough.
+    /// Joins a cluster, and returns the number of addresses that responded. One is enough.
     ///
     /// # Errors
-    /// All failures, as Serf lists them.
+    /// If no address responded. The error lists every failure, as Serf does.
     async fn join(&self, addresses: &[String], replay: bool) -> Result<usize, Error> {
         info!(target: "agent", "joining: [{}] replay: {replay}", addresses.join(" "));
         let replay = if replay { Replay::Old } else { Replay::Ignore };
@@ -150,7 +150,7 @@ impl Agent {
         }
     }
 
-    /// As [`Self::join`], but a seed in another cell of the fleet will do: the node finds its own cell through it.
+    /// Like [`Self::join`], but also accepts a seed in another cell, through which the node finds its own cell.
     pub(crate) async fn join_seeds(&self, addresses: &[String], replay: bool) -> Result<usize, Error> {
         let cells = self.node.cells();
         if cells.own().is_none() {
@@ -163,15 +163,15 @@ impl Agent {
         }
     }
 
-    /// Leaves the cluster. It cannot join again; [`request_shutdown`](Self::request_shutdown) is what follows.
+    /// Leaves the cluster. The node cannot rejoin, so follow this with [`request_shutdown`](Self::request_shutdown).
     ///
     /// # Errors
-    /// If a leave is under way already, or the node has stopped.
+    /// If a leave is already in progress, or the node has stopped.
     async fn leave(&self) -> Result<(), Error> {
         if self.begins_to_leave() { self.leave_now().await } else { Err(LeaveError::InProgress.into()) }
     }
 
-    /// Begins a leave. Returns false if one is under way, or complete.
+    /// Marks the start of a leave. Returns false if one is already in progress or complete.
     fn begins_to_leave(&self) -> bool {
         self.leaving.send_if_modified(|leaving| {
             let begins = *leaving == Leaving::NotYet;
@@ -190,7 +190,7 @@ impl Agent {
         Ok(left?)
     }
 
-    /// Leaves the cluster, or waits for the leave that is under way.
+    /// Leaves the cluster, or waits for the leave that is already in progress.
     ///
     /// # Errors
     /// If the node has stopped.
@@ -211,40 +211,40 @@ impl Agent {
         *self.leaving.borrow()
     }
 
-    /// Ends the agent; returns at once.
+    /// Asks the agent to shut down, and returns immediately.
     pub(crate) fn request_shutdown(&self) {
         self.shutdown.send_replace(true);
     }
 
-    /// Waits until the agent's end is requested.
+    /// Waits until a shutdown is requested.
     pub(crate) async fn shutdown_requested(&self) {
-        // The sender is a field of this, so it cannot be dropped.
+        // `self` owns the sender, so the channel cannot close.
         _ = self.shutdown.subscribe().wait_for(|requested| *requested).await;
     }
 
-    /// Has the configuration read again, and waits for the result.
+    /// Requests a configuration reload, and waits for the result.
     ///
     /// # Errors
-    /// What is wrong with the files; nothing has changed then.
+    /// If the configuration is invalid, in which case nothing changes.
     async fn reload(&self) -> Result<(), Error> {
         let (reply, reloaded) = oneshot::channel();
         self.reloads.send(reply).await.map_err(|_closed| stopping())?;
         reloaded.await.map_err(|_dropped| stopping())?.map_err(Error::invalid)
     }
 
-    /// The next request to read the configuration again. For one task only.
+    /// Waits for the next reload request. Only one task may call this.
     pub(crate) async fn next_reload(&self) -> oneshot::Sender<Result<(), String>> {
         match self.reload_requests.lock().await.recv().await {
             Some(reply) => reply,
-            // The sender is a field of this, so it cannot be dropped.
+            // `self` owns the sender, so the channel cannot close.
             None => std::future::pending().await,
         }
     }
 
-    /// The services of this member.
+    /// Returns the registry of this member's services.
     ///
     /// # Errors
-    /// When it takes no part in services.
+    /// If services are disabled.
     pub(crate) fn registry(&self) -> Result<&Registry, Error> {
         self.registry.get().ok_or_else(|| {
             Error::disabled("this agent knows no services: start it with -http-addr, -dns-addr or -services")
@@ -253,14 +253,14 @@ impl Agent {
 
     /// Sets the registry, once it has started.
     pub(crate) fn set_registry(&self, registry: Registry) {
-        // Only the start of the agent does so.
+        // This is called only once, at startup.
         _ = self.registry.set(registry);
     }
 
-    /// Deletes tags, then sets tags: one in both is set.
+    /// Deletes tags and then sets tags, so a tag that appears in both lists ends up set.
     ///
     /// # Errors
-    /// In Serf's words, if they are too large or could not be announced.
+    /// Serf's message, if the tags are too large or could not be announced.
     async fn change_tags(&self, set: Tags, delete: &[String]) -> Result<(), Error> {
         let _change = self.tags_change.lock().await;
         let mut tags = self.node.tags().await;
@@ -272,13 +272,13 @@ impl Agent {
     /// Replaces all tags.
     ///
     /// # Errors
-    /// As [`change_tags`](Self::change_tags).
+    /// Same as [`change_tags`](Self::change_tags).
     pub(crate) async fn set_tags(&self, tags: Tags) -> Result<(), Error> {
         let _change = self.tags_change.lock().await;
         self.replace_tags(tags).await
     }
 
-    /// Keeps the tags in their file and announces them. Tags that do not fit get into neither.
+    /// Persists the tags and announces them. Tags that are too large are neither persisted nor announced.
     async fn replace_tags(&self, tags: Tags) -> Result<(), Error> {
         if let Some(keep) = self.keep_tags.clone() {
             let mut announced = tags.clone();
@@ -308,7 +308,8 @@ impl Agent {
         })
     }
 
-    /// The five sections of Serf's stats, all of them text. (Serf: `agent.go`, Stats, and `serf.go`, Stats.)
+    /// Returns the five sections of Serf's stats, with every value as a string. (Serf: `agent.go`, Stats, and
+    /// `serf.go`, Stats.)
     pub(crate) async fn stats(&self) -> rpc::Stats {
         let node = self.node.stats().await;
         let handlers = lock(&self.handlers).clone();
@@ -350,10 +351,10 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether tags fit into what a member can announce. Protocol 2 announces nothing but the role.
+/// Checks that the tags fit into a member's announcement. Protocol 2 announces only the role.
 ///
 /// # Errors
-/// In Serf's words.
+/// Serf's message, if the encoded tags are too large.
 pub(crate) fn check_tags(protocol: u8, tags: &Tags, networks: &[Network]) -> Result<(), Error> {
     let bytes = match protocol {
         2 => tags.get("role").map_or(0, String::len),
@@ -372,8 +373,8 @@ fn section<const N: usize>(entries: [(&str, String); N]) -> BTreeMap<String, Str
     entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// The section that describes Go's runtime, with what corresponds to it here: the agent's tasks for goroutines, and the two threads that
-/// run tasks, the agent's and the node's.
+/// Builds the section in which Serf describes the Go runtime. We report tasks as goroutines, and count the two threads
+/// that run tasks: the agent's and the node's.
 fn runtime_section() -> BTreeMap<String, String> {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",

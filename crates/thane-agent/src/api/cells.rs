@@ -114,7 +114,7 @@ impl Backend {
     {
         let backend = Arc::clone(self);
         self.agent.node.cells().serve(service::RPC, move |request| {
-            // Only the gossip key authenticates another cell. `rpc_auth` was checked, if at all, by the first agent.
+            // Other cells are authenticated only by the gossip key. Checking `rpc_auth` is up to the originating agent.
             let executed = execute(Caller::new(&backend, Principal::Root), request);
             async { executed.await.map_err(|error| error.to_string()) }
         })

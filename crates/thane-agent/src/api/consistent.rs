@@ -1,4 +1,4 @@
-//! Consistent keys: reads from this agent's replica, and transactions that the voters decide.
+//! Consistent keys: reads from the local replica, and transactions that the voters commit.
 
 mod json;
 mod overview;
@@ -69,7 +69,7 @@ impl Operation for ListConsistentKeys<'_> {
     }
 }
 
-/// Applies all edits or none. The output has the keys that were written, without their values.
+/// Applies the edits atomically. The output lists the keys that were written, without their values.
 impl Operation for WriteConsistentKeys {
     type Output = Vec<ConsistentKey>;
     const VIEW: View = View::ConsistentKeys;
@@ -106,7 +106,7 @@ fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit)
     }
 }
 
-/// The voters enforce these limits too, but their refusal does not say which one was exceeded.
+/// The voters enforce these limits too, but their error does not say which limit was exceeded.
 pub(super) fn check_size(key: &str, value: &[u8]) -> Result<(), Error> {
     if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
         return Err(Error::invalid(format!(

@@ -1,4 +1,4 @@
-//! The agent's diagnosis of itself and of its cluster, which `thane doctor`, HTTP and the web UI judge.
+//! The agent's diagnosis of itself and its cluster, which `thane doctor`, HTTP and the web UI evaluate.
 
 mod diagnosis;
 mod history;
@@ -26,7 +26,7 @@ impl Operation for Diagnose {
     }
 }
 
-/// What the agent knows about its cluster and itself.
+/// The agent's knowledge of its cluster and itself.
 #[derive(Debug)]
 pub(crate) struct Examination {
     own: doctor::View,

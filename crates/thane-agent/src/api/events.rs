@@ -41,8 +41,8 @@ impl Operation for SendEvent<'_> {
     }
 }
 
-/// Grants access to the hub of events. The entrance subscribes after it has responded, so that no event overtakes
-/// the response.
+/// Grants access to the event hub. The front end subscribes only after it has responded, so that no event overtakes the
+/// response.
 #[derive(Debug)]
 pub(crate) struct OpenEvents;
 

@@ -1,4 +1,4 @@
-//! The answer to `explain`: what the node knows of a member, with moments on the wall clock and sentences for people.
+//! The response to `explain`: what the node knows about a member, with wall-clock times and readable sentences.
 
 mod advice;
 mod json;
@@ -25,10 +25,10 @@ impl Operation for Explain {
     }
 }
 
-/// Explains the state of the member of this name.
+/// Explains the state of the named member.
 ///
 /// # Errors
-/// If there is none. The error suggests a similar name.
+/// If there is no such member. The error suggests a similar name.
 pub(super) async fn explain(node: &thane::Node, name: &str) -> Result<Explanation, Error> {
     let members = node.members().await;
     let known = Known {
@@ -43,14 +43,14 @@ pub(super) async fn explain(node: &thane::Node, name: &str) -> Result<Explanatio
     known.explain(name)
 }
 
-/// A node's knowledge at one moment: of all members, and of the requested one.
+/// What a node knows at one moment, about all members and about the requested member in particular.
 #[derive(Debug)]
 pub(crate) struct Known {
     /// The node's name.
     pub(crate) agent: String,
     pub(crate) clock: Clock,
     pub(crate) members: Vec<Member>,
-    /// Of the one member, as the rest.
+    /// The evidence about the requested member.
     pub(crate) evidence: Vec<Evidence>,
     /// The node's own health score.
     pub(crate) health: u32,
@@ -59,10 +59,10 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    /// The explanation of the member of this name.
+    /// Explains the state of the named member.
     ///
     /// # Errors
-    /// If there is none. The error suggests a similar name.
+    /// If there is no such member. The error suggests a similar name.
     pub(crate) fn explain(&self, name: &str) -> Result<Explanation, Error> {
         let Self { agent, clock, members, evidence, health, answered, suspicion_ends } = self;
         let Some(member) = members.iter().find(|member| &*member.name == name) else {
@@ -84,7 +84,7 @@ impl Known {
             name: name.to_owned(),
             addr: member.addr.to_string(),
             reached_at: member.reached_at().to_string(),
-            // A tag that was set by hand is no network that is used.
+            // Report the network only if it is in use, since its tag may have been set by hand.
             network: network.filter(|(_, at)| *at == member.reached_at()).map(|it| it.0).unwrap_or_default(),
             status: member.status.to_string(),
             state: member.state.to_string(),
@@ -110,7 +110,7 @@ fn unknown(name: &str, members: &[Member]) -> Error {
     Error::coded(ErrorCode::UnknownMember, format!("no member is named {}{meant}", go_quote(name)))
 }
 
-/// A change that ended the state `before`.
+/// Builds the record of a transition out of the state `before`.
 pub(crate) fn record(
     evidence: &Evidence,
     before: Option<State>,
@@ -231,28 +231,28 @@ fn span_ns(span: Duration) -> i64 {
     i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// The node's clock beside the wall clock, read at one moment.
+/// Simultaneous readings of the node's clock and the wall clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     node_now: Time,
-    /// Nanoseconds since 1970.
+    /// Nanoseconds since the Unix epoch.
     pub(crate) unix_now_ns: i64,
 }
 
 impl Clock {
-    /// `node_now`: the present time of the node's clock.
+    /// Pairs `node_now`, the current time on the node's clock, with the wall clock.
     pub(crate) fn now(node_now: Time) -> Self {
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self { node_now, unix_now_ns: span_ns(unix) }
     }
 
-    /// `node_now` was this many nanoseconds after 1970.
+    /// Pairs `node_now` with the given Unix time.
     pub(crate) fn at(node_now: Time, unix_now_ns: i64) -> Self {
         Self { node_now, unix_now_ns }
     }
 
-    /// A moment on the node's clock, past or future, as nanoseconds since 1970. If the wall clock was set meanwhile, as if it
-    /// always had been.
+    /// Converts a past or future time on the node's clock to Unix nanoseconds. The result uses the current wall clock,
+    /// even if that has been adjusted since.
     pub(crate) fn unix_ns(&self, at: Time) -> i64 {
         let ahead = span_ns(at.since(self.node_now));
         let ago = span_ns(self.node_now.since(at));
@@ -260,13 +260,14 @@ impl Clock {
     }
 }
 
-/// The member at an address.
+/// Maps addresses to member names.
 #[derive(Debug)]
 pub(crate) struct People {
-    /// The agent itself.
+    /// The agent's own name.
     own: String,
     by_addr: BTreeMap<SocketAddr, String>,
-    /// Of addresses that one member has alone: a stream comes from any of its ports.
+    /// Streams come from arbitrary ports, so they are matched by IP address. `None` if several members share the
+    /// address.
     by_ip: BTreeMap<IpAddr, Option<String>>,
 }
 
@@ -283,7 +284,7 @@ impl People {
         Self { own: own.to_owned(), by_addr, by_ip }
     }
 
-    /// `web-2 (10.0.0.2:7946)`, or the address alone.
+    /// Formats an address as `web-2 (10.0.0.2:7946)`, or without the name if the member is unknown.
     fn describe(&self, addr: SocketAddr) -> String {
         let by_ip = || self.by_ip.get(&addr.ip()).and_then(Option::as_ref);
         match self.by_addr.get(&addr).or_else(by_ip) {

@@ -1,4 +1,4 @@
-//! The gossip keys of all members. (Serf: `agent.go`, `InstallKey` and its neighbours, `keymanager.go`.)
+//! The gossip keys of all members. (Serf: `agent.go`, `InstallKey` and related functions, and `keymanager.go`.)
 
 mod json;
 
@@ -13,10 +13,10 @@ pub(crate) use self::json::KeyringReport;
 use super::{Context, Operation, View};
 use crate::base64_key;
 
-/// The response to a change of a member that does not encrypt.
+/// The response to a key change from a member that has encryption disabled.
 const NOTHING_TO_CHANGE: &str = "No keyring to modify (encryption not enabled)";
 
-/// A request of a client; keys are in base64.
+/// A client's request. Keys are in base64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyRequest<'a> {
     Install(&'a str),
@@ -26,7 +26,7 @@ pub(crate) enum KeyRequest<'a> {
 }
 
 impl KeyRequest<'_> {
-    /// The line that the log has of it, which never shows the key.
+    /// Returns the log line for this request, which never includes the key.
     fn log_line(&self) -> &'static str {
         match self {
             Self::Install(_) => "Initiating key installation",
@@ -36,7 +36,7 @@ impl KeyRequest<'_> {
         }
     }
 
-    /// The query for the members, or the length of an invalid key.
+    /// Builds the query for the members, or returns the key's length if that is invalid.
     fn command(&self) -> Result<Result<KeyCommand, usize>, Error> {
         let (text, command): (_, fn(Key) -> KeyCommand) = match self {
             Self::List => return Ok(Ok(KeyCommand::List)),
@@ -54,7 +54,7 @@ impl KeyRequest<'_> {
 #[derive(Debug)]
 pub(crate) struct KeyOutcome {
     pub(crate) reply: KeyReply,
-    /// Set unless every live member did what was asked.
+    /// Set unless the request succeeded on every live member.
     pub(crate) error: Option<Error>,
 }
 
@@ -83,14 +83,15 @@ impl Operation for KeyRequest<'_> {
     }
 }
 
-/// The members' answer to a key of an invalid length. They are not asked, since the core has no such key.
+/// Synthesizes the members' responses to a key of invalid length. The core cannot represent such a key, so no query is
+/// sent.
 async fn refuse_for_all(node: &Node, request: KeyRequest<'_>) -> KeyReport {
     let is_encrypted = node.stats().await.encrypted;
     let complaint = match request {
         _ if !is_encrypted => Some(NOTHING_TO_CHANGE),
         KeyRequest::Install(_) => Some("key size must be 16, 24 or 32 bytes"),
         KeyRequest::Use(_) => Some("requested key is not in the keyring"),
-        // The key is nowhere, as requested.
+        // No member has the key, so the removal trivially succeeds.
         KeyRequest::Remove(_) | KeyRequest::List => None,
     };
     let live: Vec<String> = node
@@ -110,7 +111,7 @@ async fn refuse_for_all(node: &Node, request: KeyRequest<'_>) -> KeyReport {
 
 fn to_reply(mut report: KeyReport, request: KeyRequest<'_>) -> KeyReply {
     if request != KeyRequest::List {
-        // A change begins with a list, so the members that do not encrypt have responded to that.
+        // A change starts by listing keys, so members without encryption have responded to the listing instead.
         for message in report.messages.values_mut().filter(|message| is_empty_keyring(message)) {
             NOTHING_TO_CHANGE.clone_into(message);
         }

@@ -19,7 +19,7 @@ use super::{Consistency, Context, Operation, View, doubtful_if_stopped};
 
 /// Maximum time that one request waits for a lock.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
-/// The lease of a session whose client names none.
+/// The default lease of a session.
 pub(crate) const LEASE_DEFAULT: Duration = Duration::from_secs(15);
 /// Minimum lease. A shorter one would expire during an ordinary leader election.
 pub(crate) const LEASE_MIN: Duration = Duration::from_secs(2);
@@ -108,7 +108,8 @@ impl Operation for ReadSessions {
     }
 }
 
-/// Maximum time that [`ListSessions`] waits for the replica. The status of the voters matters most when it cannot load.
+/// Maximum time that [`ListSessions`] waits for the replica. The voters' status matters most exactly when the replica
+/// cannot load.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
 
 /// Reads the local replica, so that `thane order status` can show the holders during an outage.
@@ -139,7 +140,7 @@ fn sessions(store: &ConsistentStore) -> Vec<SessionEntry> {
     store.sessions().map(entry).collect()
 }
 
-/// Acquires a lock, and waits in its queue if it is held. A lock that does not become free in time has the fence 0.
+/// Acquires a lock, waiting in its queue if it is held. If the wait times out, the fencing token is 0.
 impl Operation for TakeLock {
     type Output = LockTaken;
     const VIEW: View = View::ConsistentKeys;
@@ -175,7 +176,7 @@ impl Operation for ReleaseLock<'_> {
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let (key, session) = (lock_key(self.name), self.session);
-        // The key is deleted, as at the end of a session, so that free locks take no space.
+        // Delete the key, as when a session ends, so that free locks take no space.
         let steps = vec![
             Step::Check { key: key.clone(), is: Check::HeldBy(session) },
             Step::Delete { key, expects: None },

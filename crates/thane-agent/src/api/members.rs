@@ -88,7 +88,7 @@ impl Operation for ReadCoordinate<'_> {
     }
 }
 
-/// Reads the name of the member that this agent is.
+/// Reads this agent's member name.
 #[derive(Debug)]
 pub(crate) struct ReadOwnName;
 

@@ -14,13 +14,13 @@ use tokio::time::Instant;
 pub(crate) use self::json::{MissingVoter, OrderDocument, Outlook};
 use super::{Context, Operation, View};
 
-/// The time for a voter to report its status.
+/// Maximum time to wait for a voter's status.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long another voter may take to lead. It is asked again if a third one was elected.
+/// Maximum time for a leadership transfer, including retries if a different voter wins the election.
 const LEAD_PATIENCE: Duration = Duration::from_secs(10);
-/// The reason why a voter that has started with an empty disk cannot vote, if no majority can add it again.
+/// Explains why a voter that started with an empty disk cannot vote, when there is no majority to add it back.
 const NEW_DISK: &str = "its disk is new, and the vote was that of the old one";
-/// How often it is looked who leads.
+/// The interval at which to poll for the current leader.
 const LOOK: Duration = Duration::from_millis(100);
 
 pub(super) async fn card(node: &Node) -> Result<Card, Error> {
@@ -44,7 +44,7 @@ impl Operation for OrderStatus {
     }
 }
 
-/// The voters of all groups, by their own reports.
+/// Collects the status that each voter of each group reports.
 pub(super) async fn voters(node: &Node) -> Result<Vec<OrderVoter>, Error> {
     let card = card(node).await?;
     let mut groups = JoinSet::new();
@@ -56,7 +56,8 @@ pub(super) async fn voters(node: &Node) -> Result<Vec<OrderVoter>, Error> {
     Ok(groups.into_values().flatten().collect())
 }
 
-/// Whether a voter leads, and can: one that was cut off does not know yet that another one may lead by now.
+/// Whether a voter is the leader and can reach a majority. A partitioned leader may not know yet that it has been
+/// replaced.
 fn leads(name: &str, status: &VoterStatus) -> bool {
     let votes = || status.voters.iter().filter(|it| it.has_vote);
     let reached = votes().filter(|it| it.is_reached).count();
@@ -252,7 +253,7 @@ mod tests {
             states([Some(status("a", 1, &["a"])), None, None]),
             ["follows", "unreachable", "unreachable"]
         );
-        // It was cut off, and does not know of the new leader yet.
+        // The old leader was partitioned, and does not know about the new leader yet.
         let later = Some(status("b", 2, &["b", "c"]));
         assert_eq!(
             states([Some(status("a", 1, &["a"])), later.clone(), later]),

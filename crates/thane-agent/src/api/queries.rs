@@ -1,4 +1,4 @@
-//! Queries to the members, and responses to theirs.
+//! Sending queries to members, and responding to their queries.
 
 mod json;
 mod pending;
@@ -15,13 +15,13 @@ use super::{Context, Operation, View};
 use crate::events::event::respond;
 use crate::format::go_quote;
 
-/// Names that begin so are the members' own. (Serf: `internal_query.go`.)
+/// Query names with this prefix are reserved for internal use. (Serf: `internal_query.go`.)
 const INTERNAL_PREFIX: &str = "_serf_";
 
-/// The one of them that clients may ask, without a payload: all acknowledge it and none answers.
+/// The only internal query that clients may send. It has no payload, and members acknowledge it without responding.
 const PING: &str = "_serf_ping";
 
-/// Starts a query. There are no replies if its timeout is over before it begins.
+/// Starts a query. A negative timeout has already expired, so it yields no replies.
 impl Operation for rpc::Query {
     type Output = Option<QueryReplies>;
     const VIEW: View = View::Cluster;
@@ -36,10 +36,10 @@ impl Operation for rpc::Query {
     }
 }
 
-/// Converts a client's query. `None` if its timeout is over before it begins.
+/// Converts a client's query. Returns `None` if the timeout is negative.
 ///
 /// # Errors
-/// In Serf's words, if clients may not send it.
+/// Serf's message, if clients may not send this query.
 fn to_query(request: rpc::Query) -> Result<Option<Query>, Error> {
     let payload = request.payload.unwrap_or_default();
     if request.name.starts_with(INTERNAL_PREFIX) && (request.name != PING || !payload.is_empty()) {

@@ -18,21 +18,21 @@ pub(super) use self::json::{decoded, timestamp, version};
 use super::{Caller, Context, Operation, View, doubtful_if_stopped};
 use crate::events::kv::{Store, entry, size};
 
-/// Entries in one answer, unless the client asks for fewer.
+/// Maximum number of entries in one response.
 const ENTRIES_MAX: usize = 1024;
-/// About how many bytes they have. A longer one comes alone.
+/// Approximate maximum size of a response. A larger entry is returned alone.
 const ANSWER_BYTES: usize = 1 << 20;
-/// The longest time for which a client may wait for an update in one request.
+/// Maximum time that one request waits for an update.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Watches of one client.
+/// Maximum number of watches per client.
 const WATCHES_MAX: usize = 64;
 
 /// An operation that works on either store. By itself it uses the cluster's store, and in [`Shared`] the fleet's.
 pub(crate) trait StoreOperation: Send {
     type Output: Send;
 
-    /// Whether it has to wait until the store has loaded. Writes do too: a deletion, a counter or a
-    /// compare-and-set acts on the keys that are present.
+    /// Whether the operation must wait until the store has loaded. That includes writes, because a deletion, a counter
+    /// update or a compare-and-set depends on the existing keys.
     const NEEDS_KEYS: bool = true;
 
     fn apply(self, kv: Kv, cx: Context<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
@@ -126,7 +126,7 @@ fn edit(edit: KeyEdit) -> Result<Edit, Error> {
     Ok(Edit { key, action, expects, lasts: (lasts_ms > 0).then(|| Duration::from_millis(lasts_ms)) })
 }
 
-/// A watch belongs to the caller that began it.
+/// A watch belongs to the caller that started it.
 impl StoreOperation for WatchKeys {
     type Output = KeyUpdates;
 
@@ -159,7 +159,7 @@ impl<T: Send, F: FnOnce(&Kv) -> T + Send> StoreOperation for InspectStore<F> {
     }
 }
 
-/// The numbers of the store by name, for clients and for the doctor.
+/// Returns the store's statistics by name, for clients and for `doctor`.
 pub(super) fn numbers(status: &Status) -> BTreeMap<String, String> {
     let Status { keys, bytes, conflicts, writers, watches, spreading, to_come, differs, .. } = *status;
     [
@@ -186,7 +186,7 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    /// The next updates of a watch: those that are there, or the first that comes within the time that the client waits.
+    /// Returns a watch's pending updates. If there are none, waits for the next update until the client's timeout.
     async fn next(&mut self, kv: &Kv, request: WatchKeys) -> Result<KeyUpdates, Error> {
         let number = if request.watch == 0 { self.begin(kv, &request.prefix)? } else { request.watch };
         let watch = self.all.get_mut(&number).ok_or_else(|| {
@@ -196,7 +196,7 @@ impl Watches {
         let mut bytes = 0;
         let mut wait = Duration::from_nanos(request.wait_ns).min(WAIT_MAX);
         while updates.len() < ENTRIES_MAX && bytes < ANSWER_BYTES {
-            // Present entries arrive at once.
+            // Updates that are already queued are returned immediately.
             let Ok(update) = timeout(wait, watch.next()).await else { break };
             wait = Duration::ZERO;
             updates.push(match update.ok_or(CommandError::Stopped)? {

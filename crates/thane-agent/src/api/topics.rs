@@ -16,11 +16,11 @@ use tokio::time::timeout;
 pub(crate) use self::json::{MemberKeyEntry, MessageDocument, PublishedDocument, TopicEntry, key_made_at};
 use super::{Context, Operation, View, doubtful_if_stopped};
 
-/// Messages in one answer, unless the client asks for fewer.
+/// Maximum number of messages in one response.
 const MESSAGES_MAX: usize = 1024;
-/// The mark of a message without a place in its topic's total order.
+/// Marks a message that has no position in its topic's total order.
 const UNORDERED: &str = "unordered";
-/// The longest time for which a client may wait for a message in one request.
+/// Maximum time that one request waits for a message.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 impl Operation for CreateTopic {
@@ -73,7 +73,7 @@ impl Operation for Publish {
             topic.doubters()
         );
         let published = published.map_err(doubtful_if_stopped)?;
-        // The authority signs what it has ordered with a key of its own.
+        // The authority signs ordered messages with its own key, so trust in the sender's key is irrelevant.
         let (doubted_by, is_doubted_by_all) =
             doubters.ok().filter(|_| published.group.is_none()).unwrap_or_default();
         Ok(Published {
@@ -87,7 +87,7 @@ impl Operation for Publish {
     }
 }
 
-/// Messages from there on: those that are there, or the first that comes within the time that the client waits.
+/// Reads messages from the given position. If there are none, waits for the next message until the client's timeout.
 impl Operation for ReadTopic {
     type Output = TopicPart;
     const VIEW: View = View::Topics;
@@ -111,7 +111,7 @@ impl Operation for ReadTopic {
         if self.catches_up {
             topic.catch_up().await?;
         }
-        // A client whose cursor has a version vector can read further ones.
+        // A client that sent a cursor with a version vector can also parse such cursors.
         let is_portable = self.portable || from.as_ref().is_err_and(|cursor| cursor.read.is_some());
         let mut messages = match from {
             Ok(from) => topic.subscribe(from),
@@ -141,7 +141,7 @@ impl Operation for ReadTopic {
     }
 }
 
-/// The reason why a cursor did not fit, for its owner.
+/// Explains to the client why its cursor could not be used as it was.
 fn why_moved(moved: Moved) -> &'static str {
     match moved {
         Moved::OtherTopic => {

@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A cluster was joined.
+/// The result of a join.
 #[derive(Debug, Serialize)]
 pub(crate) struct Joined {
-    /// Addresses that were named.
+    /// The number of addresses given.
     pub(crate) asked: usize,
-    /// Nodes that answered; a host name may stand for several.
+    /// The number of nodes that responded. One host name may resolve to several.
     pub(crate) contacted: i64,
 }
 
-/// The agent has left.
+/// The result of a leave.
 #[derive(Debug, Serialize)]
 pub(crate) struct Left {
-    /// Whether the agent has left the cluster before it stopped. A leave that failed is an error instead.
+    /// Whether the agent left the cluster before it stopped. A failed leave is reported as an error instead.
     pub(crate) left: bool,
 }
 
-/// Changed tags.
+/// The result of a tag change.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TagsChange {

@@ -31,7 +31,7 @@ impl Operation for Join<'_> {
 #[derive(Debug)]
 pub(crate) struct Leave;
 
-/// Stops the agent when it is dropped. An entrance keeps it until the client has its response.
+/// Stops the agent when dropped. The front end holds it until the client has received the response.
 #[derive(Debug)]
 pub(crate) struct ShutdownGuard(Arc<Agent>);
 
@@ -53,7 +53,7 @@ impl Operation for Leave {
     }
 }
 
-/// Reads the configuration again. If it is invalid, nothing changes.
+/// Reloads the configuration. If it is invalid, nothing changes.
 #[derive(Debug)]
 pub(crate) struct Reload;
 

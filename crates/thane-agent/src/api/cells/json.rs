@@ -3,7 +3,7 @@
 use serde::Serialize;
 use thane_wire::rpc::CellEntry;
 
-/// All cells, and the sums of their members.
+/// All cells, with total member counts.
 #[derive(Serialize)]
 pub(crate) struct Fleet<'a> {
     cells: Vec<Cell<'a>>,

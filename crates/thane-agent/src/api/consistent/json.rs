@@ -69,7 +69,7 @@ pub(crate) struct ConsistentEditDocument {
 impl ConsistentEditDocument {
     pub(crate) fn edit(self) -> Result<ConsistentEdit, Error> {
         let Self { key, action, value, base64, session, cas } = self;
-        // The voters would ignore the surplus field, and the client would believe that it guards the write.
+        // The voters would ignore the extra field, while the client believed that it guarded the write.
         let uses_session = matches!(action.as_str(), "acquire" | "release");
         if uses_session && cas.is_some() {
             return Err(Error::invalid(format!("the action {action:?} does not take \"cas\"")));

@@ -1,4 +1,4 @@
-//! The locks and consistent keys as the web UI shows them: whatever this agent's replica has, with its freshness.
+//! The locks and consistent keys for the web UI: the current contents of the local replica, and its freshness.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::api::{Context, Operation, View, order};
 /// Maximum time to wait for the replica. A small replica loads within this time, so that the page does not flicker.
 const LOADING_WAIT: Duration = Duration::from_millis(300);
 
-/// Reads the replica at one revision, and starts to follow the voters if this agent does not yet.
+/// Reads the replica at a single revision, and starts following the voters if this agent is not doing so yet.
 #[derive(Debug)]
 pub(crate) struct InspectConsistentKeys<F>(pub(crate) F);
 

@@ -1,35 +1,38 @@
-//! The answer to `diagnose`: what `thane doctor` judges. Sections of text, as those of `stats`, so that a later version may add.
+//! The response to `diagnose`, which `thane doctor` evaluates. Like `stats`, it consists of sections of strings, so
+//! that later releases can extend it.
 //!
-//! | section | what |
+//! | Section | Contents |
 //! | --- | --- |
-//! | `agent` | name, version, address, uptime in seconds, wall clock in milliseconds since 1970 |
+//! | `agent` | name, version, address, uptime in seconds, Unix time in milliseconds |
 //! | `health` | health score, queue depths |
-//! | `settings` | what bears on faults: packet size, intervals |
-//! | `total` | every counter since the start |
-//! | `recent` | what was added to it in the last `window_seconds` |
-//! | `suspect` | members under suspicion |
-//! | `tcp_only` | members that answered our last probe over TCP alone |
-//! | `dropped` | the last packet that could not be used |
-//! | `sealed` | how much the agent has sealed with the present key, in how many seconds, and for how long the key has been in use at least |
-//! | `files_failed` | files that cannot be written, with what the log says of each |
-//! | `handler_failed.N` | a script that has failed: the last time, and how often |
-//! | `kv` | how the store of keys and values is |
-//! | `replica_consistent`, `replica_store`, `replica_shared` | `freshness` and `age_ms` of a replica, its usage and its limits |
+//! | `settings` | settings that are relevant to faults: packet size, intervals |
+//! | `total` | every counter since startup |
+//! | `recent` | the increase of each counter in the last `window_seconds` |
+//! | `suspect` | members that are currently suspected |
+//! | `tcp_only` | members that responded to our last probe only over TCP |
+//! | `dropped` | the last unusable packet |
+//! | `sealed` | how much the current key has encrypted, over how many seconds, and the key's minimum age |
+//! | `files_failed` | files that cannot be written, with the log message for each |
+//! | `handler_failed.N` | a script that has failed: when it last did, and how often |
+//! | `kv` | the status of the key-value store |
+//! | `replica_consistent`, `replica_store`, `replica_shared` | a replica's `freshness`, `age_ms`, usage and limits |
 //! | `http_kv` | the `-http-kv` setting of this agent and of the members that were surveyed |
 //! | `survey` | `skipped`: the number of live members whose setting is unknown |
-//! | `checks_failing` | health checks of the agent's machine that do not pass, and why |
-//! | `service_failing.N` | a service of the cluster with instances that are not healthy |
-//! | `silent_place.N`, `silent_members` | a place whose members fell silent together, and the names of all such |
-//! | `cell` | `has_fleet`: false until a seed has answered |
-//! | `cells_live`, `cells_silent` | by cell: its live members; the seconds since a silent one was heard of |
-//! | `services` | `lost_at_restart`: programs have registered services, and there is no disk for them |
-//! | `topics_differ` | topics of which other members have something else, and for how many seconds |
-//! | `topics_set_aside` | topics whose name another one has taken, and that name |
-//! | `keys_doubted` | members with a key that is not trusted here |
-//! | `order` | `missing`: why nobody gives messages one order, though somebody should |
-//! | `unproven` | members that cannot prove who they are when they ask the voters |
-//! | `key_doubted_by` | members that do not trust the key of this one |
-//! | `keys`, `primary_keys`, `key_messages` | of all members, if encryption is on; `keys_asked` and `keys_answered` in `health` |
+//! | `checks_failing` | failing health checks of the agent's machine, and why they fail |
+//! | `service_failing.N` | a service that has unhealthy instances anywhere in the cluster |
+//! | `silent_place.N`, `silent_members` | a location whose members failed together, and the names of all such members |
+//! | `cell` | `has_fleet`: false until a seed has responded |
+//! | `cells_live`, `cells_silent` | by cell: live members; seconds since the last update from a silent cell |
+//! | `services` | `lost_at_restart`: clients have registered services that are not persisted |
+//! | `topics_differ` | topics that differ on other members, and for how many seconds |
+//! | `topics_set_aside` | topics that lost their name to another topic, and that name |
+//! | `keys_doubted` | members whose signing key this agent does not trust |
+//! | `order` | `missing`: why total order is expected but unavailable |
+//! | `unproven` | members that cannot prove their identity to the voters |
+//! | `key_doubted_by` | members that do not trust this agent's signing key |
+//! | `keys`, `primary_keys`, `key_messages` | all members' gossip keys, if encryption is on |
+//! | `keys_asked`, `keys_answered` (in `health`) | how many members were queried for their keys, and how many responded
+//! |
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -49,22 +52,23 @@ use crate::api::{Agent, Backend, store};
 use crate::places::{Measured, Silence};
 use crate::{losses, troubles};
 
-/// Unhealthy services that are reported.
+/// Maximum number of unhealthy services reported.
 const UNHEALTHY_MAX: usize = 20;
-/// The time for the members to list their keys. A paused one would delay the answer for longer.
+/// Maximum time to wait for members to list their keys. A paused member would otherwise delay the response further.
 const KEYS_PATIENCE: Duration = Duration::from_secs(30);
 
-/// When other members are asked for their gossip keys and their settings. A silent member delays the result by a few seconds.
+/// When to query other members for their gossip keys and settings. An unresponsive member delays the result by a few
+/// seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AskForKeys {
-    /// Before anything is answered.
+    /// Before responding.
     Now,
-    /// In the background, once the last result is older than this. Until then that is taken, if there is one.
+    /// In the background, once the last result is older than this. The last result, if any, is used in the meantime.
     Later(Duration),
 }
 
 impl Backend {
-    /// Everything there is.
+    /// Collects every section of the diagnosis.
     pub(super) async fn diagnose(&self, ask: AskForKeys) -> Stats {
         let node = &self.agent.node;
         let Diagnostics { surveys, .. } = &self.diagnostics;
@@ -90,16 +94,16 @@ pub(crate) struct Diagnostics {
     surveys: Surveys,
 }
 
-/// The keys of all members, as they were last told.
+/// The keys that the members last reported.
 #[derive(Debug, Default)]
 struct KnownKeys {
-    /// When the members were last asked.
+    /// When the members were last queried.
     asked: Option<Instant>,
     sections: Stats,
 }
 
 impl Diagnostics {
-    /// Takes a reading; to be called every [`super::history::SAMPLE_INTERVAL`].
+    /// Samples the counters. Call this every [`super::history::SAMPLE_INTERVAL`].
     pub(in crate::api) async fn sample(&self, node: &Node) {
         self.history.add(Instant::now(), readings(node).await);
     }
@@ -182,7 +186,7 @@ impl Diagnostics {
     }
 }
 
-/// An agent without a cell has no such sections.
+/// Adds the sections about cells, if the agent is in one.
 async fn add_cells(node: &Node, sections: &mut Stats) {
     if node.cells().own().is_none() {
         return;
@@ -199,7 +203,7 @@ async fn add_cells(node: &Node, sections: &mut Stats) {
     ]);
 }
 
-/// An agent without services has no such section.
+/// Adds the sections about services, if they are enabled.
 fn add_services(agent: &Agent, sections: &mut Stats) {
     let Ok(registry) = agent.registry() else { return };
     let failing = registry.checks().into_iter().filter(|it| it.service.is_none());
@@ -217,7 +221,7 @@ fn add_services(agent: &Agent, sections: &mut Stats) {
     sections.extend(numbered("service_failing", failing.take(UNHEALTHY_MAX)));
 }
 
-/// A service with instances whose checks do not pass. Those whose member has failed are another matter.
+/// Describes a service that has instances with failing checks. Instances on failed members are left out.
 fn unhealthy(instances: &[&Instance]) -> Option<BTreeMap<String, String>> {
     let health = |it: &Instance| Health::worst(&it.service.checks);
     let is_there = |it: &&&Instance| Health::worst(&it.node.checks) != Health::Critical;
@@ -236,7 +240,7 @@ fn unhealthy(instances: &[&Instance]) -> Option<BTreeMap<String, String>> {
     ]))
 }
 
-/// The sections about places that fell silent.
+/// Builds the sections about locations whose members failed together.
 pub(crate) fn silence_sections(silent: &[Silence], clock: &Clock) -> Stats {
     let of_member = |silence: &Silence| {
         let place = silence.place.clone();
@@ -256,7 +260,7 @@ pub(crate) fn silence_sections(silent: &[Silence], clock: &Clock) -> Stats {
     numbered("silent_place", places).chain([("silent_members".to_owned(), members)]).collect()
 }
 
-/// Sections of the same kind.
+/// Names a series of sections `NAME.1`, `NAME.2`, and so on.
 fn numbered(
     name: &str,
     sections: impl Iterator<Item = BTreeMap<String, String>>,
@@ -279,7 +283,7 @@ fn scripts() -> impl Iterator<Item = (String, BTreeMap<String, String>)> {
 }
 
 async fn add_topics(node: &Node, sections: &mut Stats) {
-    // A node without topics has no list of them.
+    // Listing fails if topics are disabled.
     let topics: Vec<Summary> = node.topics().await.unwrap_or_default();
     let aside = topics.iter().filter_map(|it| Some((it.name.clone(), it.settings.get("was")?.clone())));
     sections.insert("topics_set_aside".to_owned(), aside.collect());
@@ -303,7 +307,7 @@ async fn add_order(node: &Node, sections: &mut Stats) {
     sections.insert("unproven".to_owned(), unproven.collect());
 }
 
-/// The core's counters, those of the sockets (`io_...`) and those of the agent (`agent_...`).
+/// Reads the counters of the core, the sockets (`io_...`) and the agent (`agent_...`).
 async fn readings(node: &Node) -> Readings {
     let mut readings: Readings = node.counters().await.iter().collect();
     let io = node.io_counters().await;
@@ -387,7 +391,7 @@ async fn add_sealed(node: &Node, sections: &mut Stats) {
     sections.insert("sealed".to_owned(), sealed);
 }
 
-/// What all members say of their keys.
+/// Queries all members for their keys.
 async fn keys(node: &Node) -> Stats {
     let mut sections = Stats::new();
     let health = sections.entry("health".to_owned()).or_default();

@@ -1,4 +1,4 @@
-//! The counters of some minutes ago, to distinguish a present fault from an old one.
+//! Recent samples of the counters, used to tell a current fault from an old one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -7,20 +7,19 @@ use std::time::{Duration, Instant};
 /// Time between two readings.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Readings that are kept: the window is as many intervals.
+/// Maximum number of readings kept, which is also the length of the window in intervals.
 const READINGS_MAX: usize = 10;
 
 /// All counters by name.
 pub(super) type Readings = BTreeMap<&'static str, u64>;
 
-/// The last readings, the oldest first.
+/// The most recent readings, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct History {
     readings: Mutex<VecDeque<(Instant, Readings)>>,
 }
 
 impl History {
-    /// Adds a reading.
     pub(super) fn add(&self, at: Instant, reading: Readings) {
         let mut readings = self.readings.lock().unwrap_or_else(PoisonError::into_inner);
         if readings.len() == READINGS_MAX {
@@ -29,8 +28,8 @@ impl History {
         readings.push_back((at, reading));
     }
 
-    /// The differences of all counters within the window, and its length. For an agent that is younger, whose age is
-    /// `uptime`, everything since its start.
+    /// Returns the length of the window and how much each counter grew within it. If `uptime` is shorter than a full
+    /// window, returns the totals since startup.
     pub(super) fn recent(&self, at: Instant, now: &Readings, uptime: Duration) -> (Duration, Readings) {
         let readings = self.readings.lock().unwrap_or_else(PoisonError::into_inner);
         let oldest = readings.front().filter(|_| readings.len() == READINGS_MAX);
@@ -53,7 +52,7 @@ mod tests {
             history.add(start + SAMPLE_INTERVAL * minute, reading(u64::from(minute) * 10));
         }
         let now = start + SAMPLE_INTERVAL * 9;
-        // Not a window yet: everything since the start.
+        // The window is not full yet, so we get the totals since startup.
         assert_eq!(
             history.recent(now, &reading(95), SAMPLE_INTERVAL * 9),
             (SAMPLE_INTERVAL * 9, reading(95))

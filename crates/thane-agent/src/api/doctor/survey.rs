@@ -1,4 +1,4 @@
-//! Asks other agents for what only they know: their `-http-kv` setting, and how full the consistent keys are.
+//! Queries other agents for facts that only they know: their `-http-kv` setting, and the usage of the consistent keys.
 //!
 //! A tag would spread the setting to every member, but tags belong to the user. A survey is sent only for a diagnosis, so it costs an idle
 //! agent nothing. Earlier releases reject the request without logging it, and Serf members never receive it.
@@ -17,13 +17,13 @@ use super::AskForKeys;
 use crate::api::Agent;
 use crate::replicas::ConsistentUsage;
 
-/// The call service of surveys. The request has no body, and the response is a [`Response`] in JSON.
+/// The call service for surveys. The request has no body, and the response is a [`Response`] in JSON.
 const SERVICE: u8 = 31;
 /// Maximum number of members in one survey. Each takes one of the node's connections for a few seconds, and Raft needs some too.
 const MEMBERS_MAX: usize = 32;
 /// Maximum time that a paused member can delay a diagnosis.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum age of the survey behind the findings of the web UI.
+/// Maximum age of the survey on which the web UI bases its findings.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
 /// One agent's response. Unknown fields are ignored, so that later releases can add more.
@@ -43,7 +43,7 @@ pub(super) struct Survey {
     pub(super) http_kv: BTreeMap<String, String>,
     /// The usage that the most advanced replica reported.
     pub(super) consistent: Option<ConsistentUsage>,
-    /// The number of live members that were not asked or did not respond.
+    /// The number of live members that were not queried or did not respond.
     pub(super) skipped: usize,
 }
 
@@ -55,7 +55,7 @@ impl Surveys {
     /// Returns a new survey, or the latest one if the caller cannot wait.
     pub(super) async fn get(&self, agent: &Agent, ask: AskForKeys) -> Survey {
         let node = &agent.node;
-        // Without voters, every agent that works serves the store.
+        // Without voters, every working agent serves the store.
         let has_voters = matches!(node.authority().await, Ok(Some(_)));
         if !has_voters && agent.http_kv.get() != Some(&KeysFrom::Order) {
             return Survey::default();
@@ -106,7 +106,7 @@ impl Survey {
     }
 }
 
-/// Picks the voters, and other members at random. An agent that disagrees with the voters therefore always finds out.
+/// Picks the voters plus a random sample of other members, so that a disagreement with the voters is always detected.
 fn sample<'a>(mut members: Vec<&'a str>, voters: &[String]) -> Vec<&'a str> {
     let random = RandomState::new();
     members.sort_by_cached_key(|name| (!voters.iter().any(|voter| voter == name), random.hash_one(name)));

@@ -1,4 +1,4 @@
-//! Events and log lines, as `thane monitor` shows them.
+//! Events and log lines in the form that `thane monitor` prints.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,13 +15,13 @@ pub(crate) enum EventDocument<'a> {
         line: &'a str,
     },
     Event(EventEntry<'a>),
-    /// Events and lines that the client was too slow for. Only HTTP tells them.
+    /// The number of events and lines dropped because the client was too slow. Only HTTP reports this.
     Missed {
         missed: u64,
     },
 }
 
-/// An event; keys that do not belong to its kind are left out.
+/// An event. Keys that do not apply to its kind are omitted.
 #[derive(Default, Serialize)]
 pub(crate) struct EventEntry<'a> {
     event: &'a str,
@@ -39,10 +39,10 @@ pub(crate) struct EventEntry<'a> {
     coalesce: Option<bool>,
 }
 
-/// A payload, which may be any bytes.
+/// A payload of arbitrary bytes.
 #[derive(Serialize)]
 pub(crate) struct Payload {
-    /// The text of it; other bytes become U+FFFD.
+    /// The payload as text, with invalid UTF-8 replaced by U+FFFD.
     text: String,
     base64: String,
 }
@@ -84,7 +84,7 @@ impl<'a> EventDocument<'a> {
     }
 }
 
-/// A user event was sent.
+/// The result of sending a user event.
 #[derive(Debug, Serialize)]
 pub(crate) struct SentEvent<'a> {
     pub(crate) event: &'a str,

@@ -1,13 +1,13 @@
-//! Advice for the next step, from the known facts.
+//! Advice on what to do next, based on the evidence.
 
 use std::time::Duration;
 
 use thane::{Cause, Evidence, Member, ProbeFailure, State, Status, TcpProbe};
 
-/// For this long after its start an agent may receive news about its earlier run.
+/// For this long after startup, an agent may still receive updates about its previous run.
 const START: Duration = Duration::from_secs(30);
 
-/// Short sentences, the most useful one first; none for a member that is simply alive.
+/// Returns short sentences, most useful first. A member that is simply alive needs no advice.
 pub(super) fn advice(member: &Member, evidence: &[Evidence], health: u32, own: &str) -> Vec<String> {
     let mut advice = match (member.status, member.state) {
         (_, State::Suspect) | (Status::Failed, _) => unreachable(member, evidence, own),
@@ -26,15 +26,15 @@ pub(super) fn advice(member: &Member, evidence: &[Evidence], health: u32, own: &
     advice
 }
 
-/// Of a member that is suspect or failed.
+/// Returns advice for a member that is suspect or failed.
 fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String> {
     let name = &member.name;
-    // With two addresses it was asked at both.
+    // A member with two addresses was probed at both.
     let addr = match member.route {
         Some(ref route) => format!("{route} and {}", member.addr),
         None => member.addr.to_string(),
     };
-    // Only a member that answers too seldom is failed while the detector finds it alive.
+    // A member is marked failed while the detector considers it alive only if it misses too many pings.
     let is_there = member.status == Status::Failed && matches!(member.state, State::Alive | State::Suspect);
     let found = evidence.iter().rev().find_map(|piece| match &piece.cause {
         Cause::Unsteady { by } => Some(by),

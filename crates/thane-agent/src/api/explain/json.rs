@@ -1,17 +1,17 @@
-//! Why a member is in its state.
+//! The JSON form of an explanation of a member's state.
 
 use jiff::Timestamp;
 use serde::Serialize;
 use thane_wire::rpc::{EvidenceRecord, Explanation};
 
-/// The JSON form. Moments are RFC 3339 in UTC; spans are numbers, with their unit in the key.
+/// An explanation. Times are RFC 3339 in UTC. Durations are numbers, with the unit in the key.
 #[derive(Serialize)]
 pub(crate) struct ExplanationDocument<'a> {
     agent: &'a str,
     agent_health_score: u32,
     now: String,
     member: MemberEntry<'a>,
-    /// `null` if it never answered a probe of this agent.
+    /// `null` if the member has never responded to a probe from this agent.
     last_answer: Option<AnswerEntry<'a>>,
     evidence: Vec<RecordEntry<'a>>,
     advice: &'a [String],
@@ -20,17 +20,17 @@ pub(crate) struct ExplanationDocument<'a> {
 #[derive(Serialize)]
 struct MemberEntry<'a> {
     name: &'a str,
-    /// The address that it announces.
+    /// The address that the member advertises.
     addr: &'a str,
-    /// Where the agent sends to it: on a network that both are on, or else the same.
+    /// The address that the agent uses to reach the member: its address on a shared network, or else `addr`.
     reached_at: &'a str,
-    /// The network.
+    /// The name of the shared network.
     network: Option<&'a str>,
     status: &'a str,
     state: &'a str,
     since: String,
     incarnation: u32,
-    /// Of a suspect: when it is declared failed.
+    /// When the member will be declared failed, if it is a suspect.
     verdict_at: Option<String>,
 }
 
@@ -119,7 +119,7 @@ impl<'a> RecordEntry<'a> {
     }
 }
 
-/// Milliseconds, to the microsecond.
+/// Converts to milliseconds, with microsecond precision.
 fn millis(ns: i64) -> f64 {
     (ns / 1000) as f64 / 1e3
 }

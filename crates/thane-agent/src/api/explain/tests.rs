@@ -22,7 +22,7 @@ fn packet(from: &str) -> Path {
     Path::Packet(from.parse().unwrap())
 }
 
-/// After a refused connection nobody is asked to say that it hears nothing.
+/// After a refused connection, the relays are not asked to send nacks.
 #[test]
 fn relays_that_were_not_asked_to_say_so_are_not_called_silent() {
     let relay = |name: &str| Relay { name: name.into(), asked_to_nack: false, nacked: false };
@@ -168,7 +168,8 @@ fn a_member_that_answers_too_seldom_is_told_apart_from_one_that_is_gone() {
         words::sentence(&steady, Some(State::Alive), &people()),
         "it answers again, after 40s in which it did so too seldom"
     );
-    // While it is held for that it lives. If its process ends then, that is what counts.
+    // The member is alive while it is marked failed for packet loss. If its process then exits, the exit takes
+    // precedence.
     let mut member = member("b", "10.0.0.2", &[]);
     member.status = Status::Failed;
     let told = |member: &Member, known: &[Evidence]| advice::advice(member, known, 0, "a").join(" ");

@@ -1,11 +1,11 @@
-//! A piece of evidence as a sentence, with the names of those who are in it.
+//! Renders a piece of evidence as a sentence that names the members involved.
 
 use thane::words::Telling;
 use thane::{Evidence, State};
 
 use super::People;
 
-/// The cause in words, without a full stop.
+/// Describes the cause, without a trailing period.
 pub(super) fn sentence(evidence: &Evidence, before: Option<State>, people: &People) -> String {
     let who = |addr| people.describe(addr);
     let mut told = Telling::default();

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use thane_wire::rpc::KeyReply;
 
-/// What the members say about their keys.
+/// The members' responses about their keys.
 #[derive(Serialize)]
 pub(crate) struct KeyringReport<'a> {
-    /// `null` unless they were asked for.
+    /// `null` unless the request was to list keys.
     keys: Option<&'a BTreeMap<String, u64>>,
     messages: &'a BTreeMap<String, String>,
     nodes: u64,
     responses: u64,
     errors: u64,
-    /// Members that have failed, and were not asked to change anything.
+    /// Failed members, which did not receive the change.
     not_asked: &'a [String],
-    /// `null` if all went well.
+    /// `null` on success.
     error: Option<&'a str>,
 }
 

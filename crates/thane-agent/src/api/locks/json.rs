@@ -59,7 +59,7 @@ pub(crate) struct LockDocument {
     fence: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     since: Option<String>,
-    /// What the holder has stored with the lock, usually its own description.
+    /// The value that the holder stored with the lock, usually a description of itself.
     value: Payload,
     /// The sessions that wait for the lock, in order.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -1,4 +1,4 @@
-//! Members.
+//! The JSON forms of members.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,11 +13,11 @@ use crate::places::round_trip_ms;
 /// A list of members.
 #[derive(Serialize)]
 pub(crate) struct Members<'a> {
-    /// `null` rather than an empty list, as Go writes a list that was never made.
+    /// `null` rather than an empty list, to match how Go encodes a nil slice.
     members: Option<Vec<MemberEntry<'a>>>,
 }
 
-/// A member, wherever one is shown.
+/// A member, in the form shared by every output.
 #[derive(Serialize)]
 pub(crate) struct MemberEntry<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -38,7 +38,7 @@ pub(crate) struct Protocol {
     pub(crate) version: u8,
 }
 
-/// The address as Go joins it: `1.2.3.4:7946` or `[::1]:7946`.
+/// Formats the address as Go does: `1.2.3.4:7946` or `[::1]:7946`.
 pub(crate) fn address(member: &Member) -> String {
     match ip_of(member) {
         Some(ip) => SocketAddr::new(ip, member.port).to_string(),
@@ -46,7 +46,7 @@ pub(crate) fn address(member: &Member) -> String {
     }
 }
 
-/// Serf's own protocol versions of a member.
+/// Returns a member's Serf protocol versions.
 pub(crate) fn protocol(member: &Member) -> Protocol {
     let [_, _, _, min, max, version] = member.versions;
     Protocol { max, min, version }
@@ -80,12 +80,12 @@ impl<'a> Members<'a> {
     }
 }
 
-/// A failed member was declared gone.
+/// The result of a forced leave.
 #[derive(Debug, Serialize)]
 pub(crate) struct ForcedLeave<'a> {
     pub(crate) member: &'a str,
     pub(crate) prune: bool,
-    /// Whether the agent knew a member of this name; `null` if it did not say.
+    /// Whether the agent knew a member with this name, or `null` if the agent did not report that.
     pub(crate) known: Option<bool>,
 }
 
@@ -114,7 +114,7 @@ pub(crate) struct RoundTrip<'a> {
 }
 
 impl<'a> RoundTrip<'a> {
-    /// Of two members with their coordinates. `None` for coordinates of different spaces.
+    /// Estimates the round trip from two members' coordinates. Returns `None` if the coordinates are incompatible.
     pub(crate) fn between(from: (&'a str, &Coordinate), to: (&'a str, &Coordinate)) -> Option<Self> {
         Some(Self { from: from.0, to: to.0, rtt_ms: round_trip_ms(from.1, to.1)? })
     }

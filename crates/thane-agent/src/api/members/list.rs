@@ -1,4 +1,4 @@
-//! A cached list of members for clients, valid until the node has news.
+//! A cached member list for clients, valid until the node's state changes.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -8,7 +8,7 @@ use thane_wire::rpc::ResponseBody;
 
 use crate::events::event::rpc_member;
 
-/// The latest list that was requested.
+/// The most recently requested list.
 #[derive(Debug, Default)]
 pub(crate) struct MemberList {
     kept: Mutex<Kept>,
@@ -17,22 +17,22 @@ pub(crate) struct MemberList {
 #[derive(Debug, Default)]
 struct Kept {
     list: Option<Arc<Listed>>,
-    /// Whether it was requested since the last check.
+    /// Whether the list was requested since the last call to `tidy`.
     is_wanted: bool,
 }
 
 /// All members at one moment.
 #[derive(Debug)]
 pub(crate) struct Listed {
-    /// The [`Node::revision`] from before the list was made.
+    /// The [`Node::revision`], read before the list was built.
     revision: u64,
     pub(crate) members: Vec<Member>,
-    /// The body of the answer that lists them all.
+    /// The encoded response that lists all members.
     body: OnceLock<Bytes>,
 }
 
 impl MemberList {
-    /// The members now. Asks the node only if it may know something new.
+    /// Returns the current members. Queries the node only if its state may have changed.
     pub(crate) async fn now(&self, node: &Node) -> Arc<Listed> {
         let revision = node.revision();
         let before = {
@@ -44,7 +44,7 @@ impl MemberList {
             return Arc::clone(listed);
         }
         let members = node.members().await;
-        // Most news of a node changes nothing here, and encoding a large cluster takes long.
+        // Most state changes leave the list as it was, and encoding a large cluster is slow.
         let body = match before {
             Some(before) if looks_same(&before.members, &members) => before.body.clone(),
             _ => OnceLock::new(),
@@ -68,7 +68,7 @@ impl MemberList {
 }
 
 impl Listed {
-    /// The encoded body of the answer that lists all members.
+    /// Returns the encoded response that lists all members.
     pub(crate) fn body(&self) -> Bytes {
         let encoded = || {
             let mut bytes: Vec<u8> = Vec::new();
@@ -79,7 +79,7 @@ impl Listed {
     }
 }
 
-/// Whether clients get the same list from both.
+/// Whether the two lists look identical to clients.
 fn looks_same(before: &[Member], now: &[Member]) -> bool {
     let looks = |member: &Member| (member.addr, member.status, member.versions);
     before.len() == now.len()
@@ -97,7 +97,7 @@ mod tests {
         let node = Node::builder().name("a").bind("127.0.0.1:0").start().await.unwrap();
         let list = MemberList::default();
         let first: Bytes = list.now(&node).await.body();
-        // An event is news that does not change the list.
+        // An event changes the node's state but not the list.
         node.user_event("e", "", thane::Coalesce::No).await.unwrap();
         assert_eq!(list.now(&node).await.body().as_ptr(), first.as_ptr());
         node.set_tags([("role".to_owned(), "web".to_owned())].into()).await.unwrap();

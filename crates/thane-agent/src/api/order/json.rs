@@ -8,16 +8,16 @@ use thane_wire::rpc::{Explanation, OrderVoter, SessionEntry};
 use crate::api::locks::SessionDocument;
 use crate::format::span;
 
-/// How the voters are.
+/// The status of the voters.
 #[derive(Serialize)]
 pub(crate) struct OrderDocument<'a> {
     /// Whether messages can be ordered.
     works: bool,
-    /// The number of further voters that may fail.
+    /// The number of additional voter failures that can be tolerated.
     may_fail: usize,
-    /// The number of voters that must be present.
+    /// The number of voters in a quorum.
     needed: usize,
-    /// The missing ones, if nothing can be ordered.
+    /// The missing voters, if nothing can be ordered.
     missing: &'a [MissingVoter],
     voters: Vec<VoterEntry<'a>>,
     /// Sessions, which can hold locks.
@@ -75,11 +75,11 @@ impl<'a> VoterEntry<'a> {
     }
 }
 
-/// A voter that is needed and takes no part.
+/// A voter that is needed but is not participating.
 #[derive(Debug, Serialize, PartialEq, Eq)]
 pub(crate) struct MissingVoter {
     member: String,
-    /// For how long it has been gone, as the agent that was asked has seen it.
+    /// How long the voter has been gone, according to the queried agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     seconds: Option<u64>,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -87,7 +87,7 @@ pub(crate) struct MissingVoter {
 }
 
 impl MissingVoter {
-    /// `why`: the agent's explanation of the member. One that it has forgotten has none.
+    /// `why` is the agent's explanation of the member's state, or `None` if the agent has forgotten the member.
     pub(crate) fn of(voter: &OrderVoter, why: Option<&Explanation>) -> Self {
         let why = why.filter(|it| voter.state == "unreachable" && it.state != "alive");
         let nanos = why.map(|it| u64::try_from(it.now_ns.saturating_sub(it.since_ns)).unwrap_or(0));
@@ -111,9 +111,9 @@ impl MissingVoter {
 pub(crate) struct Outlook {
     /// Whether messages can be ordered.
     pub(crate) works: bool,
-    /// The number of further voters that may fail.
+    /// The number of additional voter failures that can be tolerated.
     pub(crate) may_fail: usize,
-    /// The number of voters that must be present, and of those that are.
+    /// The number of voters in a quorum. `there` is the number that are participating.
     needed: usize,
     there: usize,
     voters: usize,
@@ -121,14 +121,14 @@ pub(crate) struct Outlook {
 }
 
 impl Outlook {
-    /// Of the group that is worst off.
+    /// Assesses the group that is in the worst state.
     pub(crate) fn of(voters: &[OrderVoter]) -> Self {
         let groups = (0..=voters.iter().map(|it| it.group).max().unwrap_or_default()).map(|group: u64| {
             let votes = || voters.iter().filter(|it| it.group == group && it.state != "learns");
             let there = votes().filter(|it| matches!(it.state.as_str(), "leads" | "follows")).count();
             let (all, has_leader) = (votes().count(), votes().any(|it| it.state == "leads"));
             let needed = all / 2 + 1;
-            // A leader that was cut off from the others may not have noticed.
+            // A partitioned leader may not have noticed the partition yet.
             let works = has_leader && there >= needed;
             Self { works, may_fail: there.saturating_sub(needed), needed, there, voters: all, group }
         });
@@ -159,7 +159,7 @@ impl Outlook {
         voters.iter().filter(is_missing)
     }
 
-    /// The remedy if nothing can be ordered.
+    /// Returns advice for when nothing can be ordered.
     pub(crate) fn remedy(&self, missing: &[MissingVoter]) -> String {
         if self.there >= self.needed || missing.is_empty() {
             return "An election takes a second or two; then look again.".to_owned();

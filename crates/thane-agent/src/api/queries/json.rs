@@ -1,14 +1,14 @@
-//! The answers to a query.
+//! The JSON form of query responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-/// All answers, once the query is over.
+/// All acknowledgments and responses, once the query has finished.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct QueryAnswers<'a> {
-    /// `null` if there are none, as Go writes a list that was never made.
+    /// `null` if there are none, to match how Go encodes a nil slice.
     acks: Option<&'a BTreeSet<String>>,
     responses: BTreeMap<&'a str, String>,
 }

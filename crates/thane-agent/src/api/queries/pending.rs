@@ -1,14 +1,14 @@
-//! Queries that were delivered to a client and wait for its answer.
+//! Queries that were delivered to a client and are waiting for its response.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use thane::{IncomingQuery, Time};
 
-/// Queries of one client that are remembered. Of more at a time the oldest is forgotten; Serf remembers all.
+/// Maximum number of pending queries per client. Beyond this, the oldest is dropped; Serf has no limit.
 const PENDING_MAX: usize = 1024;
 
-/// By the number in their record, which begins with 1 on each connection and grows by one each time.
+/// Pending queries by the ID in their record. IDs count up from 1 on each connection.
 #[derive(Debug, Default)]
 pub(crate) struct PendingQueries {
     pending: Mutex<Pending>,
@@ -21,7 +21,7 @@ struct Pending {
 }
 
 impl PendingQueries {
-    /// Remembers a query; gives its number.
+    /// Adds a query and returns its ID.
     pub(crate) fn add(&self, query: IncomingQuery) -> u64 {
         let mut pending = self.lock();
         pending.last_id += 1;
@@ -33,7 +33,7 @@ impl PendingQueries {
         id
     }
 
-    /// The query of this number, unless it is over. What is over is forgotten.
+    /// Drops expired queries, then looks up the query with this ID.
     pub(super) fn find(&self, id: u64, now: Time) -> Option<IncomingQuery> {
         let mut pending = self.lock();
         pending.queries.retain(|_id, query| query.deadline > now);

@@ -1,4 +1,4 @@
-//! Keys of the store.
+//! The JSON forms of the store's keys.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use thane_wire::rpc::{EditAction, KeyEdit, KeyEntry, KeyValue};
 
 use crate::goflags::{GoDuration, parse_duration};
 
-/// A key in JSON. Exactly one of its fields has the value.
+/// A key in JSON. Exactly one of the value fields is set.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KeyDocument {
@@ -46,7 +46,7 @@ pub(crate) struct KeyDocument {
     gone: Option<bool>,
 }
 
-/// The value of a field: text, or an object with the bytes in base64.
+/// The value of a map field: a string, or an object with the bytes in base64.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 enum FieldValue {
@@ -54,7 +54,7 @@ enum FieldValue {
     Bytes { base64: String },
 }
 
-/// Flags are written as a string: those of a Consul lock exceed the integers of JavaScript and `jq`.
+/// Flags are written as a string, because the flags of a Consul lock exceed the integer range of JavaScript and `jq`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Flags {
@@ -62,7 +62,7 @@ enum Flags {
     Number(u64),
 }
 
-/// A time in milliseconds since 1970 as text; `None` for 0.
+/// Formats a Unix time in milliseconds. Returns `None` for 0.
 pub(crate) fn timestamp(milliseconds: u64) -> Option<String> {
     let time = i64::try_from(milliseconds).ok().filter(|time: &i64| *time > 0);
     Some(Timestamp::from_millisecond(time?).ok()?.to_string())
@@ -78,7 +78,7 @@ pub(crate) fn decoded(text: &str) -> Result<Vec<u8>, Error> {
     STANDARD.decode(text).map_err(|error| Error::invalid(format!("its base64 is none: {error}")))
 }
 
-/// Parses the version of a key. JSON has it as a string, because it exceeds the integers of JavaScript.
+/// Parses a key's version. It is a string in JSON, because it exceeds JavaScript's integer range.
 pub(crate) fn version(text: &str) -> Result<u64, Error> {
     text.parse().map_err(|_error| Error::invalid(format!("'{text}' is no version of a key")))
 }
@@ -95,7 +95,7 @@ impl KeyDocument {
         }
     }
 
-    /// A counter with this sum.
+    /// Creates the document for a counter with this sum.
     pub(crate) fn counter(key: &str, sum: i64) -> Self {
         Self { key: key.to_owned(), counter: Some(sum), ..Self::default() }
     }
@@ -104,12 +104,12 @@ impl KeyDocument {
         Self { key: key.to_owned(), gone: Some(true), ..Self::default() }
     }
 
-    /// Without the fields that differ between members or change with time.
+    /// Creates a document without the fields that differ between members or change over time.
     pub(crate) fn exported(entry: &KeyEntry) -> Self {
         Self { key: entry.key.clone(), ends: timestamp(entry.ends), ..Self::of_value(&entry.value) }
     }
 
-    /// A key whose value is in base64.
+    /// Creates the document for a key whose value is in base64.
     pub(crate) fn encoded(key: String, base64: String) -> Self {
         Self { key, base64: Some(base64), ..Self::default() }
     }
@@ -160,7 +160,7 @@ impl KeyDocument {
         document
     }
 
-    /// The key and its value for consistent keys, which have no types: what has one becomes JSON.
+    /// Converts to a key and value for the consistent keys. Those are untyped, so typed values are encoded as JSON.
     pub(crate) fn plain(self) -> Result<(String, Vec<u8>), Error> {
         self.reject_flags()?;
         let json =
@@ -176,7 +176,7 @@ impl KeyDocument {
         Ok((self.key, value))
     }
 
-    /// The edits that create the key, whatever it was before.
+    /// Returns the edits that recreate the key, replacing any existing value.
     pub(crate) fn edits(self) -> Result<Vec<KeyEdit>, Error> {
         self.reject_flags()?;
         let lasts_ms = match &self.ends {
@@ -222,7 +222,7 @@ impl KeyDocument {
     }
 }
 
-/// A change to one key, or to a part of it, as one of several that go together.
+/// One edit in a batch: a change to a key or to part of it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct EditDocument {
@@ -235,14 +235,14 @@ pub(crate) struct EditDocument {
     /// A value that is not UTF-8.
     base64: Option<String>,
     by: i64,
-    /// The version that the key must have; "0": there must be none.
+    /// The version that the key must have. "0" means that the key must not exist.
     cas: Option<String>,
-    /// The duration of the lease, as `30s`.
+    /// The duration of the lease, such as `30s`.
     ttl: Option<String>,
 }
 
 impl EditDocument {
-    /// The edit for the agent.
+    /// Converts to the agent's form of the edit.
     pub(crate) fn edit(self) -> Result<KeyEdit, Error> {
         let Self { key, action, name, value, base64, by, cas, ttl } = self;
         let value = base64.map_or_else(|| Ok(value.into_bytes()), |text| decoded(&text))?;
@@ -264,13 +264,13 @@ impl EditDocument {
     }
 }
 
-/// How the store is, by name.
+/// The store's statistics by name.
 #[derive(Serialize)]
 #[serde(transparent)]
 pub(crate) struct StoreStatus<'a>(BTreeMap<&'a str, serde_json::Value>);
 
 impl<'a> StoreStatus<'a> {
-    /// `numbers`: the agent's, as text.
+    /// Parses the statistics, which the agent sends as strings.
     pub(crate) fn of(numbers: &'a BTreeMap<String, String>) -> Self {
         let value = |(name, number): (&'a String, &String)| {
             let number = number.parse::<u64>().unwrap_or_default();
@@ -288,7 +288,7 @@ impl<'a> StoreStatus<'a> {
 mod tests {
     use super::*;
 
-    /// The edits of a line, as text.
+    /// Describes the edits that an exported line produces.
     fn shape(line: &str) -> Result<Vec<String>, String> {
         let document: KeyDocument = serde_json::from_str(line).map_err(|error| error.to_string())?;
         let edits: Vec<KeyEdit> = document.edits().map_err(|error| error.to_string())?;

@@ -17,7 +17,7 @@ pub(crate) struct TopicEntry<'a> {
     messages: u64,
     bytes: u64,
     waiting: u64,
-    /// For how many seconds the topic has differed from other members, without anything new.
+    /// How many seconds the topic has differed from other members' copies without making progress.
     differs: u64,
 }
 
@@ -29,7 +29,7 @@ impl<'a> TopicEntry<'a> {
     }
 }
 
-/// Messages were published.
+/// The result of publishing messages.
 #[derive(Serialize)]
 pub(crate) struct PublishedDocument<'a> {
     topic: &'a str,
@@ -37,7 +37,7 @@ pub(crate) struct PublishedDocument<'a> {
     life: u64,
     /// The sequence number of the first message.
     number: u64,
-    /// The authority, if it has given the sequence numbers.
+    /// The authority, if it assigned the sequence numbers.
     #[serde(skip_serializing_if = "str::is_empty")]
     ordered_by: &'a str,
     count: usize,
@@ -56,20 +56,20 @@ impl<'a> PublishedDocument<'a> {
 #[derive(Default, Serialize)]
 pub(crate) struct MessageDocument<'a> {
     topic: &'a str,
-    /// The message's id; absent from a gap.
+    /// The message ID. A gap has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
     member: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     number: Option<u64>,
-    /// The authority, if it has given the sequence number.
+    /// The authority, if it assigned the sequence number.
     #[serde(skip_serializing_if = "Option::is_none")]
     ordered_by: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     time: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<Payload>,
-    /// The number of missing messages, in a gap.
+    /// For a gap, the number of missing messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,7 +103,7 @@ impl<'a> MessageDocument<'a> {
 pub(crate) struct MemberKeyEntry<'a> {
     member: &'a str,
     key: &'a str,
-    /// Null for a key that only an operator has named.
+    /// `null` for a key that is known only because an operator entered it.
     made: Option<String>,
     trust: &'a str,
 }
@@ -114,7 +114,7 @@ impl<'a> MemberKeyEntry<'a> {
     }
 }
 
-/// When a key was made, if that is known.
+/// Returns the key's creation time, if it is known.
 pub(crate) fn key_made_at(key: &MemberKey) -> Option<String> {
     Some(key.made).filter(|made| *made > 0).and_then(moment)
 }
