@@ -1,12 +1,12 @@
 //! The command line: selects the command, parses its arguments, and directs its output.
 //!
-//! Serf's commands parse and answer as Serf's do. [`Invocation::of`] has the rules of the CLI package that Serf uses.
-//! Error messages go to standard output, because Serf's users capture them there. Only the list of commands, the help
-//! of `-h`, the flag parser's message and hints go to standard error.
+//! Commands that Serf also has parse their arguments and print their results as Serf does. [`Invocation::of`]
+//! implements the rules of the CLI package that Serf uses. Error messages go to standard output, because that is where
+//! Serf's users capture them. Only the command list, `-h` output, flag parser errors and hints go to standard error.
 //!
-//! [All others](Command::is_serfs) print only data on standard output, so that `$(thane kv get ...)` never takes an
+//! [All others](Command::is_serfs) print only data on standard output, so that `$(thane kv get ...)` never mistakes an
 //! error for a value. They parse everything after their name themselves, since much of it may be data too: `-h`
-//! requests help only where a flag can stand.
+//! requests help only in a position where a flag is allowed.
 
 mod across;
 mod backup;
@@ -57,28 +57,27 @@ use crate::format::for_terminal;
 use crate::goflags::{FlagError, FlagSet, Parsed, asks_for_help, asks_for_version, nearest};
 use crate::output::{Failure, Output, complain};
 
-/// A command of the program.
+/// A CLI command.
 struct Command {
     name: &'static str,
-    /// Its purpose, on one line.
+    /// A one-line description.
     synopsis: &'static str,
-    /// Its flags and help.
+    /// Builds the command's flags and help.
     flags: fn() -> FlagSet,
     run: Run,
 }
 
 /// How a command is run.
 enum Run {
-    /// With its flags read, and errors printed here.
+    /// The flags are parsed, and errors are printed, by this module.
     Parsed(fn(&Parsed, &mut Output) -> Result<(), Failure>),
-    /// The same, once for each cell that `-cell` or `-all-cells` names.
+    /// Like `Parsed`, but once for each cell selected by `-cell` or `-all-cells`.
     PerCell(fn(&Parsed, &mut Output) -> Result<(), Failure>),
-    /// The same, but arguments that it does not understand are ignored, all of them.
+    /// Like `Parsed`, but if any argument is invalid, all arguments are ignored.
     Lenient(fn(&Parsed, &mut Output) -> Result<(), Failure>),
-    /// With all its arguments as they are; it prints everything itself.
+    /// The command receives its arguments unparsed, and prints everything itself.
     Raw(fn(&[String]) -> Exit),
-    /// By one of several commands that share its name: the one that the first argument names, or, when it names none, by itself
-    /// as [`Run::Parsed`] is.
+    /// The first argument selects a subcommand. Without one, the command itself runs like [`Run::Parsed`].
     Group(fn(&Parsed, &mut Output) -> Result<(), Failure>, &'static [Command]),
 }
 
@@ -307,7 +306,7 @@ const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The commands that Serf has too, sorted by name. Their arguments and output are Serf's.
+/// The commands that Serf also has, sorted by name. Their arguments and output match Serf's.
 const SERFS: [&str; 15] = [
     "agent",
     "event",
@@ -330,9 +329,9 @@ const SERFS: [&str; 15] = [
 const MISPLACED_FLAGS: &str = "Invalid flags before the subcommand. If these flags are for\n\
                                the subcommand, please put them after the subcommand.\n\n";
 
-/// Runs the command that `raw_arguments` (without the program's own name) ask for.
+/// Runs the command given by `raw_arguments`, which excludes the name of the binary.
 pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
-    // Commands, flags, names and tags are text: other bytes become U+FFFD. A payload keeps its bytes.
+    // Commands, flags, names and tags are strings, so invalid UTF-8 becomes U+FFFD. Payloads keep their raw bytes.
     let arguments: Vec<String> =
         raw_arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let invocation = Invocation::of(&arguments);
@@ -352,7 +351,7 @@ pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
     let mut raw_rest = raw_arguments[raw_arguments.len() - rest.len()..].to_vec();
     let command = match command.subcommand(&rest) {
         Some((place, subcommand)) => {
-            // Flags before its name mean what they would behind it.
+            // Flags have the same meaning before and after the subcommand's name.
             rest.remove(place);
             raw_rest.remove(place);
             subcommand
@@ -377,7 +376,7 @@ impl Command {
         SERFS.contains(&(self.flags)().command())
     }
 
-    /// The commands that share its name; none of most.
+    /// Returns the subcommands. Most commands have none.
     fn subcommands(&self) -> &'static [Command] {
         match self.run {
             Run::Group(_, commands) => commands,
@@ -385,8 +384,8 @@ impl Command {
         }
     }
 
-    /// The command that arguments which follow this one's name are for, and where they name it: the first that is neither a flag nor the
-    /// value of one.
+    /// Returns the subcommand that `arguments` selects, and its index. Its name is the first argument that is neither a
+    /// flag nor a flag's value.
     fn subcommand(&self, arguments: &[String]) -> Option<(usize, &'static Command)> {
         let subcommands = self.subcommands();
         if subcommands.is_empty() {
@@ -411,7 +410,7 @@ impl Command {
         None
     }
 
-    /// The help of its flags, and the list of the commands that share its name.
+    /// Returns the help for the flags, followed by the list of subcommands.
     fn help(&self) -> String {
         let mut help = (self.flags)().help();
         if !self.subcommands().is_empty() {
@@ -421,7 +420,7 @@ impl Command {
         help
     }
 
-    /// Runs with the arguments that follow its name, as text and as they were given.
+    /// Runs the command. `arguments` and `raw_arguments` are the same arguments, as strings and as raw bytes.
     fn run(&self, arguments: &[String], raw_arguments: &[OsString]) -> Exit {
         let flags = if self.is_serfs() { (self.flags)() } else { (self.flags)().mixed() };
         let (run, parsed) = match self.run {
@@ -451,7 +450,7 @@ impl Command {
                 return exit;
             }
         };
-        // The simulator's commands refuse extra arguments, and so does a leave.
+        // Skip the warning for subcommands: those of `sim` reject extra arguments themselves, and so does `leave`.
         let refuses = flags.command().contains(' ') || self.name == "leave";
         if !flags.takes_words() && !refuses && !parsed.args().is_empty() {
             complain(&unused(&flags, parsed.args()));
@@ -499,7 +498,7 @@ impl Command {
         }
     }
 
-    /// Prints the reason of a failure.
+    /// Prints an error message.
     fn fail(&self, text: &str) -> Exit {
         if self.is_serfs() {
             return print_failure(text);
@@ -508,7 +507,7 @@ impl Command {
         Exit::Failure
     }
 
-    /// A failure as standard output gets it from a command that was to print JSON; `None` for one that is not for standard output.
+    /// Formats a failure for `-format=json`. Returns `None` if the failure does not belong on standard output.
     fn failure_as_json(&self, failure: &Failure) -> Option<String> {
         let usage = (self.flags)();
         let help = format!("'thane {} -h' says how.", usage.command());
@@ -521,7 +520,7 @@ impl Command {
     }
 }
 
-/// The line that names words which a command has no use for. Serf passes over them in silence.
+/// Formats a warning about arguments that the command does not use. Serf ignores them silently.
 fn unused(flags: &FlagSet, words: &[String]) -> String {
     let (first, name) = (&words[0], flags.command());
     let (list, hint) = (
@@ -540,10 +539,10 @@ fn unused(flags: &FlagSet, words: &[String]) -> String {
     format!("Not used: {}; {}.\n", for_terminal(&list), for_terminal(&hint))
 }
 
-/// Prints why something failed on standard output.
+/// Prints an error message on standard output.
 fn print_failure(text: &str) -> Exit {
     match Output::stdout().line(text) {
-        // A closed output changes nothing: it has failed already.
+        // The command has already failed, so a closed output changes nothing.
         Ok(()) | Err(_) => Exit::Failure,
     }
 }
@@ -555,37 +554,37 @@ fn print_version() -> Exit {
     }
 }
 
-/// The line that names a command that there is not, and the one of these that may be meant by its last word.
+/// Formats the error for an unknown command, suggesting the entry of `commands` that is closest to `word`.
 fn no_such_command(name: &str, word: &str, commands: &[Command]) -> String {
     let meant = nearest(word, commands.iter().map(|command| command.name));
     let meant = meant.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
     format!("There is no command '{}'{meant}\n", for_terminal(name))
 }
 
-/// The list of commands.
+/// Returns the top-level usage text.
 fn usage() -> String {
     let lines = listed(COMMANDS);
     format!("Usage: thane [--version] [--help] <command> [<args>]\n\nAvailable commands are:\n{lines}\n")
 }
 
-/// Commands and what they do, one a line.
+/// Lists commands and their descriptions, one per line.
 fn listed(commands: &[Command]) -> String {
     let width = commands.iter().map(|command| command.name.len()).max().unwrap_or(0);
     let line = |command: &Command| format!("    {:<width$}    {}\n", command.name, command.synopsis);
     commands.iter().map(line).collect()
 }
 
-/// The requested action, before a command's own flags are parsed. Arguments of commands that Serf does not have are
-/// not looked at here.
+/// The requested action, determined before the command's own flags are parsed. The arguments of commands that Serf does
+/// not have are not inspected here.
 #[derive(Debug, PartialEq, Eq)]
 struct Invocation<'a> {
-    /// `-v` or `--version` stands anywhere, even as another flag's value. It comes before everything else.
+    /// `-v` or `--version` appears anywhere, even as another flag's value. It takes precedence over everything else.
     wants_version: bool,
-    /// `-h`, `-help` or `--help` stands anywhere before a `--`.
+    /// `-h`, `-help` or `--help` appears anywhere before a `--`.
     wants_help: bool,
-    /// A flag stands before the command.
+    /// A flag appears before the command.
     has_misplaced_flags: bool,
-    /// The first argument that is no flag, unless a `--` comes before it.
+    /// The first argument that is not a flag, unless it follows a `--`.
     command: Option<&'a str>,
     /// The arguments after the command.
     rest: &'a [String],
@@ -723,7 +722,7 @@ mod tests {
         }
     }
 
-    /// Else `thane kv -x 5 put` could mean two things.
+    /// Otherwise `thane kv -x 5 put` would be ambiguous.
     #[test]
     fn a_flag_takes_a_value_in_all_commands_of_a_group_or_in_none() {
         for group in COMMANDS {

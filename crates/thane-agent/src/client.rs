@@ -1,6 +1,6 @@
-//! A client of an agent's RPC: one connection, one request at a time, and the records of any number of streams.
+//! A client for the agent's RPC. It uses one connection, with one request at a time and any number of streams.
 //!
-//! It blocks, because everyone who uses it waits for the answer anyway: the commands, the demonstration, the tests.
+//! The client is blocking, because all its users (the commands, the demos and the tests) wait for the response anyway.
 
 mod cells;
 mod dial;
@@ -35,34 +35,34 @@ use thiserror::Error;
 pub(crate) use self::cells::Remote;
 use crate::hostport;
 
-/// How long a connection may take to come about, as in Serf's client.
+/// Maximum time to establish a connection, as in Serf's client.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time for the agent to accept a request, as in Serf's client.
+/// Maximum time for the agent to accept a request, as in Serf's client.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the agent may take to answer what it can answer at once.
+/// Maximum time to wait for a response that the agent can give immediately.
 ///
-/// Differs from Serf, whose client waits for ever: an agent that hangs would hang every script that asks it.
+/// Differs from Serf, whose client waits forever, so that a hung agent hangs every script that queries it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The factor for requests where the agent first waits for disks, voters or slow members. The agent gives up before
-/// that.
+/// The timeout multiplier for requests that make the agent wait for disks, voters or slow members. The agent's own
+/// timeouts are shorter.
 const LONG_ANSWER: u32 = 6;
 
-/// Records that are kept while the answer to another request is awaited. An agent keeps no more for a stream either.
+/// Maximum number of records buffered while waiting for a response. The agent has the same limit for each stream.
 const PENDING_RECORDS_MAX: usize = 1024;
 
-/// Why there is no connection.
+/// An error while connecting.
 #[derive(Debug, Error)]
 pub(crate) enum ConnectError {
-    /// The connection has failed, in the words of Go's dialer.
+    /// Dialing failed. The message matches Go's dialer.
     #[error("{0}")]
     Dial(String),
-    /// The agent has refused the connection: another version of the RPC, or a wrong token.
+    /// The agent rejected the connection because of the RPC version or the token.
     #[error("{0}")]
     Refused(thane::Error),
-    /// The connection has ended before the answer.
+    /// The connection was lost before the agent responded.
     #[error("{0}")]
     Lost(RpcError),
 }
@@ -70,22 +70,22 @@ pub(crate) enum ConnectError {
 /// Why a request failed.
 #[derive(Debug, Error)]
 pub(crate) enum RpcError {
-    /// The agent has answered with an error.
+    /// The agent responded with an error.
     #[error("{0}")]
     Agent(thane::Error),
-    /// The agent closed the connection; these are the words of Serf's client.
+    /// The agent closed the connection. The message matches Serf's client.
     #[error("client closed")]
     Closed,
-    /// The agent keeps the connection open, and does not answer.
+    /// The agent keeps the connection open but does not respond.
     #[error("the agent does not answer: waited {} seconds", .0.as_secs())]
     Silent(Duration),
     /// The connection broke.
     #[error("{0}")]
     Io(String),
-    /// The answer is malformed.
+    /// The response is malformed.
     #[error("cannot understand the agent's answer: {0}")]
     Malformed(#[from] DecodeError),
-    /// The answer belongs to another request.
+    /// The response does not match the request.
     #[error("the agent answered something else than was asked")]
     Unexpected,
 }
@@ -93,41 +93,41 @@ pub(crate) enum RpcError {
 /// A command about the keys of all members. Keys are in base64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyAction<'a> {
-    /// Count who has which.
+    /// Count the members that have each key.
     List,
-    /// Add one, unused so far.
+    /// Add a key without using it yet.
     Install(&'a str),
-    /// Make one that all have the one to seal with.
+    /// Make an installed key the primary key.
     Use(&'a str),
-    /// Forget one that is not used.
+    /// Remove a key that is not in use.
     Remove(&'a str),
 }
 
-/// A connection to an agent, past handshake and authentication.
+/// A connection to an agent that has completed the handshake and authentication.
 #[derive(Debug)]
 pub(crate) struct Client {
     stream: TcpStream,
     decoder: ResponseDecoder,
-    /// The number of the last request.
+    /// The sequence number of the last request.
     seq: u64,
-    /// Records that arrived while an answer was awaited, the oldest first.
+    /// Records that arrived while we were waiting for a response, oldest first.
     pending: VecDeque<Record>,
-    /// How long an answer may take that the agent can give at once: [`ANSWER_TIMEOUT`], less in tests.
+    /// The timeout for responses that the agent can give immediately: [`ANSWER_TIMEOUT`], or less in tests.
     answer_timeout: Duration,
-    /// The cell that executes the commands, if it is not the agent itself.
+    /// The cell that executes the commands, or `None` for the agent itself.
     cell: Option<String>,
 }
 
 impl Client {
-    /// Connects to the agent at `address` (`host:port`). An empty `token` sends none.
+    /// Connects to the agent at `address` (`host:port`). An empty `token` skips authentication.
     ///
     /// # Errors
-    /// If the connection fails, the other side is no agent, or it requires another token.
+    /// If the connection fails, the peer is not an agent, or the agent rejects the token.
     pub(crate) fn connect(address: &str, token: &str) -> Result<Self, ConnectError> {
         Self::connect_within(address, token, ANSWER_TIMEOUT)
     }
 
-    /// Connects to an agent that has `answer_timeout` for each answer that it can give at once.
+    /// Like `connect`, but with a custom response timeout.
     fn connect_within(address: &str, token: &str, answer_timeout: Duration) -> Result<Self, ConnectError> {
         let stream = dial::dial(address, CONNECT_TIMEOUT).map_err(ConnectError::Dial)?;
         let prepared = stream.set_write_timeout(Some(WRITE_TIMEOUT)).and_then(|()| stream.set_nodelay(true));
@@ -141,7 +141,7 @@ impl Client {
         Ok(client)
     }
 
-    /// Whether the agent has not hung up. Between two requests nothing else can come but records.
+    /// Whether the connection is still open. Between requests, the only data that can arrive is records.
     pub(crate) fn is_open(&self) -> bool {
         let looks = self.stream.set_nonblocking(true).and_then(|()| self.stream.peek(&mut [0]));
         let is_open = match looks {
@@ -174,12 +174,12 @@ impl Client {
         self.ask(&Request::Event { name: name.to_owned(), payload, coalesce }, Patience::Short).map(drop)
     }
 
-    /// Makes a failed member one that left; with `prune` it is forgotten.
+    /// Marks a failed member as left. With `prune`, the member is also removed from the list.
     pub(crate) fn force_leave(&mut self, node: &str, prune: bool) -> Result<(), RpcError> {
         self.ask(&Request::ForceLeave { node: node.to_owned(), prune }, Patience::Endless).map(drop)
     }
 
-    /// Joins through these addresses. Returns the number of those that have answered.
+    /// Joins through these addresses, and returns how many of them responded.
     pub(crate) fn join(&mut self, addresses: &[String], replay: bool) -> Result<i32, RpcError> {
         let request = Request::Join { existing: Some(addresses.to_vec()), replay };
         match self.ask(&request, Patience::Endless)? {
@@ -188,12 +188,12 @@ impl Client {
         }
     }
 
-    /// All members, unordered.
+    /// Lists all members, in no particular order.
     pub(crate) fn members(&mut self) -> Result<Vec<Member>, RpcError> {
         self.ask_for_members(&Request::Members)
     }
 
-    /// The members that match.
+    /// Lists the members that match a filter.
     pub(crate) fn members_filtered(&mut self, filter: &MemberFilter) -> Result<Vec<Member>, RpcError> {
         let MemberFilter { tags, status, name } = filter.clone();
         self.ask_for_members(&Request::MembersFiltered { tags: Some(tags), status, name })
@@ -217,7 +217,7 @@ impl Client {
         self.ask(&request, Patience::Endless).map(drop)
     }
 
-    /// The agent's counters and settings.
+    /// Reads the agent's counters and settings.
     pub(crate) fn stats(&mut self) -> Result<Stats, RpcError> {
         match self.ask(&Request::Stats, Patience::Short)? {
             Some(ResponseBody::Stats(stats)) => Ok(stats),
@@ -225,14 +225,14 @@ impl Client {
         }
     }
 
-    /// Whether the agent is Thane's. An agent that does not say so is not.
+    /// Whether the agent identifies itself as a Thane agent.
     pub(crate) fn is_thane(&mut self) -> bool {
         let stats = self.stats().unwrap_or_default();
         let version = stats.get("runtime").and_then(|runtime| runtime.get("version"));
         version.is_some_and(|version| version.starts_with("thane-"))
     }
 
-    /// Starts a query; its acknowledgements and answers come out of [`Client::next_record`], up to a last record.
+    /// Starts a query. [`Client::next_record`] yields its acknowledgments and responses, followed by a final record.
     pub(crate) fn query(&mut self, query: &Query) -> Result<(), RpcError> {
         self.ask(&Request::Query(query.clone()), Patience::Short).map(drop)
     }
@@ -258,7 +258,7 @@ impl Client {
         }
     }
 
-    /// Where the agent believes a member to be; `None` if it does not know.
+    /// Reads a member's network coordinate, or `None` if the agent does not know it.
     pub(crate) fn coordinate(&mut self, node: &str) -> Result<Option<Coordinate>, RpcError> {
         match self.ask(&Request::GetCoordinate { node: node.to_owned() }, Patience::Short)? {
             Some(ResponseBody::Coordinate(coordinate)) => Ok(coordinate),
@@ -266,41 +266,42 @@ impl Client {
         }
     }
 
-    /// Gives a command that only Thane's agent knows.
+    /// Sends a command that only Thane agents support.
     pub(crate) fn call<C: RpcCommand>(&mut self, request: &C) -> Result<C::Answer, RpcError> {
         self.seq += 1;
-        // By this name, the body is left for `decode_answer`.
+        // `Command::Thane` makes the decoder leave the body for `decode_answer`.
         let mut bytes = Vec::new();
         request.encode(self.seq, &mut bytes);
         let response = self.exchange(Command::Thane(C::NAME), &bytes, C::PATIENCE)?;
         match self.body_of(response)? {
             Some(ResponseBody::Thane(body)) => Ok(C::decode_answer(&body)?),
             Some(_) => Err(RpcError::Unexpected),
-            // The answer is `()`, which has no bytes.
+            // The response is `()`, which has no body.
             None => Ok(C::decode_answer(&[])?),
         }
     }
 
-    /// Starts a stream of the events that `filter` names (`*` for all); they come out of [`Client::next_record`].
+    /// Starts a stream of the events that match `filter` (`*` for all). [`Client::next_record`] yields them.
     pub(crate) fn stream(&mut self, filter: &str) -> Result<(), RpcError> {
         self.ask(&Request::Stream { filter: filter.to_owned(), immediate: false }, Patience::Short).map(drop)
     }
 
-    /// Starts a stream as [`Client::stream`], but of each event as soon as the agent knows it. Serf's agent does not know of that.
+    /// Like [`Client::stream`], but delivers each event as soon as the agent learns of it. Serf's agent does not
+    /// support this.
     pub(crate) fn stream_at_once(&mut self, filter: &str) -> Result<(), RpcError> {
         self.ask(&Request::Stream { filter: filter.to_owned(), immediate: true }, Patience::Short).map(drop)
     }
 
-    /// Starts a stream of the agent's log lines, the last ones first.
+    /// Starts a stream of the agent's log lines, beginning with its recent history.
     pub(crate) fn monitor(&mut self, log_level: &str) -> Result<(), RpcError> {
         self.ask(&Request::Monitor { log_level: log_level.to_owned() }, Patience::Short).map(drop)
     }
 
-    /// Waits for the next record of any stream, until `deadline` if there is one; `None` when that has passed.
+    /// Waits for the next record from any stream. Returns `None` if `deadline` passes first.
     ///
     /// # Errors
     ///
-    /// The connection is over; what was received before comes out first.
+    /// If the connection has ended. Records received before that are returned first.
     pub(crate) fn next_record(&mut self, deadline: Option<Instant>) -> Result<Option<Record>, RpcError> {
         loop {
             if let Some(record) = self.pending.pop_front() {
@@ -308,7 +309,7 @@ impl Client {
             }
             match self.decoder.next_incoming()? {
                 Some(Incoming::Record { record, .. }) => return Ok(Some(record)),
-                // A late answer to a request that was given up.
+                // A late response to an abandoned request.
                 Some(_) => {}
                 None => {
                     if self.receive(deadline)? == Received::Nothing {
@@ -319,18 +320,18 @@ impl Client {
         }
     }
 
-    /// Sends a request and waits for its answer, which is to be no error.
+    /// Sends a request and returns the body of its response, or the agent's error.
     fn ask(&mut self, request: &Request, patience: Patience) -> Result<Option<ResponseBody>, RpcError> {
         let response = self.exchange_request(request, patience)?;
         self.body_of(response)
     }
 
-    /// The body of the response that has just arrived, unless that is an error.
+    /// Returns the body of the response that just arrived, or its error.
     fn body_of(&self, response: Response) -> Result<Option<ResponseBody>, RpcError> {
         self.decoder.error_of(&response).map_or(Ok(response.body), |error| Err(RpcError::Agent(error)))
     }
 
-    /// Sends one of Serf's requests and waits for its answer.
+    /// Sends a Serf request and waits for its response.
     fn exchange_request(&mut self, request: &Request, patience: Patience) -> Result<Response, RpcError> {
         self.seq += 1;
         let mut bytes = Vec::new();
@@ -348,7 +349,8 @@ impl Client {
             return self.exchange_with_cell(&command, request);
         }
         self.decoder.expect(self.seq, command);
-        // An agent that refuses a client sends the reason and closes. That reason matters more than the failed write.
+        // An agent that rejects a client sends the reason and closes the connection. Prefer that reason to the write
+        // error.
         let sent = self.stream.write_all(request);
         match self.answer(patience) {
             Err(RpcError::Closed) => sent.map_err(|error| RpcError::io(&error)).and(Err(RpcError::Closed)),
@@ -356,7 +358,7 @@ impl Client {
         }
     }
 
-    /// Waits for the answer to the last request; records that come before it are kept.
+    /// Waits for the response to the last request, buffering any records that arrive first.
     fn answer(&mut self, patience: Patience) -> Result<Response, RpcError> {
         let patience = match patience {
             Patience::Short => Some(self.answer_timeout),
@@ -368,7 +370,7 @@ impl Client {
             match self.decoder.next_incoming()? {
                 Some(Incoming::Response(response)) if response.seq == self.seq => return Ok(response),
                 Some(Incoming::Record { record, .. }) => {
-                    // The newest are dropped, as an agent does with a client that does not read.
+                    // When full, drop the newest records, as the agent does for a client that does not read.
                     if self.pending.len() < PENDING_RECORDS_MAX {
                         self.pending.push_back(record);
                     }
@@ -383,12 +385,12 @@ impl Client {
         }
     }
 
-    /// Takes what has arrived, or waits for it until the deadline.
+    /// Reads the available bytes, waiting until the deadline if there are none.
     fn receive(&mut self, deadline: Option<Instant>) -> Result<Received, RpcError> {
         let timeout = match deadline {
             None => None,
             Some(deadline) => match deadline.saturating_duration_since(Instant::now()) {
-                // A timeout of zero would mean none.
+                // A zero timeout is not valid for a socket.
                 Duration::ZERO => return Ok(Received::Nothing),
                 left => Some(left),
             },
@@ -427,7 +429,7 @@ impl RpcError {
         if let Self::Agent(error) = self { error.code() } else { None }
     }
 
-    /// Whether the agent may have carried out the request: it says so, or its response did not arrive.
+    /// Whether the agent may have executed the request: either it reported that, or its response never arrived.
     pub(crate) fn is_in_doubt(&self) -> bool {
         if let Self::Agent(error) = self { error.kind() == ErrorKind::InDoubt } else { true }
     }

@@ -1,16 +1,16 @@
-//! Command line flags with the rules and the messages of Go's `flag` package, which Serf's users and scripts know.
+//! Command-line flags that follow the rules and messages of Go's `flag` package, which Serf's users and scripts expect.
 //!
-//! `-name value`, `-name=value`, `--name value` and `--name=value` mean the same. Reading stops at the first argument
-//! that is no flag, at a lone `-`, and after `--`; what is left are positional arguments, even if they look like
-//! flags. A boolean takes a value only after `=`. Giving a flag again replaces its value, except that a list grows.
+//! `-name value`, `-name=value`, `--name value` and `--name=value` are equivalent. Parsing stops at the first argument
+//! that is not a flag, at a lone `-`, and after `--`. The remaining arguments are positional, even if they look like
+//! flags. A boolean takes a value only after `=`. Repeating a flag replaces its value, or appends to it if it is a
+//! list.
 //!
-//! Why not one of the argument parsers that everybody uses: each of these rules contradicts them (flags after
-//! arguments, one dash for long names, `-flag value` where the value begins with a dash, the wording of errors), so a
-//! parser behind a translation layer would be left with nothing to do but the layout of the help text. This module is
-//! the whole job.
+//! We do not use a common argument parser because these rules conflict with all of them: flags after arguments, a
+//! single dash for long names, `-flag value` where the value starts with a dash, and the wording of errors. Behind a
+//! translation layer, such a parser would do nothing but lay out the help text.
 //!
-//! Commands that Serf does not have need not follow all of this: [`FlagSet::mixed`] lets flags stand anywhere, and
-//! [`FlagSet::with_payload`] takes the word behind the first one as data, whatever it looks like.
+//! Commands that Serf does not have can relax these rules: [`FlagSet::mixed`] allows flags anywhere, and
+//! [`FlagSet::with_payload`] treats the second positional argument as data, whatever it looks like.
 //!
 //! A flag is defined once, with its default and its help; [`FlagSet::help`] prints what [`FlagSet::parse`] accepts.
 //!
@@ -34,23 +34,23 @@ use value::Value;
 
 use crate::format::go_quote;
 
-/// Why arguments were not understood. Except for [`FlagError::Help`], `Display` is Go's message, which goes to
+/// An error while parsing arguments. Except for [`FlagError::Help`], `Display` gives Go's message, which goes to
 /// standard error.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum FlagError {
     /// `-h` or `-help` was given: print the help and succeed.
     #[error("flag: help requested")]
     Help,
-    /// `-v` or `--version` was given: print the program's version and succeed.
+    /// `-v` or `--version` was given: print the version and succeed.
     #[error("flag: version requested")]
     Version,
-    /// No such flag; carries its name.
+    /// The flag with this name does not exist.
     #[error("flag provided but not defined: -{0}")]
     Undefined(String),
-    /// The flag needs a value and nothing followed it; carries its name.
+    /// The flag with this name requires a value, but none followed.
     #[error("flag needs an argument: -{0}")]
     MissingValue(String),
-    /// A value that is no boolean.
+    /// An invalid value for a boolean flag.
     #[error("invalid boolean value {} for -{name}: {reason}", go_quote(.value))]
     InvalidBool {
         /// The flag's name.
@@ -70,7 +70,7 @@ pub(crate) enum FlagError {
         /// `parse error` or `value out of range`.
         reason: &'static str,
     },
-    /// Three dashes, or a dash without a name; carries the whole argument.
+    /// This argument has three dashes, or a dash without a name.
     #[error("bad flag syntax: {0}")]
     Syntax(String),
 }
@@ -81,7 +81,7 @@ struct Flag {
     name: &'static str,
     help: &'static str,
     default: Value,
-    /// The flag whose value this one gives; itself unless made by [`FlagSet::list_into`].
+    /// The flag that stores this flag's value: itself, unless it was defined with [`FlagSet::list_into`].
     target: &'static str,
 }
 
@@ -92,11 +92,11 @@ pub(crate) struct FlagInfo {
     pub(crate) name: &'static str,
     /// `-name=KIND`.
     pub(crate) title: String,
-    /// Its purpose.
+    /// The help text.
     pub(crate) help: &'static str,
-    /// Its purpose and the default, if there is a meaningful one.
+    /// The help text, followed by the default if there is a meaningful one.
     pub(crate) help_and_default: String,
-    /// Whether it stands alone, without a value.
+    /// Whether the flag is used without a value.
     pub(crate) is_switch: bool,
 }
 
@@ -111,22 +111,22 @@ pub(crate) struct FlagSet {
     placement: Placement,
 }
 
-/// Where a command's flags may stand.
+/// Where a command's flags may appear.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Placement {
-    /// Before all other words, as Go reads them.
+    /// Before all positional arguments, as in Go.
     First,
     /// Anywhere up to a `--`.
     Anywhere,
-    /// Before the first word, and behind the second, which is data.
+    /// Before the first positional argument, or after the second, which is data.
     AroundPayload,
-    /// Before the first word. The others are a command with flags of its own.
+    /// Before the first positional argument. The arguments after it are a command with its own flags.
     BeforeCommand,
 }
 
 impl FlagSet {
-    /// A command without flags so far. `usage_line` follows `Usage: thane `, and `about` describes the command in a
-    /// sentence or more.
+    /// Creates an empty flag set. `usage_line` follows `Usage: thane `, and `about` describes the command in one or
+    /// more sentences.
     pub(crate) fn new(command: &'static str, usage_line: &'static str, about: &'static str) -> Self {
         Self {
             command,
@@ -138,7 +138,7 @@ impl FlagSet {
         }
     }
 
-    /// Lets flags stand behind positional arguments too, up to a `--`. Serf's commands do not.
+    /// Also allows flags after positional arguments, up to a `--`. Serf's commands do not allow this.
     pub(crate) fn mixed(mut self) -> Self {
         if self.placement == Placement::First {
             self.placement = Placement::Anywhere;
@@ -146,26 +146,26 @@ impl FlagSet {
         self
     }
 
-    /// Takes the word behind the first one as it is, also `-h` or one that begins like a flag. Flags stand before the first word, or
-    /// behind this one.
+    /// Treats the argument after the first positional one as data, even if it is `-h` or looks like a flag. Flags go
+    /// before the first positional argument or after the data.
     pub(crate) fn with_payload(mut self) -> Self {
         self.placement = Placement::AroundPayload;
         self
     }
 
-    /// Leaves everything behind the first word as it is: it is a command with its arguments.
+    /// Leaves everything after the first positional argument unparsed, since it is a command with its own arguments.
     pub(crate) fn with_command(mut self) -> Self {
         self.placement = Placement::BeforeCommand;
         self
     }
 
-    /// Adds a line to the examples of the help.
+    /// Adds an example to the help.
     pub(crate) fn example(mut self, line: &'static str) -> Self {
         self.examples.push(line);
         self
     }
 
-    /// Adds a flag with a text value.
+    /// Adds a string flag.
     pub(crate) fn string(self, name: &'static str, default: &str, help: &'static str) -> Self {
         self.flag(name, Value::Text(default.to_owned()), help)
     }
@@ -180,7 +180,7 @@ impl FlagSet {
         self.flag(name, Value::List(Vec::new()), help)
     }
 
-    /// Adds a flag whose values go into the list of another one, so that the order of both is known.
+    /// Adds a flag that appends to another flag's list, which preserves the relative order of their values.
     pub(crate) fn list_into(mut self, name: &'static str, target: &'static str, help: &'static str) -> Self {
         self = self.list(name, help);
         if let Some(flag) = self.flags.last_mut() {
@@ -189,12 +189,12 @@ impl FlagSet {
         self
     }
 
-    /// Adds a flag with a whole number.
+    /// Adds an integer flag.
     pub(crate) fn int(self, name: &'static str, default: i64, help: &'static str) -> Self {
         self.flag(name, Value::Int(default), help)
     }
 
-    /// Adds a flag with a span of time in Go's syntax. Zero by default.
+    /// Adds a duration flag in Go's syntax. Zero by default.
     pub(crate) fn duration(self, name: &'static str, help: &'static str) -> Self {
         self.flag(name, Value::Duration(GoDuration::ZERO), help)
     }
@@ -209,11 +209,11 @@ impl FlagSet {
         self
     }
 
-    /// Reads `arguments`, which begin after the command's name.
+    /// Parses `arguments`, which excludes the command name.
     ///
     /// # Errors
     ///
-    /// The first argument that breaks a rule, as Go's package reports it.
+    /// The first invalid argument, reported as Go's package would.
     pub(crate) fn parse(&self, arguments: &[String]) -> Result<Parsed, FlagError> {
         let mut entries: Vec<Entry> = self
             .flags
@@ -278,7 +278,7 @@ impl FlagSet {
         Ok(Parsed { entries, arguments: words, places, raw_arguments: Vec::new(), has_doubtful_payload })
     }
 
-    /// The definition of the flag that an argument gives, if it gives one.
+    /// Returns the definition of the flag that an argument names, if any.
     fn named_by(&self, argument: &str) -> Option<&Flag> {
         let name = argument.strip_prefix('-')?;
         let name = name.strip_prefix('-').unwrap_or(name);
@@ -286,18 +286,19 @@ impl FlagSet {
         self.flags.iter().find(|flag| flag.name == name)
     }
 
-    /// Whether an argument would be understood where a flag may stand.
+    /// Whether an argument would be valid in a flag position.
     fn knows(&self, argument: &str) -> bool {
         asks_for_version(argument) || asks_for_help(argument) || self.named_by(argument).is_some()
     }
 
-    /// Whether an argument gives a flag of these whose value is the next argument; `None` if it gives none.
+    /// Whether the flag that an argument names takes the next argument as its value. Returns `None` if it names no flag
+    /// in this set.
     pub(crate) fn continues(&self, argument: &str) -> Option<bool> {
         let flag = self.named_by(argument)?;
         Some(!matches!(flag.default, Value::Bool(_)) && !argument.contains('='))
     }
 
-    /// The remedy for a mistake, if it takes more than the help. It follows the help.
+    /// Returns a hint to print after the help, if the help alone is not enough to fix the mistake.
     pub(crate) fn hint(&self, mistake: &FlagError) -> Option<String> {
         match mistake {
             FlagError::Help | FlagError::Version => None,
@@ -314,7 +315,7 @@ impl FlagSet {
         }
     }
 
-    /// The flags, in the order of their definition.
+    /// Describes the flags, in the order of their definition.
     pub(crate) fn infos(&self) -> impl Iterator<Item = FlagInfo> {
         self.flags.iter().map(|flag| FlagInfo {
             name: flag.name,
@@ -325,17 +326,17 @@ impl FlagSet {
         })
     }
 
-    /// The command's name, with that of the group it is in.
+    /// The command's name, including its group.
     pub(crate) fn command(&self) -> &'static str {
         self.command
     }
 
-    /// The part behind `Usage: thane `.
+    /// The text after `Usage: thane `.
     pub(crate) fn usage_line(&self) -> &'static str {
         self.usage_line
     }
 
-    /// Whether the command takes words that belong to no flag: its usage names them then.
+    /// Whether the command takes positional arguments, according to its usage line.
     pub(crate) fn takes_words(&self) -> bool {
         let rest = self.usage_line.strip_prefix(self.command).unwrap_or(self.usage_line);
         !matches!(rest.trim(), "" | "[flags]")
@@ -351,7 +352,7 @@ impl FlagSet {
         &self.examples
     }
 
-    /// The help text: usage, what the command does, its flags in a column, examples. Ends with a newline.
+    /// Returns the help text: usage, description, flags and examples. It ends with a newline.
     pub(crate) fn help(&self) -> String {
         let mut help = format!("Usage: thane {}\n\n", self.usage_line);
         for line in self.about.lines() {
@@ -377,7 +378,7 @@ impl FlagSet {
 }
 
 impl Flag {
-    /// The flag as the help's first column shows it: `-name=KIND`.
+    /// Formats the flag for the first column of the help: `-name=KIND`.
     fn title(&self) -> String {
         format!("-{}{}", self.name, self.default.placeholder())
     }
@@ -416,26 +417,27 @@ impl Entry {
 pub(crate) struct Parsed {
     entries: Vec<Entry>,
     arguments: Vec<String>,
-    /// Where each of them stood among all arguments.
+    /// The index of each positional argument among all arguments.
     places: Vec<usize>,
-    /// The same as they were given, where that is known.
+    /// The positional arguments as raw bytes, if they are known.
     raw_arguments: Vec<OsString>,
     has_doubtful_payload: bool,
 }
 
 impl Parsed {
-    /// With the positional arguments as they were given, of which they are but the text: `arguments` are all that were parsed.
+    /// Attaches the raw form of the positional arguments. `arguments` is the full list that was parsed.
     pub(crate) fn with_raw(mut self, arguments: &[OsString]) -> Self {
         self.raw_arguments = self.places.iter().map(|place| arguments[*place].clone()).collect();
         self
     }
 
-    /// The payload, if it may have been meant as a flag: it looks like one of the command's own, and nothing follows it.
+    /// Returns the payload if it may have been meant as a flag: it matches one of the command's flags, and nothing
+    /// follows it.
     pub(crate) fn doubtful_payload(&self) -> Option<&str> {
         self.has_doubtful_payload.then(|| self.arguments[1].as_str())
     }
 
-    /// The value of a text flag.
+    /// The value of a string flag.
     pub(crate) fn string(&self, name: &str) -> &str {
         match self.value(name) {
             Value::Text(text) => text,
@@ -443,7 +445,7 @@ impl Parsed {
         }
     }
 
-    /// The value of a text flag that not every command has.
+    /// The value of a string flag, or `None` if the command does not define it.
     pub(crate) fn optional_string(&self, name: &str) -> Option<&str> {
         self.entries.iter().any(|entry| entry.name == name).then(|| self.string(name))
     }
@@ -464,10 +466,10 @@ impl Parsed {
         }
     }
 
-    /// The values of a list flag as tags, each split at its first `=`; of a repeated key the last value counts.
+    /// Parses a list flag as tags, splitting each at its first `=`. If a key is repeated, the last value wins.
     ///
     /// # Errors
-    /// The first that is not `KEY=VALUE` with a key, in Serf's words.
+    /// Serf's message for the first value that is not `KEY=VALUE` with a nonempty key.
     pub(crate) fn tags(&self, name: &str) -> Result<BTreeMap<String, String>, String> {
         let pairs = self.list(name).iter().map(|text| match text.split_once('=') {
             Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
@@ -476,7 +478,7 @@ impl Parsed {
         pairs.collect()
     }
 
-    /// The value of a number flag.
+    /// The value of an integer flag.
     pub(crate) fn int(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Int(number) => *number,
@@ -484,7 +486,7 @@ impl Parsed {
         }
     }
 
-    /// The value of a flag with a span of time.
+    /// The value of a duration flag.
     pub(crate) fn duration(&self, name: &str) -> GoDuration {
         match self.value(name) {
             Value::Duration(span) => *span,
@@ -497,7 +499,7 @@ impl Parsed {
         self.entries.iter().any(|entry| entry.name == name) && self.bool(name)
     }
 
-    /// The same arguments, as if this flag had been given too.
+    /// Returns a copy in which this flag is set to `value`.
     pub(crate) fn with_string(&self, name: &str, value: &str) -> Self {
         let mut parsed = self.clone();
         for entry in parsed.entries.iter_mut().filter(|entry| entry.name == name) {
@@ -506,17 +508,17 @@ impl Parsed {
         parsed
     }
 
-    /// Whether the flag was given at all, be it with its default value.
+    /// Whether the flag was given, even if its value equals the default.
     pub(crate) fn is_set(&self, name: &str) -> bool {
         self.entry(name).is_set
     }
 
-    /// Whether there was nothing at all.
+    /// Whether there were no flags and no arguments.
     pub(crate) fn is_empty(&self) -> bool {
         self.arguments.is_empty() && self.entries.iter().all(|entry| !entry.is_set)
     }
 
-    /// The same flags without positional arguments.
+    /// Returns a copy without the positional arguments.
     pub(crate) fn without_args(&self) -> Self {
         Self {
             arguments: Vec::new(),
@@ -532,7 +534,7 @@ impl Parsed {
         &self.arguments
     }
 
-    /// The bytes of a positional argument as it was given, be they text or not.
+    /// The raw bytes of a positional argument, which need not be UTF-8.
     pub(crate) fn arg_bytes(&self, index: usize) -> &[u8] {
         match self.raw_arguments.get(index) {
             Some(raw) => raw.as_encoded_bytes(),
@@ -552,12 +554,12 @@ impl Parsed {
     }
 }
 
-/// Whether an argument asks for the program's version, as Serf's command line understands it.
+/// Whether an argument requests the version, by Serf's rules.
 pub(crate) fn asks_for_version(argument: &str) -> bool {
     matches!(argument, "-v" | "--version")
 }
 
-/// Whether an argument asks for help, as Serf's command line understands it.
+/// Whether an argument requests help, by Serf's rules.
 pub(crate) fn asks_for_help(argument: &str) -> bool {
     matches!(argument, "-h" | "-help" | "--help")
 }

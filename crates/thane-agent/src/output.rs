@@ -1,7 +1,7 @@
-//! The program's output.
+//! Command output.
 //!
-//! Standard output gets a command's data, and from the commands that Serf has also the reason of a failure.
-//! [`complain`] writes to standard error.
+//! Standard output gets a command's data and, for commands that Serf also has, its error message. [`complain`] writes
+//! to standard error.
 
 mod failure;
 mod table;
@@ -15,8 +15,8 @@ use crate::terminal::{self, Colours, Style};
 pub(crate) use failure::Failure;
 use table::fitted;
 
-/// Standard output. Text that members of the cluster chose (names, tags, payloads, log lines) is escaped on a
-/// terminal, so that it cannot reprogram it. A pipe or a file gets it byte for byte.
+/// Standard output. On a terminal, text that other members control (names, tags, payloads, log lines) is escaped, so
+/// that it cannot inject control sequences. A pipe or a file gets the exact bytes.
 #[derive(Debug)]
 pub(crate) struct Output {
     stdout: io::Stdout,
@@ -27,14 +27,14 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// The standard output of this process.
+    /// Returns this process's standard output.
     pub(crate) fn stdout() -> Self {
         let stdout = io::stdout();
         let is_terminal = stdout.is_terminal();
         Self { stdout, is_terminal, colours: Colours::of_stdout(), captured: None }
     }
 
-    /// Returns what a command would print into a pipe.
+    /// Runs `run`, and returns its result along with what it would have printed to a pipe.
     pub(crate) fn capture<R>(run: impl FnOnce(&mut Self) -> R) -> (R, Vec<u8>) {
         let mut output = Self {
             stdout: io::stdout(),
@@ -54,8 +54,8 @@ impl Output {
         stdout.flush()
     }
 
-    /// Whether nobody reads any more, as when `| head` has seen enough. A write would notice it, but the next one may be
-    /// far away.
+    /// Whether the reader has gone, as when `| head` has read enough. A write would detect this too, but the next one
+    /// may be a long way off.
     #[cfg(unix)]
     pub(crate) fn is_closed(&self) -> bool {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -64,28 +64,28 @@ impl Output {
             && stdout[0].revents().contains(PollFlags::ERR)
     }
 
-    /// Whether nobody reads any more: here, only a write notices it.
+    /// Always false: on this platform, only a write detects that the reader has gone.
     #[cfg(not(unix))]
     pub(crate) fn is_closed(&self) -> bool {
         false
     }
 
-    /// Writes `text` and a newline, and flushes: who watches a command through a pipe sees it at once.
+    /// Writes `text` and a newline, and flushes so that a reader on a pipe sees it immediately.
     ///
     /// # Errors
     ///
-    /// Standard output is closed or full.
+    /// If standard output is closed or full.
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
         let text = if self.is_terminal { for_terminal(text) } else { Cow::Borrowed(text) };
         self.write(text.as_bytes())
     }
 
-    /// Writes `rows` in columns, whose text is that of Serf's tables. On a terminal they fit its width, for which the cells of the
-    /// column `elastic` are broken, and cells have the colours of `style`; it is asked with a column and a cell.
+    /// Writes `rows` as a table in Serf's format. On a terminal, the cells of the `elastic` column are wrapped to fit
+    /// its width, and each cell is colored by calling `style` with its column and text.
     ///
     /// # Errors
     ///
-    /// Standard output is closed or full.
+    /// If standard output is closed or full.
     pub(crate) fn table<const COLUMNS: usize>(
         &mut self,
         rows: &[[String; COLUMNS]],
@@ -103,8 +103,8 @@ impl Output {
         self.write(fitted(rows, elastic, width, paint).as_bytes())
     }
 
-    /// Writes lines, of which on a terminal the first part has a colour. `style` returns the colour and the number of
-    /// bytes.
+    /// Writes lines, coloring the start of each on a terminal. `style` returns the number of bytes to color, and the
+    /// style.
     ///
     /// # Errors
     /// If standard output is closed or full.
@@ -133,11 +133,11 @@ impl Output {
         self.put(&[text, b"\n"])
     }
 
-    /// Writes exactly these bytes; a terminal gets them as text.
+    /// Writes raw bytes. On a terminal, they are escaped as text.
     ///
     /// # Errors
     ///
-    /// Standard output is closed or full.
+    /// If standard output is closed or full.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.is_terminal {
             self.put(&[for_terminal(&String::from_utf8_lossy(bytes)).as_bytes()])
@@ -146,11 +146,11 @@ impl Output {
         }
     }
 
-    /// Writes `text` and then `bytes`, which need be no text, as [`Output::line`] does.
+    /// Like [`Output::line`], but appends `bytes`, which need not be UTF-8.
     ///
     /// # Errors
     ///
-    /// Standard output is closed or full.
+    /// If standard output is closed or full.
     pub(crate) fn line_with_bytes(&mut self, text: &str, bytes: &[u8]) -> io::Result<()> {
         if self.is_terminal {
             return self.line(&format!("{text}{}", String::from_utf8_lossy(bytes)));
@@ -159,7 +159,8 @@ impl Output {
     }
 }
 
-/// Writes to standard error; there is nowhere to report that it is closed. On a terminal it is shown as [`Output`] shows things.
+/// Writes to standard error, ignoring failures since there is nowhere to report them. On a terminal, the text is
+/// escaped as [`Output`] does.
 pub(crate) fn complain(text: &str) {
     let mut stderr = io::stderr();
     let text = if stderr.is_terminal() { for_terminal(text) } else { Cow::Borrowed(text) };

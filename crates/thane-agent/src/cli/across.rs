@@ -1,4 +1,4 @@
-//! `-cell` and `-all-cells`: commands in other cells. Their output is the usual one, with the cell in front.
+//! `-cell` and `-all-cells`, which run commands in other cells. The usual output is prefixed with the cell's name.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,8 @@ use crate::client::{ListCells, Remote, Request};
 use crate::goflags::{FlagSet, Parsed};
 use crate::output::{Failure, Output, complain};
 
-/// Cells in which a command of several requests runs at one time. Each takes one of the agent's 256 connections.
+/// Maximum number of cells in which a multi-request command runs concurrently. Each uses one of the agent's 256
+/// connections.
 const PARALLEL_MAX: usize = 64;
 
 pub(super) fn with_cell(flags: FlagSet) -> FlagSet {
@@ -29,7 +30,7 @@ pub(super) fn with_cells(flags: FlagSet) -> FlagSet {
     )
 }
 
-/// Whether the flags of [`with_cells`] ask for cells.
+/// Whether the flags of [`with_cells`] select any cells.
 pub(super) fn is_wanted(parsed: &Parsed) -> Result<bool, Failure> {
     match (cell(parsed), parsed.bool("all-cells")) {
         (Some(_), true) => Err(Failure::Usage("It takes -cell or -all-cells, not both.")),
@@ -74,7 +75,7 @@ pub(super) fn each(
     report.finish(parsed, output)
 }
 
-/// Sends one request to the cells at once. `show` prints the answer of one cell.
+/// Sends one request to the cells concurrently. `show` prints one cell's response.
 pub(super) fn fan_out(
     parsed: &Parsed,
     what: &str,
@@ -105,7 +106,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Prints the output of all cells, and names those in which the command has failed.
+    /// Prints the output of all cells, and lists the cells in which the command failed.
     pub(super) fn finish(mut self, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         self.printed.retain(|_, printed| !printed.is_empty());
         if !Format::wants_json(parsed) {
@@ -121,7 +122,7 @@ impl Report {
         self.verdict(parsed)
     }
 
-    /// Objects get the field `cell`. Those of all cells form one list.
+    /// Adds a `cell` field to each object, and merges the documents of several cells into one list.
     fn document(&self, parsed: &Parsed) -> Option<Value> {
         let mut documents = self.printed.iter().filter_map(|(cell, printed)| {
             let mut document = serde_json::from_slice(printed).ok()?;
@@ -141,7 +142,7 @@ impl Report {
         Some(documents.flat_map(|it| if let Value::Array(items) = it { items } else { vec![it] }).collect())
     }
 
-    /// Names the cells in which the command has failed, on standard error.
+    /// Lists the cells in which the command failed on standard error.
     pub(super) fn verdict(self, parsed: &Parsed) -> Result<(), Failure> {
         let (asked, mut missed, mut remedy) = (self.results.len(), Vec::new(), None);
         for (name, result) in self.results {

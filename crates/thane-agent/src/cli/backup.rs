@@ -19,10 +19,10 @@ use crate::goflags::{FlagSet, Parsed};
 
 /// The size of one part of an upload.
 const PART_BYTES: u64 = 1 << 20;
-/// The name that stands for standard input or output.
+/// The file name that means standard input or output.
 const STANDARD: &str = "-";
 
-/// The commands of the group, sorted by name.
+/// The subcommands, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "inspect",

@@ -35,7 +35,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Text between single quotes of a shell.
+/// Wraps text in single quotes for a shell.
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
@@ -44,7 +44,7 @@ fn push(script: &mut String, line: &str) {
     writeln!(script, "{line}").expect("invariant: writing to a String cannot fail");
 }
 
-/// `GROUP:COMMAND` of all groups, as a pattern of a shell.
+/// Returns a shell pattern that matches every `GROUP:COMMAND`.
 fn subcommand_pattern() -> String {
     let of_group = |group: &'static Command| {
         group.subcommands().iter().map(move |sub| format!("{}:{}", group.name, sub.name))
@@ -57,7 +57,7 @@ fn bash() -> String {
     let commands: Vec<&str> = COMMANDS.iter().map(|command| command.name).collect();
     push(&mut script, "_thane() {");
     push(&mut script, "    local i words subcommand= current=${COMP_WORDS[COMP_CWORD]}");
-    // Flags may stand before it.
+    // Flags may precede the subcommand.
     push(&mut script, "    for ((i = 2; i < COMP_CWORD; i++)); do");
     push(&mut script, "        case ${COMP_WORDS[1]}:${COMP_WORDS[i]} in");
     push(&mut script, &format!("        {}) subcommand=${{COMP_WORDS[i]}}; break ;;", subcommand_pattern()));
@@ -84,7 +84,7 @@ fn bash() -> String {
 }
 
 fn zsh() -> String {
-    // A colon ends the word that is described.
+    // A colon separates the word from its description.
     let described = |word: &str, help: &str| quoted(&format!("{word}:{}", help.replace(':', r"\:")));
     let mut script = String::new();
     push(&mut script, "#compdef thane");
@@ -127,7 +127,8 @@ fn zsh() -> String {
     push(&mut script, "    esac");
     push(&mut script, "    _files");
     push(&mut script, "}");
-    // Kept as a file of `fpath`, zsh runs this as the function itself when it is asked for the first time; else it is sourced.
+    // When the script is autoloaded from `fpath`, zsh runs it as the body of the function on first use. Otherwise it is
+    // sourced.
     push(&mut script, "if [[ $funcstack[1] == _thane ]]; then _thane \"$@\"; else compdef _thane thane; fi");
     script
 }
@@ -156,7 +157,7 @@ fn fish() -> String {
 
 fn fish_flags(script: &mut String, condition: &str, command: &Command) {
     for flag in (command.flags)().infos() {
-        // -r: something must follow, be it after a space or after `=`.
+        // -r: the flag requires a value, after either a space or `=`.
         let value = if flag.is_switch { "" } else { " -r" };
         let (name, help) = (flag.name, quoted(flag.help));
         push(script, &format!("complete -c thane -n '{condition}' -o {name}{value} -d {help}"));
@@ -188,7 +189,7 @@ mod tests {
                 "{}\nCOMP_WORDS=({words}); COMP_CWORD={at}; _thane; echo \"${{COMPREPLY[*]}}\"",
                 bash()
             );
-            // Without bash on the machine, there is nothing to check.
+            // Skip the check if bash is not installed.
             let output = process::Command::new("bash").args(["--norc", "-c", &script]).output().ok()?;
             Some(String::from_utf8(output.stdout).unwrap().trim().to_owned())
         };
@@ -217,7 +218,7 @@ mod tests {
                       fpath=($1); autoload -Uz _thane; words=(thane que); CURRENT=2; _thane";
         let output = process::Command::new("zsh").args(["-f", "-c", script, "zsh"]).arg(&folder).output();
         fs::remove_dir_all(&folder).unwrap();
-        // Without zsh on the machine, there is nothing to check.
+        // Skip the check if zsh is not installed.
         let Ok(output) = output else { return };
         let words = String::from_utf8(output.stdout).unwrap();
         assert!(words.lines().any(|line| line.starts_with("query:")), "{words}");

@@ -35,12 +35,12 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     for name in own.troubled_members() {
         match client.call(&Explain { node: name.to_owned() }) {
             Ok(why) => troubled.push(why),
-            // The member was forgotten meanwhile.
+            // The member was forgotten in the meantime.
             Err(RpcError::Agent(_)) => {}
             Err(error) => return Err(failed("explaining members", &error)),
         }
     }
-    // Most clusters need no voters, and earlier agents know none.
+    // Most clusters have no voters, and older agents do not support them.
     let voters = client.call(&OrderStatus).unwrap_or_default();
     let (mut peers, mut silent) = (Vec::new(), Vec::new());
     for address in parsed.list("peer-rpc") {
@@ -62,7 +62,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// The colour of the word that a finding begins with; its other lines are indented.
+/// Returns the style for the severity that starts a finding. A finding's other lines are indented, so they never match.
 fn severity_colour(line: &str) -> Option<(usize, Style)> {
     let colours =
         [(Severity::Error, Style::Bad), (Severity::Warning, Style::Doubtful), (Severity::Note, Style::Dim)];
@@ -71,12 +71,12 @@ fn severity_colour(line: &str) -> Option<(usize, Style)> {
     found.map(|(severity, style)| (severity.name().len(), style))
 }
 
-/// Asks an agent for its view.
+/// Fetches an agent's view.
 fn view(address: &str, client: &mut Client) -> Result<View, Failure> {
     let asked = |error: RpcError| failed("asking for a diagnosis", &error);
     let diagnosis = client.call(&Diagnose).map_err(asked)?;
     let mut view = View::new(address, diagnosis, client.members().map_err(asked)?);
-    // The wall clock is asked for anew, because the first question may have taken seconds.
+    // Read the wall clock again, because the first request may have taken seconds.
     if let Ok(own) = client.call(&Explain { node: view.name().to_owned() }) {
         view.add_own(&own);
     }

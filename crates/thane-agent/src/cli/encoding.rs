@@ -1,4 +1,4 @@
-//! `-format`: how the commands print what they found, and why they failed.
+//! `-format`, which selects how commands print results and errors.
 
 use serde::Serialize;
 
@@ -19,10 +19,10 @@ pub(super) fn with_format(flags: FlagSet) -> FlagSet {
 }
 
 impl Format {
-    /// The format that the flags select.
+    /// Returns the format selected by the flags.
     ///
     /// # Errors
-    /// An unknown format, in Serf's words.
+    /// Serf's message, if the format is unknown.
     pub(super) fn of(parsed: &Parsed) -> Result<Self, Failure> {
         match parsed.string("format") {
             "text" => Ok(Self::Text),
@@ -34,31 +34,31 @@ impl Format {
         }
     }
 
-    /// Whether errors are to be JSON: of a command that has the flag, and was given this value.
+    /// Whether to print errors as JSON, which requires that the command has `-format` and that it is set to `json`.
     pub(super) fn wants_json(parsed: &Parsed) -> bool {
         parsed.optional_string("format") == Some("json")
     }
 }
 
-/// `value` as JSON, or the failure with the reason.
+/// Encodes `value` as JSON.
 pub(super) fn as_json(value: &impl Serialize) -> Result<String, Failure> {
     json(value).map_err(|error| Failure::told(format!("Encoding error: {error}")))
 }
 
-/// The same on one line.
+/// Encodes `value` as a single line of JSON.
 pub(super) fn as_json_line(value: &impl Serialize) -> Result<String, Failure> {
     json_line(value).map_err(|error| Failure::told(format!("Encoding error: {error}")))
 }
 
-/// Why a command failed, as JSON.
+/// The JSON form of a failure.
 #[derive(Serialize)]
 struct ErrorDocument<'a> {
     error: &'a str,
-    /// The remedy; `null` if it takes more than a sentence.
+    /// A suggested fix, or `null` if there is none that fits in a sentence.
     hint: Option<&'a str>,
 }
 
-/// A failure as one line of JSON, in the words of the text.
+/// Formats a failure as one line of JSON, with the same wording as the text format.
 pub(super) fn error_line(message: &str, hint: Option<&str>) -> String {
     let document = ErrorDocument { error: message.trim(), hint };
     json_line(&document).expect("invariant: two strings can be written as JSON")

@@ -20,7 +20,7 @@ const WIDTH: usize = 100;
 /// Below this width, wrapping does not help.
 const WIDTH_MIN: usize = 40;
 
-/// Older times are shown with their date.
+/// Times older than this are shown with their date.
 const DATED_NS: i64 = 20 * 3600 * 1_000_000_000;
 
 pub(super) fn flags() -> FlagSet {
@@ -47,7 +47,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints an explanation for people.
+/// Prints an explanation in the text format.
 pub(super) fn print(explanation: &Explanation, output: &mut Output) -> Result<(), Failure> {
     let text = as_text(explanation, &local_time::zone(), width());
     output.styled_lines(&text, |line| {
@@ -56,7 +56,7 @@ pub(super) fn print(explanation: &Explanation, output: &mut Output) -> Result<()
     Ok(())
 }
 
-/// How wide text may be.
+/// Returns the width at which to wrap text.
 pub(super) fn width() -> usize {
     let columns = terminal::stdout_columns().or_else(terminal::columns_variable);
     columns.map_or(WIDTH, |columns| columns.clamp(WIDTH_MIN, WIDTH))
@@ -103,7 +103,7 @@ fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
     lines.join("\n")
 }
 
-/// The sentence with its details: this node's health score, unless the sentence has it.
+/// Returns the record's sentence, adding this node's health score unless it is 0 or already mentioned.
 fn sentence(record: &EvidenceRecord) -> String {
     let text = &record.text;
     match record.health {
@@ -145,7 +145,7 @@ fn ago(at_ns: i64, now_ns: i64) -> String {
     span(duration(now_ns.saturating_sub(at_ns)))
 }
 
-/// The time of day here, with the date if it was not just now.
+/// Formats the local time of day, with the date unless the time is recent.
 fn clock_text(at_ns: i64, now_ns: i64, zone: &TimeZone) -> String {
     let Ok(at) = Timestamp::from_nanosecond(at_ns.into()) else { return "?".to_owned() };
     let form = if now_ns.saturating_sub(at_ns) > DATED_NS { "%Y-%m-%d %H:%M:%S" } else { "%H:%M:%S" };

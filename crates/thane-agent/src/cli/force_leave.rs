@@ -27,12 +27,12 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let (format, prune) = (Format::of(parsed)?, parsed.bool("prune"));
     let mut client = connect(parsed)?;
     let progress = Progress::start("waiting until the members are told");
-    // First, because it may be forgotten afterwards.
+    // Check this first, because the forced leave may remove the member from the list.
     let known = is_known(&mut client, name);
     client.force_leave(name, prune).map_err(|error| failed("force leaving", &error))?;
     drop(progress);
     match format {
-        // Serf prints nothing, so standard output gets nothing.
+        // Serf prints nothing here, so keep standard output empty.
         Format::Text if known == Some(false) => {
             complain(&format!(
                 "The agent knows no member named {}; 'thane members' lists the names.\n",
@@ -45,8 +45,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// Whether the agent knows a member of this name. `None` if it does not answer. The command itself then reports the
-/// error.
+/// Whether the agent knows a member with this name. Returns `None` if the request fails, and leaves it to the command
+/// itself to report the error.
 fn is_known(client: &mut Client, name: &str) -> Option<bool> {
     let members = client.members().ok()?;
     Some(members.iter().any(|member| member.name == name))

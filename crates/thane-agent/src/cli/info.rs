@@ -28,7 +28,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Each section with its keys, all sorted.
+/// Formats the sections and their keys in sorted order.
 fn as_text(stats: &BTreeMap<String, BTreeMap<String, String>>) -> String {
     let mut text = String::new();
     for (section, values) in stats {

@@ -1,4 +1,4 @@
-//! Ctrl-C for commands that wait.
+//! Ctrl-C handling for commands that wait.
 
 use std::io::{self, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,8 +8,7 @@ use std::{process, thread};
 use super::Output;
 use crate::exit::Exit;
 
-/// From now on an interrupt ends the program in this way, with these last words on standard output. In force when this
-/// returns.
+/// Makes an interrupt print `last_words` on standard output and exit with `exit`. Takes effect before this returns.
 pub(super) fn when_interrupted(exit: Exit, last_words: Option<&'static str>) {
     listen(move || {
         if let Some(words) = last_words {
@@ -21,7 +20,7 @@ pub(super) fn when_interrupted(exit: Exit, last_words: Option<&'static str>) {
     });
 }
 
-/// From now on the first interrupt is only noted, for a command that can end in good order; the second ends the program.
+/// Makes the first interrupt set the returned flag, so that the command can stop cleanly. A second interrupt exits.
 pub(super) fn note_interrupts() -> &'static AtomicBool {
     static NOTED: OnceLock<&'static AtomicBool> = OnceLock::new();
     NOTED.get_or_init(|| {
@@ -35,10 +34,10 @@ pub(super) fn note_interrupts() -> &'static AtomicBool {
     })
 }
 
-/// Does something at each interrupt. In force when this returns.
+/// Calls `then` on each interrupt. Takes effect before this returns.
 fn listen(then: impl Fn() + Send + 'static) {
     let (listening, is_listening) = mpsc::channel();
-    // Without a runtime or the signal the system's default remains: the program dies of it.
+    // If the runtime or the handler cannot be set up, the default action remains and the signal kills the process.
     thread::spawn(move || {
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else { return };
         let mut listening = Some(listening);
@@ -47,7 +46,7 @@ fn listen(then: impl Fn() + Send + 'static) {
                 tokio::select! {
                     biased;
                     interrupted = tokio::signal::ctrl_c() => interrupted,
-                    // Looked at second, when the signal is listened to.
+                    // This branch is polled second, so the signal handler is installed by now.
                     never = async {
                         drop(listening.take());
                         std::future::pending().await
@@ -60,6 +59,6 @@ fn listen(then: impl Fn() + Send + 'static) {
             then();
         }
     });
-    // Nothing is ever sent: the other end goes away, in one way or the other.
+    // Nothing is ever sent: this returns when the sender is dropped, whether or not the setup succeeded.
     let _gone: Result<(), mpsc::RecvError> = is_listening.recv();
 }

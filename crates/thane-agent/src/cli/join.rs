@@ -35,7 +35,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         Format::Json => as_json(&Joined { asked, contacted })?,
     };
     output.line(&text)?;
-    // A host name may stand for several nodes, all of which count: more may have stayed silent than this.
+    // This is a lower bound: a host name may resolve to several nodes, and each counts as contacted.
     let missed = asked.saturating_sub(usize::try_from(contacted).unwrap_or(0));
     if missed > 0 && matches!(format, Format::Text) {
         complain(&format!(

@@ -8,7 +8,7 @@ use super::encoding::{Format, as_json, with_format};
 use super::{Failure, Output};
 use crate::goflags::{FlagSet, Parsed};
 
-/// Bytes of a new key: AES-256, as Serf makes them.
+/// The length of a new key. Like Serf, we generate AES-256 keys.
 const KEY_BYTES: usize = 32;
 
 pub(super) fn flags() -> FlagSet {
@@ -22,7 +22,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane agent -encrypt=$(cat cluster.key)")
 }
 
-/// Prints a new key; arguments are ignored, as Serf does.
+/// Prints a new key. Arguments are ignored, as in Serf.
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let mut key = [0; KEY_BYTES];

@@ -31,12 +31,12 @@ pub(super) fn flags() -> FlagSet {
     .example("thane keys -list")
 }
 
-/// The words of an action. (Serf: `command/keys.go`.)
+/// The messages for one action. (Serf: `command/keys.go`.)
 struct Words {
     begin: &'static str,
     success: &'static str,
     failure: &'static str,
-    /// The consequence for failed members, which were not asked; nothing if empty.
+    /// The consequence for failed members, which miss the change. Empty if there is none.
     absent: &'static str,
 }
 
@@ -116,10 +116,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The members' answers, and the error if there was one.
+/// The members' responses, and the error if there was one.
 type Reported = Result<(KeyReply, Option<Rejection>), RpcError>;
 
-/// Why not all members have done what was asked, and what to do about it.
+/// Why the request did not succeed on every member, and what to do about it.
 struct Rejection {
     reason: String,
     hint: &'static str,
@@ -135,10 +135,11 @@ const WOULD_LOCK_OUT: &str =
     "Install the key on all first; 'thane keys -list' counts who has it, 'thane reachability' who answers.";
 const WOULD_DEAFEN: &str = "Install another key on all and use it first; 'thane keys -list' counts who has which, 'thane reachability' who answers.";
 
-/// Most names of failed members in one note.
+/// Maximum number of failed members named in one note.
 const ABSENT_SHOWN: usize = 8;
 
-/// Failed members that may come back, and were not asked. An error here is not reported, and the time is limited.
+/// Returns the failed members that may come back, and that missed the change. This is best effort: errors are ignored,
+/// and the time is limited.
 fn absent_members(client: &mut Client, words: &Words) -> Vec<String> {
     if words.absent.is_empty() {
         return Vec::new();
@@ -147,7 +148,7 @@ fn absent_members(client: &mut Client, words: &Words) -> Vec<String> {
     let mut names: Vec<String> =
         client.members_filtered(&failed).unwrap_or_default().into_iter().map(|member| member.name).collect();
     names.sort();
-    // Serf's agent would close the connection over a command that it does not know.
+    // Check for a cell first, because Serf's agent closes the connection on an unknown command.
     if client.stats().is_ok_and(|stats| stats.get("agent").is_some_and(|it| it.contains_key("cell"))) {
         let silent =
             client.call(&ListCells { pings: true }).into_iter().flatten().filter(|it| it.status == "silent");
@@ -156,7 +157,7 @@ fn absent_members(client: &mut Client, words: &Words) -> Vec<String> {
     names
 }
 
-/// As `CELL/MEMBER`.
+/// Returns the failed members of all cells as `CELL/MEMBER`.
 fn failed_in_all_cells(client: &mut Client) -> Vec<String> {
     let request = Request::MembersFiltered { tags: None, status: "failed".to_owned(), name: String::new() };
     let mut names = Vec::new();
@@ -185,7 +186,7 @@ fn absent_note(absent: &[String], words: &Words) -> String {
 fn perform(client: &mut Client, action: KeyAction<'_>) -> Reported {
     type Check = fn(&KeyReply, &str) -> Option<String>;
     let check: Option<(Check, _)> = match action {
-        // Thane's agents refuse by themselves, and name the members that it is about.
+        // Thane agents perform these checks themselves, and name the affected members.
         _ if client.is_thane() => None,
         KeyAction::Use(_) => Some((would_lock_out, WOULD_LOCK_OUT)),
         KeyAction::Remove(_) => Some((would_deafen, WOULD_DEAFEN)),
@@ -193,7 +194,7 @@ fn perform(client: &mut Client, action: KeyAction<'_>) -> Reported {
     };
     if let (Some((check, hint)), KeyAction::Use(key) | KeyAction::Remove(key)) = (check, &action) {
         let (report, _error) = client.keys(KeyAction::List)?;
-        // Line breaks, which Serf's agents skip, are not in its lists.
+        // Serf's agents ignore line breaks in keys, so their lists contain none.
         let key: String = key.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
         if let Some(reason) = check(&report, &key) {
             return Ok((KeyReply::default(), Some(Rejection { reason, hint })));
@@ -202,9 +203,10 @@ fn perform(client: &mut Client, action: KeyAction<'_>) -> Reported {
     client.keys(action).map(|(report, error)| (report, error.map(Rejection::from)))
 }
 
-/// The reason why the key must not be removed: some live members are silent, or have no other key that all have. So
-/// they must encrypt with this one, or with one that others cannot decrypt. Serf's lists do not show who encrypts
-/// with which key, so a member that uses this key although all have another goes unnoticed.
+/// Returns the reason why the key must not be removed, if any: some live members did not respond, or no other key is
+/// installed on all of them. Such members may be encrypting with this key, or with one that others cannot decrypt.
+/// Serf's key lists do not show primary keys, so we cannot detect a member that uses this key even though all members
+/// have another.
 fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
     let KeyReply { nodes, responses, .. } = *report;
     if responses < nodes {
@@ -214,7 +216,7 @@ fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
         ));
     }
     let keys = report.keys.as_ref()?;
-    // An unknown key does no harm, and the members report it themselves.
+    // Removing an unknown key is harmless, and the members report it themselves.
     let is_there = keys.get(key).is_some_and(|count| *count > 0);
     let has_successor = keys.iter().any(|(other, count)| other != key && *count >= nodes);
     (is_there && !has_successor).then(|| {
@@ -224,9 +226,9 @@ fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
     })
 }
 
-/// The reason why the key must not become the primary: some live members lack it, or are silent and may lack it.
-/// Serf's agents would make the change, and cut these members off. If all have answered and none has the key, there
-/// is no harm, and the members refuse.
+/// Returns the reason why the key must not become the primary key, if any: some live members do not have it, or did not
+/// respond. Serf's agents would make the change anyway, and cut those members off. If all members responded and none
+/// has the key, the request is harmless because they reject it.
 fn would_lock_out(report: &KeyReply, key: &str) -> Option<String> {
     let KeyReply { nodes, responses, .. } = *report;
     let having = report.keys.as_ref().and_then(|keys| keys.get(key)).copied().unwrap_or(0);
@@ -290,7 +292,7 @@ mod tests {
 
     use super::*;
 
-    /// The refusal for three members of which so many have the key `k`.
+    /// Checks a cluster of three members, of which `having` have the key `k`.
     fn refusal(having: u64, responses: u64) -> Option<String> {
         let keys = Some(BTreeMap::from([("k".to_owned(), having), ("other".to_owned(), responses)]));
         would_lock_out(&KeyReply { keys, nodes: 3, responses, ..KeyReply::default() }, "k")

@@ -25,7 +25,7 @@ use crate::output::complain;
 /// The timeout of a long poll for updates.
 const WAIT: Duration = Duration::from_secs(20);
 
-/// The commands of the group, sorted by name.
+/// The subcommands, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
     Command { name: "count", synopsis: "Add to a counter", flags: count_flags, run: Run::PerCell(count) },
     Command {
@@ -81,7 +81,7 @@ fn with_shared(flags: FlagSet) -> FlagSet {
     flags.bool("shared", false, "Use the small store that all cells share.")
 }
 
-/// Connects to the agent, unless the flags name two stores.
+/// Connects to the agent, after checking that the flags do not select two stores.
 fn connect(parsed: &Parsed) -> Result<Client, Failure> {
     if parsed.bool("shared") && parsed.is_on("consistent") {
         return Err(Failure::Usage("It takes -shared or -consistent, not both."));
@@ -89,7 +89,7 @@ fn connect(parsed: &Parsed) -> Result<Client, Failure> {
     connection::connect(parsed)
 }
 
-/// Sends a command to the store that the flags name.
+/// Sends a command to the store selected by the flags.
 fn ask<C: RpcCommand>(parsed: &Parsed, client: &mut Client, command: C) -> Result<C::Answer, RpcError>
 where
     Shared<C>: RpcCommand<Answer = C::Answer>,
@@ -243,7 +243,7 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     write(parsed, edit).map(drop)
 }
 
-/// The action for the whole key, a field or an element, and the name of that.
+/// Selects the action for the whole key, a field or an element, and returns it with the name of the field or element.
 fn part<'a>(
     field: &'a str,
     element: &'a str,
@@ -258,7 +258,7 @@ fn part<'a>(
 }
 
 fn write(parsed: &Parsed, edit: KeyEdit) -> Result<Vec<i64>, Failure> {
-    // Counters have no such flag.
+    // `kv count` has no `-consistent` flag.
     if edit.action() != Some(EditAction::Count) && parsed.bool("consistent") {
         return consistent::write(parsed, edit).map(|()| Vec::new());
     }
@@ -400,7 +400,7 @@ fn watch(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// An update as a line. The end of the present entries shows in JSON only.
+/// Formats an update as a line. The end of the initial entries is shown only in JSON.
 fn line(update: &KeyUpdate, format: Format) -> Result<Option<Vec<u8>>, Failure> {
     let document = |document| as_json_line(document).map(|line| Some(line.into_bytes()));
     match (update, format) {
@@ -468,7 +468,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(output.table(&rows, 1, |_column, _cell| None)?)
 }
 
-/// The only argument of a command about one key.
+/// Returns the sole argument of a command that takes one key.
 fn the_key(parsed: &Parsed) -> Result<&str, Failure> {
     match parsed.args() {
         [key] => Ok(key),

@@ -18,7 +18,7 @@ pub(super) fn flags() -> FlagSet {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    // Differs from Serf: it would make the contacted agent leave, whatever name is given.
+    // Differs from Serf, which ignores the name and makes the contacted agent leave.
     if let Some(name) = parsed.args().first() {
         let asked = parsed.string("rpc-addr");
         return Err(Failure::mendable(

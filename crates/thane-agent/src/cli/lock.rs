@@ -106,7 +106,7 @@ pub(super) fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> 
     process::exit(code);
 }
 
-/// What the other threads report to the main thread.
+/// A notification from another thread to the main thread.
 enum Event {
     Response(Response),
     /// No connection to the agent could be opened for the first request.
@@ -124,7 +124,7 @@ struct Lock<'a> {
 }
 
 impl Lock<'_> {
-    /// Waits for the lock, and returns its fencing token. A timeout or a signal ends the process.
+    /// Waits for the lock, and returns its fencing token. On a timeout or a signal, the process exits.
     fn acquire(&mut self, parsed: &Parsed) -> Result<u64, Failure> {
         let (name, mut is_outage_reported) = (for_terminal(self.name), false);
         let outcome = loop {
@@ -224,7 +224,8 @@ impl Lock<'_> {
     }
 }
 
-/// Prints to standard error without blocking the caller, which has to stop the job in time even if that is a full pipe or a paused terminal.
+/// Prints to standard error without blocking. The caller has to stop the job in time even if standard error is a full
+/// pipe or a paused terminal.
 fn report(text: &str) {
     const WAIT_MAX: Duration = Duration::from_millis(50);
     let (text, (done, printed)) = (text.to_owned(), mpsc::channel());

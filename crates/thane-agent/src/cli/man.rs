@@ -1,4 +1,4 @@
-//! `thane man`: manual pages, made from the same definitions as the help.
+//! `thane man`: manual pages, generated from the same definitions as the help.
 
 use std::fmt::Write as _;
 
@@ -30,7 +30,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The command of that name.
+/// Looks up a command by name.
 fn named(commands: &'static [Command], name: &str) -> Result<&'static Command, Failure> {
     commands.iter().find(|command| command.name == name).ok_or_else(|| {
         let meant = nearest(name, commands.iter().map(|command| command.name));
@@ -46,10 +46,10 @@ fn push(page: &mut String, line: &str) {
     writeln!(page, "{line}").expect("invariant: writing to a String cannot fail");
 }
 
-/// Text as troff takes it for nothing but text.
+/// Escapes text for troff.
 fn plain(text: &str) -> String {
     let text = text.replace('\\', r"\e").replace('-', r"\-");
-    // These two characters begin a request at the start of a line.
+    // At the start of a line, these characters introduce a troff request.
     if text.starts_with(['.', '\'']) { format!(r"\&{text}") } else { text }
 }
 
@@ -82,7 +82,7 @@ fn page(group: Option<&Command>, command: &Command) -> String {
     push(&mut page, &format!(".SH SYNOPSIS\n.B thane {}", plain(flags.usage_line())));
     push(&mut page, ".SH DESCRIPTION");
     for line in flags.about().lines() {
-        // An empty line is a paragraph for troff as well.
+        // troff also treats an empty line as a paragraph break.
         push(&mut page, &plain(line.trim()));
     }
     if flags.infos().next().is_some() {
@@ -138,7 +138,8 @@ mod tests {
         }
     }
 
-    /// The Debian package takes the pages from files, for it is made without running the program. `THANE_BLESS=1` writes them anew.
+    /// The Debian package is built without running the binary, so it uses checked-in pages. `THANE_BLESS=1` regenerates
+    /// them.
     #[test]
     fn packaged_pages_are_those_of_the_program() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/man");

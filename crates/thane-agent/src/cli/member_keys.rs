@@ -1,4 +1,4 @@
-//! `thane topics keys` and its like: the keys that members sign messages with.
+//! `thane topics keys` and related commands, which manage the members' signing keys.
 
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};

@@ -37,7 +37,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut tags = tag_map(parsed, "tag")?;
     let role = parsed.string("role");
     if !role.is_empty() {
-        // Differs from Serf: it prints the warning in front of JSON too, which no parser takes.
+        // Differs from Serf, which prints the warning before the JSON and so breaks parsers.
         if wants_json {
             complain(&format!("{ROLE_WARNING}\n"));
         } else {
@@ -55,7 +55,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let mut members =
         connect(parsed)?.members_filtered(&filter).map_err(|error| failed("retrieving members", &error))?;
-    // Serf lists them in the order of its table, which no script can rely on.
+    // Serf's order is that of its internal table, so no script can rely on it.
     members.sort_by(|a, b| a.name.cmp(&b.name));
     match Format::of(parsed)? {
         Format::Text if parsed.bool("detailed") => output.table(&detailed_rows(&members), TAGS, colour)?,
@@ -65,7 +65,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One table for all cells.
+/// Lists the members of all selected cells in one table.
 fn of_cells(
     parsed: &Parsed,
     MemberFilter { name, status, tags }: MemberFilter,
@@ -96,7 +96,7 @@ fn of_cells(
     report.verdict(parsed)
 }
 
-/// The column of the status, and that of the tags, which may be long.
+/// The indexes of the status column and of the tags column, which may be long.
 const STATUS: usize = 2;
 const TAGS: usize = 3;
 

@@ -44,7 +44,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     ))
 }
 
-/// An event as Serf prints it: each field in Go's syntax. Serf's fields come in any order, Thane's are sorted.
+/// Formats an event as Serf does, with each field in Go syntax. Serf prints the fields in random order; we sort them.
 fn event_info(record: &Record) -> String {
     let fields = match record {
         Record::Members(event) => {

@@ -1,4 +1,4 @@
-//! `thane order`: the members that give messages one order.
+//! `thane order`: manages the voters, which provide total order.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::client::{
 };
 use crate::goflags::{FlagSet, Parsed};
 
-/// The commands of the group, sorted by name.
+/// The subcommands, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
     Command { name: "add", synopsis: "Give a member a vote", flags: add_flags, run: Run::Parsed(add) },
     Command {
@@ -120,7 +120,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// The locks of a session, each with its holder. A session without locks has a row, too.
+/// Returns one row for each of a session's locks, or a single row if it has none.
 fn locks(session: &SessionEntry) -> Vec<[String; 3]> {
     let holder = format!(
         "{} on {}",

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use crate::terminal::is_dumb;
 
-/// How long a command may take without a word, and how often the line is renewed.
+/// The delay before the line first appears, and the interval between updates.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Moves to the start of the line and erases it.
 const ERASE: &[u8] = b"\r\x1b[K";
 
-/// The line, on standard error. It is gone when this is dropped; if that is no terminal, or one that can erase nothing, it never shows.
+/// A progress line on standard error, which is erased on drop. It is shown only on a terminal that can erase lines.
 pub(super) struct Progress {
     shared: Option<Arc<Shared>>,
 }
@@ -25,7 +25,7 @@ struct Shared {
 
 struct Line {
     out: Box<dyn Write + Send>,
-    /// The present state.
+    /// The current status text.
     text: String,
     is_shown: bool,
     is_over: bool,
@@ -48,14 +48,14 @@ impl Progress {
         Self { shared: Some(shared) }
     }
 
-    /// Sets the state. It is shown with the next update.
+    /// Sets the status text, which appears with the next update.
     pub(super) fn note(&self, text: &str) {
         if let Some(shared) = &self.shared {
             text.clone_into(&mut shared.lock().text);
         }
     }
 
-    /// Makes room for a line of the command itself: standard output may be the same terminal.
+    /// Erases the line before the command prints, since standard output may be the same terminal.
     pub(super) fn clear(&self) {
         if let Some(shared) = &self.shared {
             shared.lock().erase();
@@ -86,7 +86,7 @@ fn tell(shared: &Shared, interval: Duration) {
         }
         line.erase();
         let text = format!("{} ({} s)", line.text, start.elapsed().as_secs());
-        // A terminal that is gone is no reason to fail.
+        // Losing the terminal is not a reason to fail.
         _ = line.out.write_all(text.as_bytes()).and_then(|()| line.out.flush());
         line.is_shown = true;
     }

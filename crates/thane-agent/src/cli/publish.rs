@@ -59,10 +59,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Members that drop what this one publishes, since they do not trust its key.
+/// The members that drop this member's messages because they do not trust its key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Doubt {
-    /// The member that publishes.
+    /// The publishing member.
     member: String,
     by: Vec<String>,
     is_by_all: bool,
@@ -74,7 +74,7 @@ impl Doubt {
         Self { member, by: doubted_by, is_by_all: is_doubted_by_all }
     }
 
-    /// Names them on standard error, with the way out.
+    /// Lists the members on standard error, along with the fix.
     fn complain(&self) {
         let Self { member, by, .. } = self;
         if !by.is_empty() {
@@ -86,7 +86,7 @@ impl Doubt {
     }
 }
 
-/// The failure of a single request. Without an answer, it is unknown whether the message was published.
+/// Builds the failure for a single request. Without a response, we cannot know whether the message was published.
 fn refused(error: &RpcError) -> Failure {
     let failure = failed("publishing", error);
     match error {

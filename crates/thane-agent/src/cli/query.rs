@@ -72,7 +72,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         payload,
         end_when_answered: !parsed.bool("until-timeout"),
     };
-    // Serf's ends with this exit code and without a word.
+    // Serf exits silently with this status when interrupted.
     when_interrupted(Exit::Failure, None);
     let show = |next: &mut Records<'_>, output: &mut Output| {
         if !is_json {
@@ -103,7 +103,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 /// Yields the next record of a query.
 type Records<'a> = dyn FnMut() -> Result<Option<Record>, RpcError> + 'a;
 
-/// The value of a flag that counts members.
+/// Reads a flag whose value is a number of members.
 fn count(parsed: &Parsed, flag: &str) -> Result<usize, Failure> {
     usize::try_from(parsed.int(flag)).map_err(|_negative| {
         Failure::mendable(
@@ -118,12 +118,12 @@ fn count(parsed: &Parsed, flag: &str) -> Result<usize, Failure> {
 struct Answers {
     acks: BTreeSet<String>,
     responses: BTreeMap<String, Vec<u8>>,
-    /// The answers to wait for; all if `None`.
+    /// The number of responses to wait for, or `None` for all.
     enough: Option<usize>,
 }
 
 impl Answers {
-    /// Takes records until the query is over or there are enough answers, and shows each on `output`.
+    /// Reads records until the query finishes or enough responses have arrived, and prints each to `output`.
     fn collect(&mut self, next: &mut Records<'_>, mut output: Option<&mut Output>) -> Result<(), Failure> {
         let progress = Progress::start("waiting for answers");
         while self.enough.is_none_or(|enough| self.responses.len() < enough) {
@@ -132,7 +132,7 @@ impl Answers {
             let payload = payload.unwrap_or_default();
             match kind {
                 QueryRecordKind::Done => break,
-                // Serf's agents send some of these when a query ends.
+                // Serf's agents send a few records with no sender when a query ends.
                 _ if from.is_empty() => continue,
                 QueryRecordKind::Ack if self.acks.insert(from.clone()) => {
                     if let Some(output) = output.as_deref_mut() {

@@ -14,16 +14,16 @@ use crate::client::{Client, Query, QueryRecord, QueryRecordKind, Record};
 use crate::exit::Exit;
 use crate::goflags::{FlagSet, Parsed};
 
-/// The query that every member acknowledges and none answers. (Serf: `internal_query.go`.)
+/// The query that every member acknowledges without responding. (Serf: `internal_query.go`.)
 const PING: &str = "_serf_ping";
 
-/// The time to wait for surplus acks, once all expected ones are there.
+/// How long to wait for unexpected acks once all expected acks have arrived.
 ///
-/// Differs from Serf, which always waits for the query's deadline. With Serf's agent this command does too, because
-/// the agent logs an error when a client disconnects before.
+/// Differs from Serf, which always waits for the query's deadline. We do the same with a Serf agent, because it logs an
+/// error if the client disconnects early.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Possible reasons for missing or surplus acks. (Serf: `command/reachability.go`; scripts may look for the text.)
+/// Possible reasons for missing or unexpected acks. (Serf: `command/reachability.go`; scripts may match this text.)
 const TIPS: &str = "Troubleshooting tips:\n\
     * Ensure that the bind addr:port is accessible by all other nodes\n\
     * If an advertise address is set, ensure it routes to the bind address\n\
@@ -79,7 +79,7 @@ struct Test {
     may_end_early: bool,
     acks: BTreeSet<String>,
     duplicates: BTreeSet<String>,
-    /// When the last ack came.
+    /// When the last ack arrived.
     last: Duration,
 }
 
@@ -97,7 +97,7 @@ impl Test {
             let (kind, from) = match record {
                 Some(Record::Result(QueryRecord { kind, from, .. })) => (kind, from),
                 Some(_) => continue,
-                // All acks are there, and nothing unexpected has arrived since.
+                // All acks have arrived, and nothing unexpected has followed.
                 None => return Ok(()),
             };
             match kind {

@@ -1,4 +1,4 @@
-//! How a failed request ends a command: the exit status, and a hint about what to do.
+//! Maps a failed request to an exit status and a hint.
 
 use thane::{ErrorCode, ErrorKind};
 
@@ -6,7 +6,7 @@ use crate::client::RpcError;
 use crate::exit::Exit;
 use crate::output::Failure;
 
-/// The failure of a command whose request has failed with `error`.
+/// Builds the failure for a command whose request failed with `error`.
 pub(super) fn failure(message: String, error: &RpcError) -> Failure {
     let (exit, hint) = remedy(error);
     Failure::Told { message, hint: hint.map(str::to_owned), exit }

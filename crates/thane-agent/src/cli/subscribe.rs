@@ -48,7 +48,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let count = u64::try_from(parsed.int("count")).ok().filter(|count| *count > 0);
     let patience = parsed.duration("timeout").to_std().filter(|time| !time.is_zero());
     let file = Some(parsed.string("cursor-file")).filter(|path| !path.is_empty()).map(Path::new);
-    // Two commands with one cursor would each miss what the other one has printed.
+    // Two commands that shared a cursor would each miss what the other printed.
     let _claim = file.map(claim).transpose()?;
     let kept = file.map(kept).transpose()?.flatten();
     let mut is_kept = kept.is_some();
@@ -77,7 +77,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         let mut part = match client.call(&read) {
             Ok(part) => part,
             Err(error) if error.code() == Some(ErrorCode::InvalidCursor) && has_vector(&from) => {
-                // An agent of an earlier version goes by the time in the cursor.
+                // Agents from earlier releases use only the time in the cursor.
                 from = without_vector(&from);
                 continue;
             }
@@ -94,17 +94,17 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             show(topic, message, format, &mut lines)?;
             shown += u64::from(message.payload.is_some());
         }
-        // One write for all lines. On a busy topic, one for each line would cost more than everything else.
+        // Write all lines in one call. On a busy topic, a write per line would dominate the cost.
         if lines.pop().is_some() {
             output.line_with_bytes("", &lines)?;
         }
-        // Only printed messages count as read. The first cursor is stored even if nothing came.
+        // Only printed messages count as read. The first cursor is stored even if no messages arrived.
         if let Some(file) = file.filter(|_| !part.messages.is_empty() || !is_kept) {
             keep(file, &part.cursor)?;
             is_kept = true;
         }
         from = part.cursor;
-        // While others publish, there may be no empty answer.
+        // If others keep publishing, we may never get an empty response.
         let is_at_end = end.as_ref().is_some_and(|end| part.messages.is_empty() || is_reached(end, &from));
         if count == Some(shown) || is_at_end {
             return Ok(());
@@ -123,7 +123,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// The cursor behind all messages that the cluster has now.
+/// Returns the cursor just past the last message that the cluster currently has.
 fn latest(client: &mut Client, topic: &str) -> Result<String, Failure> {
     let read = ReadTopic {
         topic: topic.to_owned(),
@@ -134,17 +134,17 @@ fn latest(client: &mut Client, topic: &str) -> Result<String, Failure> {
     client.call(&read).map(|part| part.cursor).map_err(|error| failed("reading the topic", &error))
 }
 
-/// Whether everything before `end` was read, as far as both cursors can be compared.
+/// Whether everything before `end` has been read, as far as the two cursors can be compared.
 fn is_reached(end: &str, read: &str) -> bool {
     let place = |cursor: &str| {
         let cursor = cursor.parse::<PortableCursor>().ok()?.cursor;
-        // The highest bit is no part of the position.
+        // The highest bit is not part of the position.
         Some((cursor.log, cursor.position << 1))
     };
     place(end).zip(place(read)).is_some_and(|(end, read)| end.0 == read.0 && end.1 <= read.1)
 }
 
-/// Locks the cursor's file. A command that is just ending gets a moment.
+/// Locks the cursor file, waiting briefly in case another command is just exiting.
 fn claim(file: &Path) -> Result<Claim, Failure> {
     Claim::take(file).map_err(|_taken| {
         Failure::mendable(
@@ -154,7 +154,7 @@ fn claim(file: &Path) -> Result<Claim, Failure> {
     })
 }
 
-/// The cursor in a file; `None` if there is none yet.
+/// Reads the cursor from a file, or returns `None` if there is none yet.
 fn kept(file: &Path) -> Result<Option<String>, Failure> {
     let cursor = match fs::read_to_string(file) {
         Ok(text) => text.trim_start_matches('\u{feff}').trim().to_owned(),
@@ -163,13 +163,14 @@ fn kept(file: &Path) -> Result<Option<String>, Failure> {
             return Err(Failure::told(format!("Cannot read the cursor in '{}': {error}", file.display())));
         }
     };
-    // The vector is optional. If it is for another position, an earlier version has moved the cursor since.
+    // The vector is optional. If its position does not match, an earlier release has moved the cursor since.
     let portable = fs::read_to_string(vector_file(file)).map(|text| text.trim().to_owned());
     let portable = portable.ok().filter(|it| has_vector(it) && without_vector(it) == cursor);
     Ok(Some(portable.unwrap_or(cursor)).filter(|text| !text.is_empty()))
 }
 
-/// Stores the cursor, and the version vector in a file beside it, so that the release before can still read the cursor.
+/// Stores the cursor. The version vector goes into a separate file, so that the previous release can still read the
+/// cursor.
 fn keep(file: &Path, cursor: &str) -> Result<(), Failure> {
     let replace = |file: &Path, cursor: &str| {
         thane::files::replace(file, format!("{cursor}\n").as_bytes()).map_err(|error| {
@@ -177,7 +178,7 @@ fn keep(file: &Path, cursor: &str) -> Result<(), Failure> {
         })
     };
     if has_vector(cursor) {
-        // The cursor is valid without it.
+        // The cursor is valid without the vector.
         _ = replace(&vector_file(file), cursor);
     }
     replace(file, &without_vector(cursor))
@@ -193,7 +194,7 @@ fn has_vector(cursor: &str) -> bool {
     cursor.parse::<PortableCursor>().is_ok_and(|it| it.read.is_some())
 }
 
-/// The cursor in the form that all versions read.
+/// Converts a cursor to the form that all releases can read.
 fn without_vector(cursor: &str) -> String {
     cursor.parse::<PortableCursor>().map_or_else(|_| cursor.to_owned(), |it| it.cursor.to_string())
 }

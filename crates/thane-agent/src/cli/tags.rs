@@ -39,7 +39,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(output.line(&text)?)
 }
 
-/// The values of a flag that are tags.
+/// Parses a flag's values as tags.
 pub(super) fn tag_map(parsed: &Parsed, flag: &str) -> Result<BTreeMap<String, String>, Failure> {
     parsed.tags(flag).map_err(|invalid| Failure::mendable(invalid, format!("Write -{flag} KEY=VALUE.")))
 }

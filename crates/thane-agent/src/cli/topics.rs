@@ -10,7 +10,7 @@ use crate::api::topics::TopicEntry;
 use crate::client::{CreateTopic, DeleteTopic, ListTopics, Topic};
 use crate::goflags::{FlagSet, Parsed};
 
-/// The commands of the group, sorted by name.
+/// The subcommands, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
     Command { name: "create", synopsis: "Define a topic", flags: create_flags, run: Run::PerCell(create) },
     Command {
@@ -173,7 +173,7 @@ fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(output.table(&rows, 2, |_column, _cell| None)?)
 }
 
-/// The name of a topic, as the only argument.
+/// Returns the sole argument, which is the name of a topic.
 fn the_name(parsed: &Parsed) -> Result<&str, Failure> {
     match parsed.args() {
         [name] => Ok(name),

@@ -1,4 +1,4 @@
-//! `thane ui`: the live page.
+//! `thane ui`: opens the web UI.
 
 use super::connection::{call, token, with_connection};
 use super::{Failure, Output};
@@ -18,7 +18,7 @@ pub(super) fn flags() -> FlagSet {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let address = call(parsed, "asking for the page", &PageAddress)?;
-    // Behind the #, it gets into no log and to no other site.
+    // Put the token in the URL fragment, which never reaches logs or other sites.
     let token = token(parsed);
     let token = if token.is_empty() { token } else { format!("#token={}", percent_encoded(&token)) };
     let address = format!("{address}/ui/{token}");

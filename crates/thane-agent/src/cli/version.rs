@@ -6,7 +6,7 @@ use super::encoding::{Format, as_json, with_format};
 use super::{Failure, Output};
 use crate::goflags::{FlagSet, Parsed};
 
-/// The program's version.
+/// The version of the binary.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The versions of Serf's protocol that an agent speaks.
@@ -20,13 +20,13 @@ pub(super) fn flags() -> FlagSet {
     ))
 }
 
-/// Both lines, in the words that scripts look for.
+/// Returns the two version lines. Scripts match their wording.
 pub(super) fn text() -> String {
     let Protocol { max, min } = PROTOCOL;
     format!("{VERSION}\nAgent Protocol: {max} (Understands back to: {min})")
 }
 
-/// Prints them; arguments are ignored, as Serf does.
+/// Prints the version. Arguments are ignored, as in Serf.
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let text = match Format::of(parsed)? {
         Format::Text => text(),

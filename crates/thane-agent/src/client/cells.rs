@@ -1,4 +1,4 @@
-//! Commands that the agent carries to other cells.
+//! Commands that the agent forwards to other cells.
 
 use thane::{Error, ErrorKind};
 use thane_wire::legacy_errors;
@@ -8,7 +8,7 @@ use thane_wire::rpc::{
 
 use super::{Client, RpcError};
 
-/// The response of one cell, and the records behind it.
+/// One cell's response, and the records that follow it.
 #[derive(Debug)]
 pub(crate) struct Remote {
     pub(crate) response: Response,
@@ -37,7 +37,7 @@ impl Remote {
     }
 }
 
-/// The error of a call that has no response from the cell. An earlier agent sends no header with its kind.
+/// Builds the error for a call to which the cell did not respond. Older agents send no header with the error's kind.
 fn failed_call(answer: &CellAnswer) -> Error {
     let mut decoder = ResponseDecoder::new();
     decoder.push(&answer.response);
@@ -50,12 +50,13 @@ fn failed_call(answer: &CellAnswer) -> Error {
 }
 
 impl Client {
-    /// From now on a contact of this cell executes all commands.
+    /// Sends all further commands to a contact of `cell`.
     pub(crate) fn in_cell(self, cell: Option<String>) -> Self {
         Self { cell, ..self }
     }
 
-    /// Has the cell of this client execute a command, or all cells if it has none. `take` gets each answer as it arrives.
+    /// Executes a command in this client's cell, or in all cells if none is set. `take` receives each response as it
+    /// arrives.
     pub(crate) fn ask_cells(
         &mut self,
         request: &Request,
@@ -85,7 +86,7 @@ impl Client {
         let mut values = ValueDecoder::new();
         values.push(request);
         let body = request[values.next_value()?.map_or(0, <[u8]>::len)..].to_vec();
-        // The command that carries the other one is for the own agent.
+        // The wrapping command itself goes to the local agent.
         let cell = self.cell.take();
         let mut ask =
             AskCells { cells: cell.iter().cloned().collect(), command: command.name().to_owned(), body };

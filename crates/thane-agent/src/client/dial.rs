@@ -1,4 +1,4 @@
-//! Opening a TCP connection, with the error texts of Go's dialer, which people search for and scripts match.
+//! Opens TCP connections. Errors use the messages of Go's dialer, which people search for and scripts match.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use crate::hostport;
 
-/// Connects to `address`, which must be `host:port`. A name with several addresses is tried at each of them.
+/// Connects to `address`, which must be `host:port`. If the host has several addresses, each is tried in turn.
 ///
 /// # Errors
 ///
-/// Go's words for what went wrong at the first address.
+/// Go's message for the failure at the first address.
 pub(super) fn dial(address: &str, timeout: Duration) -> Result<TcpStream, String> {
     if address.is_empty() {
         return Err("dial tcp: missing address".to_owned());
@@ -34,7 +34,7 @@ pub(super) fn dial(address: &str, timeout: Duration) -> Result<TcpStream, String
     Err(first_error.unwrap_or_else(|| format!("dial tcp: lookup {host}: no such host")))
 }
 
-/// The addresses of a host.
+/// Resolves a host name or IP address.
 fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     if let Some(ip) = thane::parse_ip(host)? {
         return Ok(vec![SocketAddr::new(ip, port)]);

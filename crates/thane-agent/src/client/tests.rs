@@ -5,7 +5,7 @@ use thane_wire::rpc::{RequestDecoder, error_text};
 
 use super::*;
 
-/// An agent that takes one connection, answers each request as `reply` says and hangs up when it says nothing.
+/// Starts a mock agent that accepts one connection, responds with `reply`, and hangs up when `reply` returns `None`.
 fn agent(
     mut reply: impl FnMut(u64, Request) -> Option<Vec<u8>> + Send + 'static,
 ) -> (SocketAddr, JoinHandle<()>) {
@@ -88,12 +88,12 @@ fn an_agents_refusal_and_its_end_are_told_apart() {
     thread.join().unwrap();
 }
 
-/// A limit that an agent keeps silent for in no time worth mentioning.
+/// A timeout short enough not to slow down the tests.
 const SHORT: Duration = Duration::from_millis(50);
 
 #[test]
 fn an_agent_that_holds_the_connection_and_says_nothing_is_given_up() {
-    // The system takes the connection and our bytes for a program that never looks at them.
+    // The kernel accepts the connection and our bytes, even though the listener never does.
     let suspended = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = suspended.local_addr().unwrap().to_string();
     let error = Client::connect_within(&address, "", SHORT).unwrap_err();
@@ -109,7 +109,7 @@ fn an_agent_that_holds_the_connection_and_says_nothing_is_given_up() {
     let started = Instant::now();
     let error = client.members().unwrap_err();
     assert!(matches!(error, RpcError::Silent(SHORT)), "{error:?}");
-    // Timers of sockets may be a little early.
+    // Socket timers may fire slightly early.
     assert!(started.elapsed() + Duration::from_millis(20) >= SHORT, "it had its time");
     drop(client);
     thread.join().unwrap();

@@ -1,4 +1,4 @@
-//! Durations as Go writes and reads them: `1h30m`, `1.5s`, `-20ms`, `0`.
+//! Durations in Go's syntax: `1h30m`, `1.5s`, `-20ms`, `0`.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,31 +7,31 @@ use thane_config::duration::{self, DurationError};
 
 use crate::format::go_quote;
 
-/// A signed span of time in nanoseconds, up to about 292 years either way.
+/// A signed duration in nanoseconds, with a range of about 292 years in each direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct GoDuration(i64);
 
 impl GoDuration {
-    /// No time at all.
+    /// The zero duration.
     pub(crate) const ZERO: Self = Self(0);
 
-    /// So many nanoseconds.
+    /// Creates a duration from nanoseconds.
     pub(crate) const fn from_nanos(nanos: i64) -> Self {
         Self(nanos)
     }
 
-    /// The span in nanoseconds.
+    /// Returns the duration in nanoseconds.
     pub(crate) const fn as_nanos(self) -> i64 {
         self.0
     }
 
-    /// The span as Rust's type, or `None` if it is negative.
+    /// Converts to a standard duration, or returns `None` if this one is negative.
     pub(crate) fn to_std(self) -> Option<Duration> {
         u64::try_from(self.0).ok().map(Duration::from_nanos)
     }
 }
 
-/// As Go prints it: `1h30m0s`, `1.5s`, `20ms`, `0s`.
+/// Formats the duration as Go does: `1h30m0s`, `1.5s`, `20ms`, `0s`.
 impl fmt::Display for GoDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&duration::format(self.0))
@@ -41,7 +41,7 @@ impl fmt::Display for GoDuration {
 /// Parses a duration in Go's syntax.
 ///
 /// # Errors
-/// Go's text, such as `time: missing unit in duration "5"`.
+/// Go's message, such as `time: missing unit in duration "5"`.
 pub(crate) fn parse_duration(text: &str) -> Result<GoDuration, String> {
     duration::nanoseconds(text).map(GoDuration).map_err(|error| {
         let text = go_quote(text);

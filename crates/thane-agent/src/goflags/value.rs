@@ -1,11 +1,11 @@
-//! The types a flag's value can have, and how Go's `strconv` reads them.
+//! The types of flag values, parsed as by Go's `strconv`.
 
 use super::{GoDuration, parse_duration};
 
 const PARSE_ERROR: &str = "parse error";
 const RANGE_ERROR: &str = "value out of range";
 
-/// The value of a flag; the variant is the flag's type and never changes.
+/// The value of a flag. The variant is the flag's type, and never changes.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
     Text(String),
@@ -16,21 +16,21 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// Takes `text` as the new value, or as one more value of a list. On an error the value is as before, and the
-    /// error is the last part of Go's message.
+    /// Parses `text` as the new value, or appends it to a list. On failure, the value is unchanged and the error is the
+    /// last part of Go's message.
     pub(super) fn set(&mut self, text: &str) -> Result<(), &'static str> {
         match self {
             Self::Text(value) => text.clone_into(value),
             Self::Bool(value) => *value = parse_bool(text).ok_or(PARSE_ERROR)?,
             Self::List(values) => values.push(text.to_owned()),
             Self::Int(value) => *value = parse_int(text)?,
-            // Go's message for a duration has no details.
+            // Go's message for an invalid duration has no details.
             Self::Duration(value) => *value = parse_duration(text).map_err(|_message| PARSE_ERROR)?,
         }
         Ok(())
     }
 
-    /// The placeholder behind the flag's name in the help.
+    /// Returns the placeholder that follows the flag's name in the help.
     pub(super) fn placeholder(&self) -> &'static str {
         match self {
             Self::Text(_) => "=TEXT",
@@ -41,7 +41,7 @@ impl Value {
         }
     }
 
-    /// The default for the help; empty if it has no meaning.
+    /// Describes the default for the help. Returns an empty string if the default is not worth showing.
     pub(super) fn describe_default(&self) -> String {
         match self {
             Self::Text(text) if !text.is_empty() => format!(" (default {text})"),
@@ -52,7 +52,7 @@ impl Value {
         }
     }
 
-    /// The valid values of the type, for an error message; `name` is the flag's.
+    /// Describes the valid values of the flag `name`, for an error message.
     pub(super) fn rule(&self, name: &str) -> String {
         match self {
             Self::Bool(_) => format!("Write -{name}, -{name}=true or -{name}=false."),
@@ -65,7 +65,7 @@ impl Value {
     }
 }
 
-/// The spellings that Go's `strconv.ParseBool` takes.
+/// Accepts the same spellings as Go's `strconv.ParseBool`.
 fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -74,8 +74,8 @@ fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// A number as Go's `strconv.ParseInt(text, 0, 64)` reads it: a sign, a base prefix (`0x`, `0o`, `0b`, or `0` for
-/// octal), and single underscores between digits or after the prefix.
+/// Parses a number like Go's `strconv.ParseInt(text, 0, 64)`: an optional sign, an optional base prefix (`0x`, `0o`,
+/// `0b`, or `0` for octal), and single underscores between digits or after the prefix.
 fn parse_int(text: &str) -> Result<i64, &'static str> {
     let (negative, unsigned) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -104,7 +104,7 @@ fn parse_int(text: &str) -> Result<i64, &'static str> {
             None => overflow = true,
         }
     }
-    // A lone `0` has its only digit in what looks like the octal prefix.
+    // A lone `0` was consumed as the octal prefix, so it has no other digits.
     if !previous_is_digit || !(seen_digit || unsigned == "0") {
         return Err(PARSE_ERROR);
     }
@@ -112,7 +112,7 @@ fn parse_int(text: &str) -> Result<i64, &'static str> {
     value.filter(|_value| !overflow).ok_or(RANGE_ERROR)
 }
 
-/// The base that a prefix names, and the digits after it.
+/// Splits a number into the base that its prefix selects and the remaining digits.
 fn split_base(text: &str) -> (u32, &str) {
     let bytes = text.as_bytes();
     if bytes.first() != Some(&b'0') {

@@ -7,12 +7,12 @@ use crate::exit::Exit;
 /// Why a command failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The reason goes to standard error, or to standard output if Serf has the command. The hint, if there is one,
+    /// The message goes to standard error, or to standard output for a command that Serf also has. The hint, if any,
     /// goes to standard error.
     Told {
-        /// The reason.
+        /// The error message.
         message: String,
-        /// The remedy.
+        /// A suggested fix.
         hint: Option<String>,
         exit: Exit,
     },
@@ -20,14 +20,15 @@ pub(crate) enum Failure {
     Usage(&'static str),
     /// The arguments request nothing: prints only the help.
     NothingToDo,
-    /// Standard output has the whole result; why that is a failure, or what to do, goes to standard error, also beside JSON.
+    /// Standard output already has the full result. This explanation or advice goes to standard error, even in JSON
+    /// mode.
     Aside(String),
-    /// Standard output went away, as when `| head` has seen enough.
+    /// Standard output was closed, as when `| head` has read enough.
     OutputClosed,
 }
 
 impl Failure {
-    /// A failure with a message.
+    /// Creates a failure with a message.
     pub(crate) fn told(message: impl Into<String>) -> Self {
         Self::Told { message: message.into(), hint: None, exit: Exit::Failure }
     }
@@ -40,7 +41,7 @@ impl Failure {
         }
     }
 
-    /// A failure with a message and a remedy.
+    /// Creates a failure with a message and a suggested fix.
     pub(crate) fn mendable(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Told { message: message.into(), hint: Some(hint.into()), exit: Exit::Failure }
     }

@@ -1,18 +1,18 @@
-//! Tables on a terminal: as wide as it is, and no wider.
+//! Tables that fit the width of a terminal.
 //!
-//! A pipe or a file gets [`crate::format::table`] instead, which scripts take apart line by line.
+//! A pipe or a file gets [`crate::format::table`] instead, which scripts can parse line by line.
 
 use crate::format::for_terminal;
 
-/// The least room that is worth a column of its own.
+/// Minimum width of the elastic column. With less, its cells go below their rows.
 const ROOM_MIN: usize = 20;
 
-/// The indentation of a cell that has lines of its own.
+/// The indentation of a cell that is placed below its row.
 const INDENT: usize = 4;
 
-/// Lines up `rows` in columns, with two spaces between them. If the table would be wider than `width` the cells of the column `elastic` are
-/// broken into lines, at commas and spaces where there are any; where there is no room even for that they stand below
-/// their row. Nothing is left out. `paint` gives each cell its colour, by column and text; cells are harmless to a terminal by then.
+/// Aligns `rows` in columns separated by two spaces. If the table would exceed `width`, the cells of the `elastic`
+/// column are wrapped, preferably at commas and spaces. If there is not even room for that, they go below their row.
+/// Nothing is truncated. `paint` colors each cell given its column and its already escaped text.
 pub(super) fn fitted<const COLUMNS: usize>(
     rows: &[[String; COLUMNS]],
     elastic: usize,
@@ -46,11 +46,11 @@ pub(super) fn fitted<const COLUMNS: usize>(
 /// Where the cells of the elastic column go.
 #[derive(Debug, Clone, Copy)]
 enum Placement {
-    /// Between the others, as they are.
+    /// In their column, unwrapped.
     Whole,
-    /// Between the others, in lines of this many characters.
+    /// In their column, wrapped to this many characters.
     Broken(usize),
-    /// Below the row, in lines of this many characters.
+    /// Below the row, wrapped to this many characters.
     Below(usize),
 }
 
@@ -86,7 +86,7 @@ fn row_lines<const COLUMNS: usize>(
     std::iter::once(line).chain(rest).collect()
 }
 
-/// `text` in pieces of at most `room` characters, which end behind commas and spaces where they can.
+/// Splits `text` into pieces of at most `room` characters, preferably after commas and spaces.
 fn broken(text: &str, room: usize) -> Vec<String> {
     let mut pieces = Vec::new();
     let mut rest = text;

@@ -1,4 +1,4 @@
-//! The file that a backup is written to. It gets its name only once it is complete and on the disk.
+//! The file that a backup is written to. It gets its final name only once it is complete and synced to disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Seek as _, Write as _};

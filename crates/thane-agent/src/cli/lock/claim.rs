@@ -9,17 +9,17 @@ use crate::client::{LockTaken, RpcError};
 
 /// Number of renewals per lease while the lock is held.
 const RENEWALS: u32 = 3;
-/// The time that a waiter leaves for a renewal, if its lease is long enough. It covers a leader election.
+/// The time that a waiter reserves for a renewal, if its lease is long enough. It covers a leader election.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(5);
 /// The pause after a failed request.
 const RETRY: Duration = Duration::from_millis(250);
-/// How often the holder checks that the lock's key is still its own.
+/// How often the holder checks that it still holds the lock.
 const VERIFY: Duration = Duration::from_millis(250);
 /// Maximum time past `-wait` for a request that is in flight.
 const SLACK: Duration = Duration::from_secs(2);
 /// Minimum time for the first attempt, so that a very short `-wait` can still take a free lock.
 const ATTEMPT_MIN: Duration = Duration::from_secs(4);
-/// How long to retry an error that may or may not pass, such as a lack of capacity.
+/// How long to retry after an error that may or may not be transient, such as a lack of capacity.
 const DOUBTFUL_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,12 +52,12 @@ pub(super) enum Reply {
     NotHeld,
 }
 
-/// The end of the wait.
+/// The outcome of waiting for the lock.
 #[derive(Debug)]
 pub(super) enum Outcome {
     /// The lock is held with this fencing token, and at least two thirds of the lease are left.
     Acquired(u64),
-    /// The lock is still held, by the holder that this value describes.
+    /// The lock is still held. The value describes the holder.
     NotFree(Vec<u8>),
     Failed(RpcError),
     /// The time ran out without any response.
@@ -78,7 +78,7 @@ pub(super) struct Claim {
     is_holding: bool,
     is_revoked: bool,
     problem: Option<RpcError>,
-    /// Since when all attempts have failed with errors that may not pass.
+    /// The start of the current run of failures that may be permanent.
     doubtful_since: Option<Instant>,
     outcome: Option<Outcome>,
 }
@@ -191,7 +191,7 @@ impl Claim {
             | Request::End(id) => Some(id.as_str()),
         };
         if id != self.session() {
-            // It concerns a session that has been replaced.
+            // The response is for a session that has since been replaced.
             return;
         }
         match result {
@@ -235,7 +235,7 @@ impl Claim {
         if is_waiting { self.lease.saturating_sub(part.max(RENEWAL_MARGIN)).max(part) } else { part }
     }
 
-    /// A waiter starts over in a new session, and a holder has lost its lock.
+    /// Handles the end of the session: a waiter starts over with a new session, and a holder has lost its lock.
     fn session_ended(&mut self, now: Instant) {
         if self.is_holding {
             self.is_revoked = true;

@@ -35,7 +35,8 @@ pub(super) struct Job {
     /// The command's exit status, once it has been reaped.
     status: Option<ExitStatus>,
     background: Background,
-    /// Children that are not part of the job: the watchdog, and any that a shell left to this process with `exec`.
+    /// Children that are not part of the job: the watchdog, and any inherited from a shell that ran this process with
+    /// `exec`.
     unrelated: BTreeSet<RawPid>,
     watchdog: Option<Watchdog>,
     /// Whether the job was asked to stop, so that nothing may outlive the command.
@@ -56,7 +57,8 @@ enum Notice {
 }
 
 impl Job {
-    /// Starts the command. If this process is killed, the job gets SIGTERM, and SIGKILL after `kill_grace`. See [`Job::limit`] for `limit`.
+    /// Starts the command. If this process is killed, the job gets SIGTERM, and SIGKILL after `kill_grace`. See
+    /// [`Job::limit`] for `limit`.
     pub(super) fn start(
         mut command: Command,
         lock: &str,
@@ -100,7 +102,8 @@ impl Job {
         })
     }
 
-    /// Passes on a signal. A request to stop goes to every process, as it would from a terminal or systemd. Other signals go to the command.
+    /// Forwards a signal. A request to stop goes to every process, as it would from a terminal or systemd. Other
+    /// signals go only to the command.
     pub(super) fn forward(&mut self, Received { signal, is_from_terminal }: Received) {
         let is_stop = matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT);
         self.is_interrupted |= is_stop || signal == Signal::HUP;
@@ -170,7 +173,7 @@ impl Job {
             if pid == self.command && self.status.is_none() {
                 self.status = Some(ExitStatus::from_raw(status.as_raw()));
             }
-            // The number may be reused from now on.
+            // The PID may be reused from now on.
             self.unrelated.remove(&pid);
             self.terminated.remove(&pid);
             self.watchdog.take_if(|watchdog| watchdog.pid() == pid);

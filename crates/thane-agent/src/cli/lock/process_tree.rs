@@ -56,7 +56,7 @@ impl Process {
 
 pub(super) fn send(signal: Signal, processes: impl IntoIterator<Item = RawPid>) {
     for pid in processes.into_iter().filter_map(Pid::from_raw) {
-        // It may have exited by now.
+        // The process may have exited by now.
         _ = kill_process(pid, signal);
     }
 }

@@ -62,7 +62,7 @@ impl Shared {
     }
 
     fn report(&self, event: Event) {
-        // The process is exiting if no one receives it.
+        // The receiver is gone only if the process is exiting.
         _ = self.events.send(event);
     }
 
@@ -74,7 +74,7 @@ impl Shared {
         };
         let result = match request {
             Request::Open { lease } => {
-                // A session's name has a lower limit than a key.
+                // Session names have a lower length limit than keys.
                 let (name, lease_ms) = (format!("thane lock {:.120}", self.name), lease.as_millis() as u64);
                 client.call(&ChangeSession { name, lease_ms, ..change("open", "") }).map(Reply::Session)
             }
@@ -93,7 +93,8 @@ impl Shared {
         result
     }
 
-    /// Reads the agent's replica, which costs the voters nothing. It may be behind, so they are asked to confirm a loss.
+    /// Checks the agent's replica, which costs the voters nothing. The replica may be behind, so a loss is confirmed
+    /// with the voters.
     fn verify(&self, client: &mut Client, session: &str) -> Result<Reply, RpcError> {
         for is_stale in [true, false] {
             let prefix = lock_key(&self.name).to_string();

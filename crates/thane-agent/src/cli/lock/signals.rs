@@ -18,7 +18,7 @@ const FORWARDED: [Signal; 7] =
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Received {
     pub(super) signal: Signal,
-    /// Whether it comes from a key such as Ctrl-C. The terminal has then sent it to the job as well.
+    /// Whether the signal came from a key such as Ctrl-C, in which case the terminal sent it to the job as well.
     pub(super) is_from_terminal: bool,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn listen(events: Sender<Event>) -> io::Result<()> {
     Ok(())
 }
 
-/// Ends the process as if the signal had no handler, so that a calling shell stops its script too.
+/// Terminates the process with the signal's default action, so that a calling shell stops its script too.
 pub(super) fn die_of(signal: Signal) -> ! {
     _ = emulate_default_handler(signal.as_raw());
     process::exit(128 + signal.as_raw());

@@ -23,9 +23,10 @@ pub(super) const FENCE_VARIABLE: &str = "THANE_FENCE";
 const WATCHDOG_VARIABLE: &str = "THANE_LOCK_WATCHDOG";
 /// How often the watchdog checks whether the job has ended.
 const SCAN: Duration = Duration::from_millis(50);
-/// How often it notes the children of `thane lock`, which include the orphans of the job.
+/// How often the watchdog records the children of `thane lock`, which include the job's orphans.
 const SAMPLE: Duration = Duration::from_millis(200);
-/// How long it repeats SIGKILL. A process that survives this belongs to another user, or is stuck in the kernel.
+/// How long the watchdog repeats SIGKILL. A process that survives this belongs to another user, or is stuck in the
+/// kernel.
 const KILLING_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Watchdog(Child);
@@ -46,7 +47,7 @@ impl Watchdog {
             WATCHDOG_VARIABLE,
             format!("{parent} {fence} {} {}", kill_grace.as_millis(), unrelated.join(" ")),
         );
-        // A separate process group keeps the terminal's signals away from it.
+        // A separate process group shields the helper from the terminal's signals.
         helper.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         helper.spawn().ok().map(Self)
     }
@@ -60,12 +61,12 @@ impl Watchdog {
         let time = until.saturating_duration_since(Instant::now());
         let command = command.map(|pid| pid.to_string()).unwrap_or_default();
         if let Some(pipe) = &mut self.0.stdin {
-            // It only fails if the helper was killed.
+            // The write fails only if the helper was killed.
             _ = pipe.write_all(format!("{} {command}\n", time.as_millis()).as_bytes());
         }
     }
 
-    /// Ends the helper without affecting the job.
+    /// Stops the helper without affecting the job.
     pub(super) fn dismiss(mut self) {
         // `wait` closes the pipe, so it must not run unless the helper is dead.
         _ = self.0.kill().and_then(|()| self.0.wait());
@@ -82,7 +83,7 @@ pub(super) fn run_if_requested() -> bool {
     unrelated.insert(std::process::id() as RawPid);
     let (mut job, deadline) = watch_parent(parent, &unrelated);
     let kill_at = deadline.into_iter().fold(Instant::now() + kill_grace, Instant::min);
-    // An orphan that is too new for the last sample has lost its link to the job, but has usually inherited its environment.
+    // An orphan created since the last sample cannot be traced to the job, but has usually inherited its environment.
     let lock = env::var(LOCK_VARIABLE).unwrap_or_default();
     let markers = [format!("{LOCK_VARIABLE}={lock}"), format!("{FENCE_VARIABLE}={fence}")];
     for scan in 0_u32.. {

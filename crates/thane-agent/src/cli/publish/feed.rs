@@ -1,4 +1,4 @@
-//! Publishes lines of standard input. That may go on for months, so it outlasts restarts of the agent.
+//! Publishes the lines of standard input. A feed may run for months, so it survives restarts of the agent.
 
 use std::io::{self, BufRead as _, BufReader};
 use std::thread::sleep;
@@ -14,16 +14,16 @@ use crate::client::{Client, Publish, Published, RpcError};
 use crate::goflags::Parsed;
 use crate::output::complain;
 
-/// Bytes that are read at one time. Their lines are published together.
+/// Maximum number of bytes per read. The lines from one read are published together.
 const READ_BYTES: usize = 256 << 10;
 
-/// How long lines wait for an agent that is away or accepts nothing: long enough for a restart.
+/// How long to retry while the agent is down or is rejecting messages. This is long enough for a restart.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The pause before the next try.
+/// The delay between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Standard input on its way to a topic.
+/// Feeds standard input into a topic.
 pub(super) struct Feed<'a> {
     parsed: &'a Parsed,
     topic: &'a str,
@@ -32,11 +32,11 @@ pub(super) struct Feed<'a> {
     /// The number of lines that the agent has confirmed.
     confirmed: usize,
     first: Option<Published>,
-    /// The last complaint about members that drop the lines.
+    /// The members that were last reported as dropping the lines.
     doubt: Doubt,
 }
 
-/// A failed try.
+/// A failed attempt.
 struct Setback {
     failure: Failure,
     /// Whether the lines may have been published.
@@ -46,11 +46,11 @@ struct Setback {
 }
 
 impl Setback {
-    /// Classifies a failed request. `has_reconnected`: the agent may have been restarted since the last success.
+    /// Classifies a failed request. `has_reconnected` means that the agent may have restarted since the last success.
     fn of(error: &RpcError, has_reconnected: bool) -> Self {
         let is_stopping = error.code() == Some(ErrorCode::Stopped);
         let may_pass = match error {
-            // An agent that has just started gets its topics when it has joined.
+            // A newly started agent learns its topics only after it has joined.
             _ if error.code() == Some(ErrorCode::UnknownTopic) => has_reconnected,
             RpcError::Agent(error) => is_stopping || error.kind() == ErrorKind::Overloaded,
             _ => true,
@@ -69,8 +69,9 @@ impl<'a> Feed<'a> {
         Self { parsed, topic, client: Some(client), confirmed: 0, first: None, doubt: Doubt::default() }
     }
 
-    /// Publishes each line, until there are no more. Lines that are there already go together, and none waits for more. Returns how the first
-    /// one was published, their number, and who drops them.
+    /// Publishes each line until the input ends. Lines that are already available are batched, but no line waits for
+    /// more input. Returns the result of publishing the first line, the number of lines, and the members that drop
+    /// them.
     pub(super) fn run(mut self) -> Result<(Option<Published>, usize, Doubt), Failure> {
         let mut input = BufReader::with_capacity(READ_BYTES, io::stdin().lock());
         let mut line = Vec::new();
@@ -92,7 +93,8 @@ impl<'a> Feed<'a> {
                 messages.push(message(std::mem::take(&mut line), self.confirmed + messages.len() == 0));
             }
             input.consume(read);
-            // The first line may have begun long before. It goes alone, since with others it could exceed what an agent accepts as a whole.
+            // The first line may span many reads. If so, send it alone, since a batch could exceed the agent's size
+            // limit.
             let long = messages.first().is_some_and(|first| first.len() > READ_BYTES);
             let (first, others) = messages.split_at(usize::from(long));
             for together in first.chunks(1).chain(others.chunks(BATCH_MESSAGES_MAX)) {
@@ -110,7 +112,8 @@ impl<'a> Feed<'a> {
         }
     }
 
-    /// Publishes some lines, and tries again while the agent is away. They may be published twice if it went before it answered.
+    /// Publishes a batch of lines, retrying while the agent is down. The lines may be published twice if the agent
+    /// stopped before it responded.
     fn publish(&mut self, messages: &[Vec<u8>]) -> Result<(), Failure> {
         let (mut trouble_since, mut is_in_doubt) = (None, false);
         loop {
@@ -154,9 +157,9 @@ impl<'a> Feed<'a> {
         }
     }
 
-    /// An attempt to publish. `is_again`: the previous one failed.
+    /// Makes one attempt to publish. `is_again` means that the previous attempt failed.
     fn attempt(&mut self, messages: &[Vec<u8>], is_again: bool) -> Result<Published, Setback> {
-        // A request on a closed connection would leave it open whether the lines were published.
+        // Reconnect first if necessary, since a request on a closed connection would leave the outcome in doubt.
         let open = self.client.take().filter(Client::is_open);
         let is_new = open.is_none();
         let away = |failure| Setback { failure, is_in_doubt: false, may_pass: true };
@@ -174,7 +177,7 @@ impl<'a> Feed<'a> {
         Err(Setback::of(&error, is_again || is_new))
     }
 
-    /// The failure of a line that is no message.
+    /// Builds the failure for a line that is too long for a message.
     fn too_long(&self) -> Failure {
         let line = self.confirmed + 1;
         self.broken_off(&format!(
@@ -182,13 +185,13 @@ impl<'a> Feed<'a> {
         ))
     }
 
-    /// The failure of reading standard input.
+    /// Builds the failure for a problem with the input.
     fn broken_off(&self, reason: &str) -> Failure {
         Failure::told(format!("{} {reason}", account(self.confirmed, 0)))
     }
 }
 
-/// Describes the result of the lines: the confirmed ones, and those behind them whose state is unknown.
+/// Summarizes how many lines were confirmed, and which of the following lines are in doubt or unsent.
 fn account(confirmed: usize, in_doubt: usize) -> String {
     let unsent = match in_doubt {
         0 => format!("Not sent: line {} and those behind it.", confirmed + 1),
@@ -197,7 +200,7 @@ fn account(confirmed: usize, in_doubt: usize) -> String {
     format!("Published: {confirmed} lines. {unsent}")
 }
 
-/// `line 3`, or `lines 3 to 5`.
+/// Formats a range as `line 3` or `lines 3 to 5`.
 fn lines(first: usize, count: usize) -> String {
     match count {
         1 => format!("line {first}"),
@@ -205,7 +208,7 @@ fn lines(first: usize, count: usize) -> String {
     }
 }
 
-/// Strips the end of a line, of Unix or Windows, and a byte order mark before the first one.
+/// Strips a Unix or Windows line ending, and a byte order mark on the first line.
 fn message(mut line: Vec<u8>, is_first: bool) -> Vec<u8> {
     if line.ends_with(b"\n") {
         line.pop();

@@ -1,4 +1,4 @@
-//! Flags that several commands of the group share.
+//! Flags shared by several `sim` subcommands.
 
 use std::num::NonZeroUsize;
 use std::thread::available_parallelism;
@@ -6,12 +6,12 @@ use std::thread::available_parallelism;
 use crate::cli::Failure;
 use crate::goflags::Parsed;
 
-/// Refuses arguments, where none mean anything.
+/// Rejects positional arguments.
 pub(super) fn no_arguments(parsed: &Parsed) -> Result<(), Failure> {
     if parsed.args().is_empty() { Ok(()) } else { Err(Failure::Usage("It takes no arguments.")) }
 }
 
-/// A flag's number, which must not be negative.
+/// Reads a flag that must not be negative.
 pub(super) fn number(parsed: &Parsed, name: &'static str) -> Result<u64, Failure> {
     let given = parsed.int(name);
     u64::try_from(given).map_err(|_negative| {
@@ -19,7 +19,7 @@ pub(super) fn number(parsed: &Parsed, name: &'static str) -> Result<u64, Failure
     })
 }
 
-/// A positive number.
+/// Reads a flag that must be positive.
 pub(super) fn count(parsed: &Parsed, name: &'static str) -> Result<usize, Failure> {
     match number(parsed, name)? {
         0 => Err(Failure::mendable(format!("-{name} is 0"), format!("-{name} takes a number of 1 or more."))),
@@ -27,10 +27,10 @@ pub(super) fn count(parsed: &Parsed, name: &'static str) -> Result<usize, Failur
     }
 }
 
-/// More threads than this are a slip, and more than most systems start.
+/// Maximum number of threads. A larger value is probably a typo, and more than most systems allow.
 const THREADS_MAX: u64 = 1024;
 
-/// The number of parallel runs: `-threads`, or one for each processor if that is 0.
+/// Returns the number of parallel runs: `-threads`, or one per CPU if that is 0.
 pub(super) fn threads(parsed: &Parsed) -> Result<NonZeroUsize, Failure> {
     match parsed.int("threads") {
         given if u64::try_from(given).is_ok_and(|given| given <= THREADS_MAX) => {
@@ -44,10 +44,10 @@ pub(super) fn threads(parsed: &Parsed) -> Result<NonZeroUsize, Failure> {
     }
 }
 
-/// More cases than this are a slip: each is kept in memory.
+/// Maximum number of cases. Each is kept in memory, so a larger value is probably a typo.
 const CASES_MAX: usize = 10_000_000;
 
-/// The number of random cases.
+/// Reads the number of random cases.
 pub(super) fn cases(parsed: &Parsed, name: &'static str) -> Result<usize, Failure> {
     match count(parsed, name)? {
         count if count <= CASES_MAX => Ok(count),
@@ -58,7 +58,7 @@ pub(super) fn cases(parsed: &Parsed, name: &'static str) -> Result<usize, Failur
     }
 }
 
-/// Refuses flags that would mean nothing in a case: "beside -seed", "without -nodes".
+/// Rejects flags that have no effect in the situation that `case` describes, such as "without -nodes".
 pub(super) fn none_of(parsed: &Parsed, names: &[&'static str], case: &str) -> Result<(), Failure> {
     match names.iter().find(|name| parsed.is_set(name)) {
         None => Ok(()),

@@ -1,4 +1,4 @@
-//! `thane sim compare`: two settings beside each other, over the same seeds.
+//! `thane sim compare`: compares two settings over the same seeds.
 
 use thane_sim::lab::{Comparison, Setup, html, text};
 

@@ -1,4 +1,4 @@
-//! Files that people hand to the simulator, as text.
+//! Reading of the simulator's input files as text.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -10,28 +10,28 @@ use thane_wire::text::{Fault, TextError, decode};
 use super::room;
 use crate::agent::home;
 
-/// A scenario or a plan is written by hand, or a few lines of a program's.
+/// Maximum size of a scenario or plan. These are written by hand or by a short script.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
-/// A table of 20,000 places has no more.
+/// Maximum size of a table, which is enough for 20,000 locations.
 const TABLE_BYTES_MAX: u64 = 8 << 30;
-/// As much is looked at before all is read.
+/// The number of bytes that are inspected before the rest of the file is read.
 const HEAD_BYTES: u64 = 4096;
-/// The memory for reading a table, in multiples of its size.
+/// The memory needed to read a table, as a multiple of its size.
 const TABLE_COPIES: u64 = 5;
 
-/// The text of a scenario or a plan.
+/// Reads a scenario or a plan.
 ///
 /// # Errors
-/// Why it cannot be read, or where it is no text, as a sentence.
+/// A sentence that explains why the file cannot be read, or where it is not valid text.
 pub(super) fn text(path: &str) -> Result<String, String> {
     let bytes = bytes(path, TEXT_BYTES_MAX)?;
     decode(&bytes).map(Cow::into_owned).map_err(|error| error.to_string())
 }
 
-/// The text of a table of numbers. The names in it are only compared with each other, so any code page will do.
+/// Reads a table of numbers. Its names are only compared with each other, so any code page is acceptable.
 ///
 /// # Errors
-/// Why it cannot be read, as a sentence.
+/// A sentence that explains why the file cannot be read.
 pub(super) fn table(path: &str) -> Result<String, String> {
     let size = home::expand(path).ok().and_then(|path| std::fs::metadata(path).ok()).map_or(0, |it| it.len());
     if let Some(room) = room::of_this_process().filter(|room| room.bytes / TABLE_COPIES < size) {
@@ -45,7 +45,7 @@ pub(super) fn table(path: &str) -> Result<String, String> {
     }
 }
 
-/// Where a file is that a scenario file names: beside that one, or else where the program runs.
+/// Resolves a path in a scenario file: relative to that file if it exists there, or else to the working directory.
 pub(super) fn beside(scenario: &str, name: &str) -> String {
     let there = Path::new(scenario).parent().map(|folder| folder.join(name));
     match there.filter(|path| path.exists()).and_then(|path| path.to_str().map(str::to_owned)) {
@@ -56,7 +56,7 @@ pub(super) fn beside(scenario: &str, name: &str) -> String {
 
 fn bytes(path: &str, most: u64) -> Result<Vec<u8>, String> {
     let file = File::open(home::expand(path)?).map_err(|error| error.to_string())?;
-    // A file that is no text shows that soon, and may be endless.
+    // Check the start first, because a binary file is easy to recognize and may be endless.
     let mut head = file.take(HEAD_BYTES);
     let mut bytes = Vec::new();
     head.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
@@ -69,14 +69,14 @@ fn bytes(path: &str, most: u64) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Refuses what is no text by its beginning.
+/// Rejects a file whose first bytes show that it is not text.
 fn check_head(head: &[u8]) -> Result<(), String> {
     match head {
         [0x1f, 0x8b, ..] => Err("it is compressed; unpack it first, as with gunzip".to_owned()),
         [b'P', b'K', 3, 4, ..] => Err("it is a spreadsheet or an archive; save the table as CSV".to_owned()),
         _ => match decode(head) {
             Err(error @ TextError { what: Fault::Zero | Fault::Utf32, .. }) => Err(error.to_string()),
-            // The beginning may end within a letter.
+            // The sample may end in the middle of a character.
             _ => Ok(()),
         },
     }

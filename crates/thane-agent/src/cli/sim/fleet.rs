@@ -1,4 +1,4 @@
-//! `thane sim fleet`: many cells, calm and under faults.
+//! `thane sim fleet`: simulates many cells, at rest and under faults.
 
 use std::time::{Duration, Instant};
 
@@ -13,11 +13,12 @@ use crate::cli::{Failure, Output};
 use crate::goflags::{FlagSet, Parsed};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Members announce themselves for so many seconds after their start.
+/// The number of seconds for which members announce themselves after they start.
 const ANNOUNCING: u64 = 5;
 /// The default size for `-faults`.
 const DRILLED: Shape = Shape { cells: 20, members: 50 };
-/// The memory of a member: by itself, for each member of its cell, and for each cell once the directory changes.
+/// A member's memory use: a base amount, plus an amount per member of its cell, plus an amount per cell once the
+/// directory changes.
 const MEMBER_BYTES: u64 = 20_000;
 const PEER_BYTES: u64 = 100;
 const SUMMARY_BYTES: u64 = 1_200;

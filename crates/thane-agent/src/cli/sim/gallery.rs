@@ -1,4 +1,4 @@
-//! `thane sim list` and `thane sim keys`: what there is to choose from.
+//! `thane sim list` and `thane sim keys`, which list the built-in scenarios and the available settings.
 
 use thane_sim::lab::{FAULT_KINDS, GALLERY, KEYS};
 

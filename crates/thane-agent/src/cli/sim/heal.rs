@@ -1,4 +1,4 @@
-//! `thane sim heal`: partitions of any length, and the time until the cluster is one again.
+//! `thane sim heal`: measures how long a cluster takes to recover from partitions of any length.
 
 use std::num::NonZeroUsize;
 use std::thread::available_parallelism;
@@ -123,7 +123,7 @@ fn given(parsed: &Parsed) -> Result<Division, Failure> {
             "-here is at least 1 and less than -nodes, -dead-seeds less than -here, -pace at least 1.",
         ));
     }
-    // The cost of a cluster of this size and lifetime.
+    // Estimate the cost from a setup of the same size and duration.
     let mut like = Setup::default();
     (like.nodes, like.duration) = (hosts, division.lasting);
     like.config.probe_interval *= division.pace;

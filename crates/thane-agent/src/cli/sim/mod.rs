@@ -1,7 +1,7 @@
-//! `thane sim`: questions about a cluster, answered by a virtual one.
+//! `thane sim`: answers questions about a cluster by simulating it.
 //!
-//! What runs is the very core that the agent runs; the simulator's crate does everything but the talking. Each command of the group is
-//! one file here and one entry of [`COMMANDS`].
+//! The simulation runs the same core as the agent. The simulator crate does the work, and this module provides the
+//! command line. Each subcommand has one file here and one entry in [`COMMANDS`].
 
 mod asked;
 mod compare;
@@ -21,7 +21,7 @@ mod ui;
 use super::{Command, Failure, Output, Run};
 use crate::goflags::{FlagSet, Parsed};
 
-/// The commands of the group, sorted by name.
+/// The subcommands, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "compare",
@@ -100,7 +100,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane sim my-cluster.toml")
 }
 
-/// Without a subcommand it simulates the given setup. Without any arguments there is nothing to do.
+/// Simulates the given setup when there is no subcommand. With no arguments at all, there is nothing to do.
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if parsed.is_empty() { Err(Failure::NothingToDo) } else { run::run(parsed, output) }
 }

@@ -1,4 +1,4 @@
-//! `-html`: the file that a report goes into.
+//! `-html`, which writes a report to a file.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -11,11 +11,11 @@ pub(super) fn with_page(flags: FlagSet) -> FlagSet {
     flags.string("html", "", "Write a report with charts into this file; it opens without a network.")
 }
 
-/// A report that was asked for, or none.
+/// The report file, if one was requested.
 pub(super) struct Page(Option<(String, File)>);
 
 impl Page {
-    /// Opens the file. It comes before any run, so that no run is wasted if its report cannot be written.
+    /// Opens the file. Call this before simulating, so that no run is wasted if the report cannot be written.
     pub(super) fn of(parsed: &Parsed) -> Result<Self, Failure> {
         let path: &str = parsed.string("html");
         if path.is_empty() {
@@ -30,7 +30,7 @@ impl Page {
         Ok(Self(Some((path.to_owned(), file))))
     }
 
-    /// Writes the report, if one was asked for.
+    /// Writes the report, if one was requested.
     pub(super) fn write(&self, page: impl FnOnce() -> String) -> Result<(), Failure> {
         let Some((path, file)) = &self.0 else { return Ok(()) };
         let mut file: &File = file;

@@ -1,4 +1,4 @@
-//! `thane sim paper`: what published papers measured, measured again and printed beside it.
+//! `thane sim paper`: reproduces published experiments, and prints the results next to the published figures.
 
 use serde::Serialize;
 use thane_sim::papers::{Options, PAPERS, Paper, PaperTable};
@@ -42,7 +42,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if rest.is_empty() {
         return one(paper, parsed, output);
     }
-    // `thane sim paper swim -full`: flags after the name mean what they would before it.
+    // Accept flags after the name too, as in `thane sim paper swim -full`.
     match flags().parse(rest) {
         Ok(late)
             if late.args().is_empty()

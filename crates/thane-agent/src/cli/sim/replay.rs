@@ -1,4 +1,4 @@
-//! `thane sim replay`: a recorded life of an agent, played again.
+//! `thane sim replay`: replays a recording of an agent.
 
 mod ledger;
 mod moment;
@@ -28,9 +28,9 @@ use crate::local_time;
 use crate::page::played::{self, View};
 use crate::terminal::Style;
 
-/// A recording is read into memory; larger ones were not made with any sensible limit.
+/// Maximum size of a recording, which is read into memory. No sensible recording limit produces a larger file.
 const FILE_BYTES_MAX: u64 = 4 << 30;
-/// As many names fit into a line or two.
+/// Maximum number of names listed. This many fit on a line or two.
 const NAMES_SHOWN: usize = 8;
 
 pub(super) fn flags() -> FlagSet {
@@ -101,14 +101,14 @@ impl Asked {
             }
         };
         let member = Some(parsed.string("member")).filter(|name| !name.is_empty()).map(str::to_owned);
-        // The recording begins a moment before the start.
+        // A moment before the start of the recording sets no lower bound.
         let from = moment("from")?.flatten();
         let filter = Filter { member, from, to: last("to")?, all: parsed.bool("all") };
         Ok(Self { filter, until: last("until")? })
     }
 }
 
-/// How long a recording lasts, as far as it can be read.
+/// Returns the duration of the readable part of a recording.
 fn length(file: &[u8]) -> Duration {
     let Ok(mut story) = Story::open(file) else { return Duration::ZERO };
     let mut last = Time::ZERO;
@@ -118,7 +118,7 @@ fn length(file: &[u8]) -> Duration {
     last.since_start()
 }
 
-/// Refuses a member that is unknown at that time.
+/// Rejects a member name that is unknown at that point in the recording.
 fn check_member(asked: &Asked, timeline: &Timeline, view: &dyn View) -> Result<(), Failure> {
     let Some(name) = &asked.filter.member else { return Ok(()) };
     let names = timeline.names(view);
@@ -160,24 +160,24 @@ fn unplayable(path: &str, error: &ReplayError) -> Failure {
 #[derive(Clone, Copy)]
 struct Reached {
     at: Time,
-    /// Whether there is no more of it; what was asked for may be later.
+    /// Whether this is the end of the recording. The requested time may be later.
     is_all: bool,
 }
 
-/// A part of a recording, as it is shown.
+/// An item of output from a recording.
 enum Shown<'a> {
-    /// For the live page.
+    /// For the web UI.
     Happened(Time, &'a Happening),
     /// For a terminal.
     Line(&'a Line),
 }
 
-/// A recording that was shown.
+/// The result of showing a recording.
 struct Telling<'a> {
     reached: Reached,
-    /// The node that played it, as far as it decided the same.
+    /// The replay, up to the point where its decisions diverged from the recording.
     replay: Option<Replay<'a>>,
-    /// The rest that was not replayed, and the reason.
+    /// The remainder that was not replayed, and the reason.
     rest: Option<Rest<'a>>,
 }
 
@@ -195,7 +195,7 @@ impl Telling<'_> {
         }
     }
 
-    /// Outputs that were the same as recorded, and the inputs that led to them.
+    /// Returns the number of outputs that matched the recording, and the number of inputs that led to them.
     fn same(&self) -> (u64, u64) {
         self.replay.as_ref().map_or((0, 0), |replay| (replay.checked(), replay.inputs()))
     }
@@ -215,8 +215,8 @@ impl Telling<'_> {
     }
 }
 
-/// Shows a recording up to its end or the requested time, whichever comes first; `show` gets each part. It is
-/// replayed as long as this version makes the same decisions.
+/// Passes each item of a recording to `show`, up to the requested time or the end. The recording is replayed for as
+/// long as this version makes the same decisions.
 fn tell<'a>(
     file: &'a [u8],
     asked: &Asked,
@@ -249,7 +249,7 @@ fn tell<'a>(
     Ok(told.map(|reached| Telling { reached, replay, rest: Some(rest) }))
 }
 
-/// Plays on. The lines of a step are shown once it is known that they are what was recorded.
+/// Continues the replay. A step's lines are shown only once they are known to match the recording.
 fn play(
     replay: &mut Replay<'_>,
     timeline: &mut Timeline,
@@ -281,7 +281,7 @@ fn play(
     }
 }
 
-/// Shows a step: what happened, and its lines.
+/// Shows a step's happenings, and then its lines.
 fn show_all(
     at: Time,
     happened: impl Iterator<Item = Happening>,
@@ -295,7 +295,7 @@ fn show_all(
 }
 
 impl Rest<'_> {
-    /// Shows the recorded outcomes. The first passages were shown already.
+    /// Shows the recorded outcomes, skipping the first `shown` passages.
     fn tell(
         &mut self,
         shown: u64,
@@ -348,7 +348,7 @@ fn as_text(
     let told = tell(file, asked, clocks, |shown| {
         let Shown::Line(line) = shown else { return Ok(()) };
         let head = format!("{}  ", clocks.short(line.at));
-        // A sentence that begins with its kind needs no other heading.
+        // Omit the label if the sentence already starts with it.
         let kind =
             if line.text.starts_with(&*line.kind) { String::new() } else { format!("{}: ", line.kind) };
         let member = line.member.as_ref().map(|member| format!("{member} ")).unwrap_or_default();
@@ -378,7 +378,7 @@ fn as_text(
     Ok(())
 }
 
-/// Plays all of it, and shows it on the live page.
+/// Replays the recording and shows it in the web UI.
 fn on_page(
     file: &[u8],
     header: &Header,
@@ -403,7 +403,7 @@ fn on_page(
     Ok(())
 }
 
-/// The output of `thane explain` at that time.
+/// Returns what `thane explain` would have printed at the time reached.
 fn explanation(
     telling: &Telling<'_>,
     agent: &str,
@@ -416,7 +416,7 @@ fn explanation(
     explained.map_err(|problem| Failure::told(format!("At that time {problem}")))
 }
 
-/// The list of members at that time.
+/// Formats the member list at the time reached.
 fn members(telling: &Telling<'_>) -> String {
     let members = telling.view().map(View::members).unwrap_or_default();
     let rows: Vec<[String; 4]> = members
@@ -433,7 +433,7 @@ fn members(telling: &Telling<'_>) -> String {
     table(&rows)
 }
 
-/// Whether it was the same, and why there is no more.
+/// Summarizes whether the replay matched the recording, and why the recording ends.
 fn verdict(telling: &Telling<'_>, header: &Header, clocks: &Clocks) -> String {
     let (outputs, inputs) = telling.same();
     let mut text = match &telling.rest {
@@ -458,7 +458,7 @@ fn verdict(telling: &Telling<'_>, header: &Header, clocks: &Clocks) -> String {
     text
 }
 
-/// The reason why the rest was not replayed, and what is missing for that.
+/// Explains why the remainder was not replayed, and what it would take to replay it.
 fn not_played(rest: &Rest<'_>, header: &Header, clocks: &Clocks) -> String {
     let (version, here) = (&header.version, env!("CARGO_PKG_VERSION"));
     let from = match &rest.problem {
@@ -477,7 +477,7 @@ fn not_played(rest: &Rest<'_>, header: &Header, clocks: &Clocks) -> String {
     }
 }
 
-/// The JSON form. Moments are RFC 3339 in UTC.
+/// The JSON form. Times are RFC 3339 in UTC.
 #[derive(Serialize)]
 struct Document<'a> {
     agent: &'a str,
@@ -485,21 +485,22 @@ struct Document<'a> {
     version: &'a str,
     started: String,
     timeline: Vec<Entry>,
-    /// With `-until`: the moment that was reached, which is the end of the recording if that comes first.
+    /// With `-until`: the time reached, which is the end of the recording if that comes first.
     #[serde(skip_serializing_if = "Option::is_none")]
     moment: Option<String>,
     /// With `-until` and `-member`: what `thane explain` would have printed then.
     #[serde(skip_serializing_if = "Option::is_none")]
     explanation: Option<ExplanationDocument<'a>>,
     same_as_recorded: bool,
-    /// The time from which on the recorded outcomes are shown, because this version decides otherwise; `null` if
+    /// The time at which this version's decisions diverge, after which the recorded outcomes are shown. `null` if
     /// everything was replayed.
     told_from: Option<String>,
-    /// Where it first differs, or what is wrong with the file; `null` if nothing is.
+    /// The first difference, or the problem with the file. `null` if there is neither.
     problem: Option<String>,
     outputs: u64,
     inputs: u64,
-    /// `stopped`, `size-limit` or `behind`; `null` if the agent was killed or still runs, or not all was played.
+    /// `stopped`, `size-limit` or `behind`. `null` if the agent was killed or is still running, or the replay ended
+    /// early.
     end: Option<&'static str>,
 }
 

@@ -1,7 +1,6 @@
-//! Checks whether a run fits into this machine's memory, and ends in reasonable time.
+//! Checks that a run fits into this machine's memory and will finish in reasonable time.
 //!
-//! The system ends a program that needs more memory than there is in the middle of its work. So this is checked
-//! before.
+//! We check up front because the system would otherwise kill the process partway through.
 
 use std::fs;
 use std::num::NonZeroUsize;
@@ -12,16 +11,16 @@ use thane_sim::lab::Setup;
 
 use crate::cli::{Failure, complain};
 
-/// Runs that need less are not worth a look.
+/// Runs that need less memory than this are not checked.
 const SMALL_BYTES: u64 = 64 << 20;
 /// Address space that threads reserve and never use.
 const RESERVED_BYTES: u64 = 160 << 20;
-/// Longer work is announced first.
+/// Runs estimated to take longer than this get a warning.
 const LONG: Duration = Duration::from_secs(20 * 60);
-/// Work that takes longer is refused.
+/// Runs estimated to take longer than this are rejected.
 const ENDLESS: Duration = Duration::from_secs(60 * 24 * 3600);
 
-/// Memory that this process may still take.
+/// The memory still available to this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Room {
     pub(super) bytes: u64,
@@ -29,12 +28,12 @@ pub(super) struct Room {
     pub(super) limit: &'static str,
 }
 
-/// The tightest of all limits; `None` where the system names none.
+/// Returns the tightest memory limit, or `None` if the system reports none.
 pub(super) fn of_this_process() -> Option<Room> {
     below(Path::new("/"))
 }
 
-/// The number of parallel runs of a setup that fit, of those that were requested.
+/// Returns how many runs of a setup fit into memory concurrently, up to `wanted`.
 pub(super) fn runs_at_once(setup: &Setup, wanted: NonZeroUsize) -> Result<NonZeroUsize, Failure> {
     let needed = setup.memory_bytes();
     let Some(room) = of_this_process().filter(|_| needed > SMALL_BYTES) else { return Ok(wanted) };
@@ -44,9 +43,9 @@ pub(super) fn runs_at_once(setup: &Setup, wanted: NonZeroUsize) -> Result<NonZer
     }
 }
 
-/// Refuses a cluster that does not fit into memory. `fitting`: a size that would.
+/// Builds the failure for a cluster that does not fit into memory. `fitting` is a size that would fit.
 pub(super) fn too_large(nodes: usize, needed: u64, room: Room, fitting: usize) -> Failure {
-    // Two digits are as much as is known.
+    // The estimate is only good to two significant digits.
     let scale = 10_usize.pow(fitting.checked_ilog10().unwrap_or(0).saturating_sub(1));
     let fitting = fitting / scale * scale;
     Failure::mendable(
@@ -62,7 +61,7 @@ pub(super) fn too_large(nodes: usize, needed: u64, room: Room, fitting: usize) -
     )
 }
 
-/// Announces work that takes long, and refuses work without a reasonable end. `what`: the parameter to reduce.
+/// Warns about long runs, and rejects runs that would practically never finish. `what` names the parameters to reduce.
 pub(super) fn check_patience(work: Duration, what: &str) -> Result<(), Failure> {
     if work > ENDLESS {
         return Err(Failure::mendable(
@@ -76,7 +75,7 @@ pub(super) fn check_patience(work: Duration, what: &str) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Bytes for people.
+/// Formats a size in MB or GB.
 pub(super) fn told(bytes: u64) -> String {
     match bytes {
         1_000_000_000.. => format!("{:.1} GB", bytes as f64 / 1e9),
@@ -95,7 +94,7 @@ fn lasting(span: Duration) -> String {
     }
 }
 
-/// The tightest limit in Linux's files below this folder.
+/// Returns the tightest limit found in Linux's `proc` and `sys` files under `root`.
 fn below(root: &Path) -> Option<Room> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let (status, limits, memory) = (read("proc/self/status"), read("proc/self/limits"), read("proc/meminfo"));
@@ -116,14 +115,14 @@ fn below(root: &Path) -> Option<Room> {
     rooms.min_by_key(|room| room.bytes)
 }
 
-/// The value of a line as `MemAvailable:   12345 kB`, in bytes.
+/// Parses a line such as `MemAvailable:   12345 kB` into bytes.
 fn kilobytes(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The free memory in the tightest of this process's control groups, of both versions. Cached files can be dropped,
-/// so they count as free.
+/// Returns the free memory in this process's tightest cgroup (v1 or v2). Cached files can be dropped, so they count as
+/// free.
 fn control_group(root: &Path, own: &str) -> Option<u64> {
     let mut rooms = Vec::new();
     for line in own.lines() {
@@ -139,7 +138,7 @@ fn control_group(root: &Path, own: &str) -> Option<u64> {
             ),
             _ => continue,
         };
-        // In a container the path may be that of the machine; then only the top is there, and it is the container's own.
+        // In a container, the path may be the host's. Only the root group exists then, and it is the container's own.
         for group in Path::new(path.trim_start_matches('/')).ancestors() {
             let folder = root.join(top).join(group);
             let text = |name: &str| fs::read_to_string(folder.join(name)).unwrap_or_default();
@@ -158,7 +157,7 @@ fn control_group(root: &Path, own: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// A folder with such files, removed at the end.
+    /// A temporary directory with fake system files, removed on drop.
     struct Machine(std::path::PathBuf);
 
     impl Machine {

@@ -1,4 +1,4 @@
-//! `thane sim rules`: the rules that end gossip of a message, side by side.
+//! `thane sim rules`: compares the rules for when to stop gossiping a message.
 
 use serde::Serialize;
 use thane_sim::lab::{KEYS, Key, Setup, html};
@@ -19,7 +19,7 @@ const CLUSTER: [(&str, &str); 4] =
     [("profile", "profile"), ("nodes", "nodes"), ("loss", "loss"), ("interval", "gossip_interval")];
 /// The default number of members.
 const NODES: &str = "1000";
-/// More runs than this are a slip: each is kept in memory.
+/// Maximum number of runs. Each is kept in memory, so a larger value is probably a typo.
 const RUNS_MAX: usize = 100_000;
 
 pub(super) fn flags() -> FlagSet {
@@ -57,7 +57,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let (question, threads): (Question, usize) = (question(parsed)?, threads(parsed)?.get());
     let format: Format = Format::of(parsed)?;
     check_patience(question.work(), "fewer -nodes or -runs, or less -loss")?;
-    // Last, so that an older report stays where nothing can come of it.
+    // Open the file last, so that invalid flags do not destroy an existing report.
     let page: Page = Page::of(parsed)?;
     let command: String = command(parsed);
     let progress: Progress = Progress::start("the first runs");
@@ -104,7 +104,7 @@ fn question(parsed: &Parsed) -> Result<Question, Failure> {
     })
 }
 
-/// The line that gives the same figures again.
+/// Returns the command line that reproduces these figures.
 fn command(parsed: &Parsed) -> String {
     let texts =
         ["nodes", "profile", "interval", "loss"].map(|name: &str| (name, parsed.string(name).to_owned()));

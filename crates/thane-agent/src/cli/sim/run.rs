@@ -15,7 +15,7 @@ use crate::cli::progress::Progress;
 use crate::cli::{Failure, Output};
 use crate::goflags::{FlagSet, Parsed};
 
-/// More runs than this are a slip.
+/// Maximum number of runs. A larger value is probably a typo.
 const SEEDS_MAX: i64 = 100_000;
 
 pub(super) fn flags() -> FlagSet {
@@ -94,14 +94,14 @@ fn tell(study: &Study, command: &str, output: &mut Output) -> Result<(), Failure
     Ok(())
 }
 
-/// The setup that flags and arguments describe.
+/// Builds and validates the setup from the flags and arguments.
 pub(super) fn setup(parsed: &Parsed) -> Result<Setup, Failure> {
     let setup = begun(parsed)?;
     setup.complete().map_err(|wrong| told(&wrong))?;
     Ok(setup)
 }
 
-/// The same, if more parameters follow: whether they are compatible is not known yet.
+/// Like `setup`, but skips the final validation, because more parameters will follow.
 pub(super) fn begun(parsed: &Parsed) -> Result<Setup, Failure> {
     let mut setup = Setup::reading(files::table);
     if parsed.is_set("file") {
@@ -171,7 +171,7 @@ pub(super) fn told(wrong: &SetupError) -> Failure {
     )
 }
 
-/// How often, how fast, and where the results go.
+/// The number of runs, their concurrency, and where the results go.
 pub(super) struct Runs {
     pub(super) seed: u64,
     count: u64,
@@ -207,7 +207,7 @@ impl Runs {
         self.count as usize
     }
 
-    /// The flags that give the same runs again.
+    /// Returns the flags that reproduce these runs.
     pub(super) fn arguments(&self) -> String {
         if self.count == 1 {
             format!("-seed {}", self.seed)
@@ -224,7 +224,8 @@ impl Runs {
         }
     }
 
-    /// The number of parallel runs of a setup. Refuses one that does not fit into memory, or takes too long.
+    /// Returns the number of parallel runs for a setup. Fails if the setup does not fit into memory or would take too
+    /// long.
     pub(super) fn at_once(&self, setup: &Setup) -> Result<NonZeroUsize, Failure> {
         let threads = room::runs_at_once(setup, self.threads)?;
         let work = setup.work().saturating_mul(u32::try_from(self.count).unwrap_or(u32::MAX));
@@ -232,7 +233,7 @@ impl Runs {
         Ok(threads)
     }
 
-    /// Runs a setup, with a line of progress that begins with `what`.
+    /// Runs a setup, showing a progress line that starts with `what`.
     pub(super) fn study(&self, setup: &Setup, what: &str) -> Result<Study, Failure> {
         let threads = room::runs_at_once(setup, self.threads)?;
         let seeds: Vec<u64> = (0..self.count).map(|number| self.seed.wrapping_add(number)).collect();
@@ -257,13 +258,13 @@ impl Runs {
         study.map_err(|wrong| told(&wrong))
     }
 
-    /// Writes the report, if one was asked for.
+    /// Writes the report, if one was requested.
     pub(super) fn write_html(&self, page: impl FnOnce() -> String) -> Result<(), Failure> {
         self.page.write(page)
     }
 }
 
-/// Seconds of virtual time for each second.
+/// Formats the ratio of virtual time to real time.
 fn speed(now: Duration, elapsed: Duration) -> String {
     if elapsed < Duration::from_secs(1) {
         return String::new();

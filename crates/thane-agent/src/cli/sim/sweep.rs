@@ -69,7 +69,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// The report of a failure before it is minimised, which may take long.
+/// Formats the report that is printed before a failure is minimized, which may take a long time.
 fn at_once(failure: &thane_sim::Failure) -> String {
     let (seed, at, cause) = (failure.scenario.parameters.seed, failure.at, &failure.cause);
     format!(
@@ -95,7 +95,7 @@ fn one(seed: u64, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// A plan from a file.
+/// Runs a plan from a file.
 fn plan(path: &str, output: &mut Output) -> Result<(), Failure> {
     let unreadable = |error: String| {
         Failure::mendable(

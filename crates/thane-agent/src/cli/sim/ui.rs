@@ -1,4 +1,4 @@
-//! `-ui`: a run or a recording on the live page.
+//! `-ui`, which shows a run or a recording in the web UI.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -12,13 +12,12 @@ use crate::cli::{Failure, Output};
 use crate::page::played::{Played, Player};
 use crate::page::{About, server};
 
-/// Nanoseconds since 1970.
 fn unix_now_ns() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(now.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// Serves a page for what is played, and says where.
+/// Serves the web UI for a run or recording, and prints its address.
 pub(super) fn begin(
     name: &str,
     played: String,
@@ -69,7 +68,7 @@ pub(super) fn show(setup: &Setup, seed: u64, output: &mut Output) -> Result<(), 
         for (at, happening) in &scene.happened {
             player.take(happening, clock_at(begun, *at));
         }
-        // Virtual time is as fast as real time, if the machine can do that.
+        // Keep virtual time in step with real time, if the machine is fast enough.
         let due = begun.0 + scene.now.since(begun.2);
         player.answer(scene.node, now, due.saturating_duration_since(Instant::now()).max(LOOK));
         if scene.is_last {
@@ -83,5 +82,5 @@ pub(super) fn show(setup: &Setup, seed: u64, output: &mut Output) -> Result<(), 
     }
 }
 
-/// Questions of the page are answered for so long at least, however slow the simulation is.
+/// Minimum time per scene for serving the web UI's requests, however slow the simulation is.
 const LOOK: Duration = Duration::from_millis(2);

@@ -9,7 +9,7 @@ use thane::{Cause, Change, Evidence, Member, State, Status, Time, Versions};
 
 use crate::page::played::View;
 
-/// As many changes are kept of each member as a node keeps.
+/// Maximum number of changes kept per member, the same as in a node.
 const EVIDENCE_MAX: usize = 8;
 
 #[derive(Debug, Default)]
@@ -56,7 +56,8 @@ impl Ledger {
         known.evidence.push(piece);
     }
 
-    /// A statement as if the agent had accepted it. `None` for a member without a known address.
+    /// Returns the change that a received claim would cause if the agent accepted it, or `None` if the member's address
+    /// is unknown.
     fn believed(&self, at: Time, heard: &Happening) -> Option<Change> {
         let Happening::Heard { via, member, addr, state, incarnation, by } = heard else { return None };
         let (via, incarnation, state) = (*via, *incarnation, *state);

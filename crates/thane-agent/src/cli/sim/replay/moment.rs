@@ -1,4 +1,4 @@
-//! Moments of a recording, on the wall clock and since its start.
+//! Times in a recording, both on the wall clock and relative to its start.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use thane::Time;
 
 use crate::goflags::parse_duration;
 
-/// The recorded node's clock beside the wall clock.
+/// Maps the recorded node's clock to the wall clock.
 #[derive(Debug)]
 pub(super) struct Clocks {
     started_unix_ns: i64,
@@ -18,25 +18,25 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
-    /// Of a node that was started then.
+    /// Creates the mapping for a node that started at the given Unix time.
     pub(super) fn of(started_unix_ns: u64, zone: TimeZone) -> Self {
         let started_unix_ns = i64::try_from(started_unix_ns).unwrap_or(i64::MAX);
         let started = zoned(started_unix_ns, &zone);
         Self { started_unix_ns, started, zone }
     }
 
-    /// Nanoseconds since 1970.
+    /// Converts to nanoseconds since the Unix epoch.
     pub(super) fn unix_ns(&self, at: Time) -> i64 {
         let since = i64::try_from(at.since_start().as_nanos()).unwrap_or(i64::MAX);
         self.started_unix_ns.saturating_add(since)
     }
 
-    /// Date, time of day and zone.
+    /// Formats the date, time of day and time zone.
     pub(super) fn full(&self, at: Time) -> String {
         self.shown(at, "%Y-%m-%d %H:%M:%S%.3f %Z")
     }
 
-    /// Time of day, with the date if it is another one than that of the start.
+    /// Formats the time of day, with the date if it differs from the start date.
     pub(super) fn short(&self, at: Time) -> String {
         let is_same_day = zoned(self.unix_ns(at), &self.zone)
             .is_some_and(|there| self.started.as_ref().is_some_and(|started| started.date() == there.date()));
@@ -53,11 +53,12 @@ fn zoned(unix_ns: i64, zone: &TimeZone) -> Option<Zoned> {
     Timestamp::from_nanosecond(unix_ns.into()).ok().map(|at| at.to_zoned(zone.clone()))
 }
 
-/// Reads what operators write for a moment, and what a replay prints: a span since the start, a time of day, a date and time, or
-/// seconds since the start. `None` is before the start. `length` is how long the recording lasts; it is asked only if it matters.
+/// Parses a time as an operator would write it or a replay prints it: a duration since the start, a time of day, a date
+/// and time, or seconds since the start. Returns `None` for a time before the start. `length` computes the duration of
+/// the recording, and is called only if needed.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A description of why the text is not a valid time.
 pub(super) fn read(
     text: &str,
     clocks: &Clocks,
@@ -85,7 +86,7 @@ pub(super) fn read(
     Ok(since.map(|since| Time::from_start(Duration::from_nanos(since))))
 }
 
-/// The last moment that is printed as this one: a replay shows thousandths of seconds, and knows more.
+/// Extends a printed time to the end of its millisecond, since a replay prints milliseconds but is more precise.
 pub(super) fn until_next(text: &str, at: Time) -> Time {
     let fraction = text.rsplit_once('.').map_or("", |(_, fraction)| fraction);
     let rest = fraction.trim_start_matches(|it: char| it.is_ascii_digit());
@@ -99,11 +100,12 @@ fn in_zone(at: DateTime, clocks: &Clocks) -> Result<Timestamp, String> {
     Ok(zoned.timestamp())
 }
 
-/// A date and time with the short name of its zone behind it, which must be this machine's zone or UTC. `None` if it is no such.
+/// Parses a date and time followed by a zone abbreviation, which must be the local zone or UTC. Returns `None` if the
+/// text has a different form.
 fn with_zone(text: &str, clocks: &Clocks) -> Option<Result<Timestamp, String>> {
     let (date_time, name) = text.trim().rsplit_once(' ')?;
     let date_time: DateTime = date_time.parse().ok()?;
-    // When clocks are set back, the same hour comes twice, with two names.
+    // When daylight saving time ends, the same hour occurs twice, with different abbreviations.
     let both = [
         clocks.zone.to_ambiguous_zoned(date_time).earlier(),
         clocks.zone.to_ambiguous_zoned(date_time).later(),
@@ -116,7 +118,7 @@ fn with_zone(text: &str, clocks: &Clocks) -> Option<Result<Timestamp, String>> {
     }))
 }
 
-/// The time of day on the day that is nearest to the recording: the first since the start, or the last before it.
+/// Resolves a time of day to the occurrence nearest to the recording: the first after the start, or the last before it.
 fn next_such(time: TimeOfDay, clocks: &Clocks, length: &dyn Fn() -> Duration) -> Result<Timestamp, String> {
     let started = clocks.started.as_ref().ok_or("the recording has no date")?;
     let same_day = in_zone(started.date().to_datetime(time), clocks)?;
@@ -150,7 +152,7 @@ mod tests {
             ("12.25", 12.25),
             ("22:00:01", 1.0),
             ("22:00:01.5", 1.5),
-            // Not before the start, so on the next day.
+            // This time of day is before the start, so it means the next day.
             ("03:14:05", 5.0 * 3600.0 + 14.0 * 60.0 + 5.0),
             ("2026-03-01 22:30:00", 1800.0),
             ("2026-03-01 22:30:00.000 UTC", 1800.0),
@@ -158,7 +160,7 @@ mod tests {
         ] {
             assert_eq!(read(text, 7), Ok(Some(seconds)), "{text}");
         }
-        // Five minutes before a recording of an hour; near the end of one that lasts for days.
+        // This is five minutes before a one-hour recording, but falls within a recording that lasts for days.
         assert_eq!(read("21:55:00", 1), Ok(None));
         assert_eq!(read("21:55:00", 50), Ok(Some(86_100.0)));
         assert_eq!(read("2026-03-01 21:00:00", 1), Ok(None));
@@ -170,7 +172,7 @@ mod tests {
     #[test]
     fn what_is_printed_is_read_again() {
         let zone = TimeZone::get("Europe/Berlin").unwrap_or(TimeZone::UTC);
-        // 2026-10-25 02:30:00 in summer time; an hour later it is half past two again.
+        // 2026-10-25 02:30:00 in daylight saving time. An hour later it is 02:30 again.
         let clocks = Clocks::of(1_792_888_200_000_000_000, zone);
         for millis in [0, 1, 1_234, 3_600_000, 90_000_000] {
             let at = Time::from_start(Duration::from_millis(millis));

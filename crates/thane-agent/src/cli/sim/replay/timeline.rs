@@ -1,4 +1,4 @@
-//! What a step of a replay is to a person: a few lines, most often none.
+//! Turns the steps of a replay into readable lines. Most steps produce none.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use crate::api::explain::{Clock, People, record};
 use crate::page::played::View;
 use crate::terminal::Style;
 
-/// What is shown.
+/// Selects the lines to show.
 #[derive(Debug)]
 pub(super) struct Filter {
     pub(super) member: Option<String>,
@@ -29,7 +29,7 @@ impl Filter {
         let is_meant = match (&self.member, &line.member) {
             (None, _) => true,
             (Some(wanted), Some(member)) => wanted == member,
-            // A node that was paused itself is a reason to doubt what it says of others.
+            // Always show pauses, because they cast doubt on the node's view of other members.
             (Some(_), None) => line.kind == "paused",
         };
         let is_due = self.from.is_none_or(|from| line.at >= from) && self.to.is_none_or(|to| line.at <= to);
@@ -37,7 +37,7 @@ impl Filter {
     }
 }
 
-/// One line.
+/// A line of the timeline.
 #[derive(Debug)]
 pub(super) struct Line {
     pub(super) at: Time,
@@ -45,12 +45,12 @@ pub(super) struct Line {
     pub(super) kind: Cow<'static, str>,
     pub(super) member: Option<String>,
     pub(super) text: String,
-    /// Shown only if all is.
+    /// Whether the line is shown only with `-all`.
     is_ordinary: bool,
 }
 
 impl Line {
-    /// How its time is shown on a terminal.
+    /// Returns the terminal style for the line's timestamp.
     pub(super) fn style(&self) -> Option<Style> {
         Style::of_status(match &*self.kind {
             "failed" => "failed",
@@ -61,7 +61,7 @@ impl Line {
     }
 }
 
-/// What a step consists of, besides its input.
+/// A component of a step, other than its input.
 enum Part<'a> {
     Happened(Happening),
     Traffic(&'a Output),
@@ -71,16 +71,16 @@ enum Part<'a> {
 #[derive(Debug)]
 pub(super) struct Timeline {
     own: String,
-    /// What the detector held of each, to tell a first announcement from one that refutes.
+    /// The detector's state for each member, used to tell a first announcement from a refutation.
     states: BTreeMap<String, State>,
-    /// Those that are suspect, with the last piece of evidence that was shown: further accusers make no event.
+    /// The current suspects, each with the last piece of evidence shown. Additional accusations do not produce events.
     suspects: BTreeMap<String, Option<Evidence>>,
-    /// Everybody of whom there was anything to tell.
+    /// Every member mentioned so far.
     names: BTreeSet<String>,
 }
 
 impl Timeline {
-    /// Of the node of this name.
+    /// Creates the timeline for the node named `own`.
     pub(super) fn new(own: &str) -> Self {
         Self {
             own: own.to_owned(),
@@ -90,13 +90,13 @@ impl Timeline {
         }
     }
 
-    /// The members there were so far, and those that are known now.
+    /// Returns the names of all past and current members.
     pub(super) fn names(&self, view: &dyn View) -> BTreeSet<String> {
         let known = view.members().into_iter().map(|member| member.name.to_string());
         self.names.iter().cloned().chain(known).chain([self.own.clone()]).collect()
     }
 
-    /// The lines of a step that was played, after which the node is as given.
+    /// Returns the lines for a replayed step. `node` is the state after the step.
     pub(super) fn of_step(
         &mut self,
         step: &Step,
@@ -111,7 +111,7 @@ impl Timeline {
         self.lines(step.at, step.input.as_ref(), parts.collect(), node, filter, clocks)
     }
 
-    /// The lines of a passage that is told as it was recorded.
+    /// Returns the lines for a passage that is shown as recorded, without being replayed.
     pub(super) fn of_passage(
         &mut self,
         passage: &Passage,
@@ -207,7 +207,7 @@ impl Timeline {
         text
     }
 
-    /// Whoever accused a suspect after the first one.
+    /// Describes any new accusations against existing suspects.
     fn further_accusers(&mut self, view: &dyn View, clocks: &Clocks) -> Vec<(String, String)> {
         let mut found = Vec::new();
         for (name, shown) in &self.suspects {
@@ -242,7 +242,7 @@ impl Timeline {
 /// Kind, member, text, and whether it is ordinary.
 type Told<'a> = (&'static str, Option<&'a str>, String, bool);
 
-/// What the world did or an operator wanted.
+/// Describes an input from the network or from an operator.
 fn input(input: &Input) -> Option<Told<'_>> {
     let command = |text: String| Some(("command", None, text, false));
     let ordinary = |kind, text: String| Some((kind, None, text, true));
@@ -331,7 +331,7 @@ fn word(what: MemberChange) -> &'static str {
     }
 }
 
-/// Kind, member and text of what needs no view of the members.
+/// Returns the kind, member and text of a happening that can be described without the member list.
 fn of_others(happening: &Happening) -> Option<(&'static str, Option<&str>, String)> {
     Some(match happening {
         Happening::UserEvent { name, ltime, payload_bytes } => {
@@ -353,7 +353,7 @@ fn of_others(happening: &Happening) -> Option<(&'static str, Option<&str>, Strin
     })
 }
 
-/// What goes out.
+/// Describes an output.
 fn traffic(output: &Output) -> Option<(&'static str, String)> {
     Some(match output {
         Output::Send { to, packet } => ("sent", format!("{} bytes to {to}", packet.len())),
