@@ -1,8 +1,9 @@
 //! `thane demo`: a cluster of three real agents on this machine.
 //!
-//! Each agent is a process of its own, which the demonstration watches through its RPC like any client. [`story`] has
-//! the steps, [`world`] the agents' reports so far. [`show`] displays them on a terminal that redraws itself, or as
-//! plain lines for a pipe. It uses only 127.0.0.1, and no common port, so it runs beside a real cluster.
+//! Each agent is a separate process, which the demo watches over RPC like any other client. [`story`] defines the
+//! steps, and [`world`] tracks what the agents have reported. [`show`] displays that as a live view on a terminal, or
+//! as plain lines for a pipe. The demo uses only 127.0.0.1 and no well-known ports, so it can run alongside a real
+//! cluster.
 
 pub(crate) mod cells;
 pub(crate) mod kv;
@@ -26,7 +27,7 @@ use crate::goflags::{FlagSet, Parsed};
 use crate::output::{Failure, Output};
 use crate::terminal::is_dumb;
 
-/// The number of an agent's last log lines that are printed when a step fails.
+/// The number of trailing log lines printed for an agent when a step fails.
 const LOG_TAIL_LINES: usize = 15;
 
 pub(crate) fn flags() -> FlagSet {

@@ -1,5 +1,5 @@
-//! Looks for what is wrong with an agent or its cluster, as operators meet it. It judges what agents report: whoever asks
-//! them, a command or HTTP, makes [`View`]s of the answers, and a [`Report`] of the views.
+//! Diagnoses operational problems in an agent or its cluster, based on what agents report. The caller (a command or
+//! HTTP) builds [`View`]s from the agents' responses, and a [`Report`] from the views.
 
 mod cells;
 mod checks;
@@ -21,10 +21,10 @@ pub(crate) use self::view::View;
 use crate::format::wrap;
 use finding::Finding;
 
-/// So many members in the same trouble are one finding on the live page.
+/// Minimum number of members with the same problem for the web UI to combine them into one finding.
 const TOGETHER_MIN: usize = 4;
 
-/// All that was found.
+/// The findings of all checks.
 #[derive(Debug)]
 pub(crate) struct Report<'a> {
     own: &'a View,
@@ -33,7 +33,7 @@ pub(crate) struct Report<'a> {
     unchecked: Vec<String>,
 }
 
-/// An agent whose view was asked for in vain.
+/// An agent whose view could not be fetched.
 #[derive(Debug)]
 pub(crate) struct SilentPeer {
     pub(crate) rpc_addr: String,
@@ -41,8 +41,8 @@ pub(crate) struct SilentPeer {
 }
 
 impl<'a> Report<'a> {
-    /// Judges the view of an agent. `troubled` explains its [troubled members](View::troubled_members), `voters` are those
-    /// that it knows, and `peers` are views to compare with its own.
+    /// Evaluates an agent's view. `troubled` explains its [troubled members](View::troubled_members), `voters` are the
+    /// voters that it knows, and `peers` are other views to compare with it.
     pub(crate) fn of(
         own: &'a View,
         troubled: &[Explanation],
@@ -58,12 +58,12 @@ impl<'a> Report<'a> {
         Self { own, peers, findings, unchecked: checks::unchecked(own, peers) }
     }
 
-    /// How many findings there are of this severity.
+    /// Counts the findings of this severity.
     pub(crate) fn count(&self, severity: Severity) -> usize {
         self.findings.iter().filter(|finding| finding.severity == severity).count()
     }
 
-    /// `2 errors, 1 warning, 1 note`.
+    /// Returns a summary such as `2 errors, 1 warning, 1 note`.
     pub(crate) fn summary(&self) -> String {
         let counts: Vec<String> = [Severity::Error, Severity::Warning, Severity::Note]
             .into_iter()
@@ -100,7 +100,7 @@ impl<'a> Report<'a> {
         lines.join("\n")
     }
 
-    /// Errors and warnings for the live page, the worst first.
+    /// Returns the errors and warnings for the web UI, worst first.
     pub(crate) fn entries(&self) -> Vec<FindingEntry> {
         let own = self.own;
         let is_alone = |it: &&Member| it.status == "failed" && !own.fell_with_its_place(&it.name);
@@ -129,7 +129,7 @@ impl<'a> Report<'a> {
         entries
     }
 
-    /// The JSON form.
+    /// Returns the JSON form.
     pub(crate) fn document(&self) -> Document<'_> {
         Document {
             agent: self.own.name(),
@@ -141,13 +141,13 @@ impl<'a> Report<'a> {
     }
 }
 
-/// The JSON form.
+/// The JSON form of a report.
 #[derive(Serialize)]
 pub(crate) struct Document<'a> {
     agent: &'a str,
     /// Whether there are neither errors nor warnings.
     healthy: bool,
-    /// The agents whose views were looked at.
+    /// The agents whose views were examined.
     views: Vec<&'a str>,
     /// Errors first, then warnings, then notes.
     findings: &'a [Finding],

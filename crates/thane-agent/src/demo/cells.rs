@@ -1,4 +1,5 @@
-//! `thane demo cells`: three cells find each other through one seed, stay apart, share an event and a key, and lose one of them.
+//! `thane demo cells`: three cells find each other through one seed without merging, share an event and a key, and then
+//! one of them fails.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use crate::goflags::{FlagSet, Parsed};
 use crate::output::{Failure, Output};
 
 const CELLS: [&str; 3] = ["eu", "us", "asia"];
-/// Three for each cell, of which the last one is a database.
+/// Three names per cell. The last member of each cell is a database.
 const NAMES: [&str; 9] = ["ash", "birch", "cedar", "elm", "fir", "hazel", "larch", "maple", "oak"];
 const EVENT_MAX: Duration = Duration::from_secs(40);
 
@@ -94,7 +95,7 @@ fn send_event(stage: &mut Stage<'_>) -> Result<(), Failure> {
     ))
 }
 
-/// Returns how many there are.
+/// Searches all cells for databases, and returns how many it found.
 fn find_databases(stage: &mut Stage<'_>) -> Result<usize, Failure> {
     let tags = Some([("role".to_owned(), "db".to_owned())].into());
     let request = Request::MembersFiltered { tags, status: String::new(), name: String::new() };

@@ -1,4 +1,4 @@
-//! `thane demo kv`: three agents share a store, one is cut off, both sides write, and all is merged.
+//! `thane demo kv`: three agents share a store, one is partitioned, both sides write, and the writes are merged.
 
 use std::net::Ipv4Addr;
 use std::time::Instant;
@@ -96,7 +96,7 @@ impl<'a> Story<'a> {
         written.map(drop).map_err(|error| failed("write to the store", error))
     }
 
-    /// A line for each key, and a column for each agent.
+    /// Prints a table with a row for each key and a column for each agent.
     fn show(&mut self) -> Result<(), Failure> {
         let stores = (0..NAMES.len()).map(|agent| read(&mut self.stage, agent));
         let stores = stores.collect::<Result<Vec<_>, _>>()?;

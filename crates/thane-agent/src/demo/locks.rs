@@ -1,4 +1,5 @@
-//! `thane demo locks`: two workers want one lock, its holder dies with the leader of the voters, and the other one goes on.
+//! `thane demo locks`: two workers compete for a lock. The holder dies together with the Raft leader, and the other
+//! worker takes over.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -29,13 +30,13 @@ pub(crate) fn run(_parsed: &Parsed, output: &mut Output) -> Result<(), Failure> 
     perform(output, |scratch, output| Story::begin(scratch, output)?.tell())
 }
 
-/// A worker beside an agent, with its session.
+/// A worker that runs alongside an agent, with its session.
 struct Worker {
     agent: usize,
     session: String,
 }
 
-/// A storage that remembers the highest fencing number, and refuses lower ones.
+/// A storage service that remembers the highest fencing token, and rejects lower ones.
 #[derive(Default)]
 struct Storage {
     fence: u64,
@@ -144,7 +145,7 @@ impl<'a> Story<'a> {
         changed.map(drop).map_err(|error| failed("renew a session", error))
     }
 
-    /// Returns the fencing number, or `None` if another worker has the lock.
+    /// Returns the fencing token, or `None` if another worker holds the lock.
     fn take(&mut self, worker: &Worker) -> Result<Option<u64>, Failure> {
         let take = TakeLock {
             name: "report".to_owned(),
@@ -157,7 +158,7 @@ impl<'a> Story<'a> {
         Ok(Some(fence).filter(|fence| *fence > 0))
     }
 
-    /// The locks as an agent knows them.
+    /// Prints the locks as one agent sees them.
     fn show(&mut self, agent: usize) -> Result<(), Failure> {
         let sessions = self.stage.clients[agent].call(&ListSessions);
         for session in sessions.map_err(|error| failed("list the sessions", error))? {
@@ -170,9 +171,9 @@ impl<'a> Story<'a> {
     }
 }
 
-/// The leader of the voters, as this agent knows it.
+/// Returns the leader of the voters, as this agent sees it.
 fn leader_of(stage: &mut Stage<'_>, agent: usize) -> Option<usize> {
-    // At first there is no majority, and the question has no answer.
+    // The request fails at first, until a majority is up.
     let voters = stage.clients[agent].call(&OrderStatus).ok()?;
     let leader = voters.iter().find(|it| it.state == "leads")?;
     NAMES.iter().position(|name| *name == leader.member)

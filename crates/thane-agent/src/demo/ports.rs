@@ -1,11 +1,11 @@
-//! Free ports.
+//! Finding free ports.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Where ports are looked for: above the well-known ones, below those that Linux and macOS give to outgoing
-/// connections, so that a stopped agent finds its port free when it is started again.
+/// The range to search. It is above the well-known ports and below the ephemeral ports of Linux and macOS, so that a
+/// stopped agent finds its port still free when it restarts.
 const RANGE: std::ops::Range<u16> = 15_000..32_000;
 
 /// The ports of one agent.
@@ -17,18 +17,17 @@ pub(super) struct Ports {
     pub(super) rpc: u16,
 }
 
-/// Finds ports for `count` agents by binding them for a moment. Two demonstrations that start together begin their
-/// search at different places.
+/// Finds ports for `count` agents by binding them briefly. Concurrent demos start their searches at different offsets.
 ///
 /// # Errors
 ///
-/// No port is free, or 127.0.0.1 is not there.
+/// If no port is free, or 127.0.0.1 is unavailable.
 pub(super) fn find(count: usize) -> io::Result<Vec<Ports>> {
     let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().subsec_nanos();
     let offset = (nanos / 1000).wrapping_add(std::process::id().wrapping_mul(613));
     let length = u32::from(RANGE.end - RANGE.start);
     let mut candidates = (0..length).map(|step| RANGE.start + (offset.wrapping_add(step) % length) as u16);
-    // All are bound until the last one is found, so that none is found twice.
+    // Keep every port bound until the last one is found, so that none is picked twice.
     let mut held = Vec::new();
     let mut next = || -> io::Result<u16> {
         let mut last_error = io::Error::from(io::ErrorKind::AddrInUse);

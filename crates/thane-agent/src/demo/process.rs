@@ -1,4 +1,4 @@
-//! The agents as child processes, and the directory that their logs are in.
+//! The agents' child processes, and the directory for their logs.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use super::world::Plan;
 
-/// A running agent. It is killed when dropped, so that none outlives the demonstration.
+/// A running agent. It is killed on drop, so that it does not outlive the demo.
 #[derive(Debug)]
 pub(super) struct AgentProcess {
     child: Child,
@@ -16,7 +16,7 @@ pub(super) struct AgentProcess {
 }
 
 impl AgentProcess {
-    /// Starts this same program as the agent that `plan` describes, with more flags; what it prints is appended to its log.
+    /// Starts this binary as the agent that `plan` describes, with extra `flags`. Its output is appended to its log.
     pub(super) fn start(plan: &Plan, scratch: &Scratch, flags: &[String]) -> io::Result<Self> {
         let log = File::options().create(true).append(true).open(scratch.log(plan.name))?;
         let mut command = Command::new(std::env::current_exe()?);
@@ -31,19 +31,18 @@ impl AgentProcess {
             .stdin(Stdio::null())
             .stderr(log.try_clone()?)
             .stdout(log);
-        // In a group of its own, so that an interrupt from the keyboard reaches only the demonstration, which then
-        // decides what becomes of its agents.
+        // Use a separate process group, so that Ctrl-C reaches only the demo, which then decides what to do with its
+        // agents.
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         Ok(Self { child: command.spawn()?, ended: None, is_released: false })
     }
 
-    /// The process's number.
     pub(super) fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// How the process ended, if it has.
+    /// Returns the exit status, if the process has exited.
     pub(super) fn ended(&mut self) -> Option<ExitStatus> {
         if self.ended.is_none() {
             self.ended = self.child.try_wait().ok().flatten();
@@ -51,14 +50,14 @@ impl AgentProcess {
         self.ended
     }
 
-    /// Kills the process, without a leave, and waits until it is gone.
+    /// Kills the process without letting it leave, and waits for it to exit.
     pub(super) fn kill(&mut self) -> io::Result<()> {
         self.child.kill()?;
         self.ended = Some(self.child.wait()?);
         Ok(())
     }
 
-    /// Lets the process live on after the demonstration.
+    /// Lets the process outlive the demo.
     pub(super) fn release(mut self) {
         self.is_released = true;
     }
@@ -67,13 +66,13 @@ impl AgentProcess {
 impl Drop for AgentProcess {
     fn drop(&mut self) {
         if !self.is_released && self.ended().is_none() {
-            // An error cannot be reported any more.
+            // There is no way to report an error here.
             let _unkillable = self.kill();
         }
     }
 }
 
-/// The directory for logs; removed when dropped, unless it is to be kept.
+/// The log directory. It is removed on drop unless `keep` was called.
 #[derive(Debug)]
 pub(super) struct Scratch {
     path: PathBuf,
@@ -97,12 +96,11 @@ impl Scratch {
         }
     }
 
-    /// Where it is.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Leaves it there for people to read.
+    /// Keeps the directory after the demo, so that the user can read the logs.
     pub(super) fn keep(&mut self) {
         self.is_kept = true;
     }
@@ -111,7 +109,7 @@ impl Scratch {
         self.path.join(format!("{name}.log"))
     }
 
-    /// The last lines of each log, by agent.
+    /// Returns the last lines of each agent's log.
     pub(super) fn log_tails(&self, lines: usize) -> Vec<(String, Vec<String>)> {
         let mut logs: Vec<PathBuf> =
             fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
@@ -129,7 +127,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if !self.is_kept {
-            // The rest is a few log lines in a directory that the system empties.
+            // At worst, a few log lines are left in the system's temporary directory.
             let _left_behind = fs::remove_dir_all(&self.path);
         }
     }

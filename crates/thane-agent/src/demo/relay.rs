@@ -1,4 +1,4 @@
-//! A way between the agents that can be cut: each is reached through a port of the demonstration, which passes on what comes.
+//! Simulated partitions. Each agent is reached through a port of the demo, which forwards or drops its traffic.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::io;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-/// The longest packet that there can be.
+/// Maximum size of a UDP packet.
 const PACKET_BYTES_MAX: usize = 65_535;
 /// No agent is cut off.
 const NOBODY: usize = usize::MAX;
@@ -20,7 +20,7 @@ pub(super) struct Relays {
 }
 
 impl Relays {
-    /// Passes on what comes to the first port of each pair to the second one, which is an agent's.
+    /// Forwards traffic from the first port of each pair to the second, on which an agent listens.
     pub(super) fn start(ports: &[(u16, u16)]) -> io::Result<Self> {
         let cut_off: Arc<AtomicUsize> = Arc::new(AtomicUsize::new(NOBODY));
         let agents: Arc<[u16]> = ports.iter().map(|(_, agent)| *agent).collect();
@@ -29,14 +29,14 @@ impl Relays {
             let packets: UdpSocket = UdpSocket::bind((Ipv4Addr::LOCALHOST, *outer))?;
             let streams: TcpListener = TcpListener::bind((Ipv4Addr::LOCALHOST, *outer))?;
             let other: Relay = relay.clone();
-            // The threads end with the demonstration.
+            // The threads run until the demo exits.
             thread::spawn(move || relay.pass_packets(&Arc::new(packets)));
             thread::spawn(move || other.pass_streams(&streams));
         }
         Ok(Self { cut_off })
     }
 
-    /// From now on this agent and the others do not reach each other.
+    /// Partitions this agent from the others.
     pub(super) fn cut_off(&self, agent: usize) {
         self.cut_off.store(agent, Ordering::Relaxed);
     }
@@ -46,7 +46,7 @@ impl Relays {
     }
 }
 
-/// The way to one agent.
+/// The relay in front of one agent.
 #[derive(Debug, Clone)]
 struct Relay {
     agent: usize,
@@ -67,12 +67,12 @@ impl Relay {
         cut_off != NOBODY && (cut_off == self.agent) != (Some(cut_off) == sender)
     }
 
-    /// Each sender has a socket of its own on this side, so that answers find their way back.
+    /// Forwards packets. Each sender gets a separate socket, so that responses can be routed back to it.
     fn pass_packets(&self, outer: &Arc<UdpSocket>) {
         let mut senders: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
         let mut packet: Vec<u8> = vec![0; PACKET_BYTES_MAX];
         loop {
-            // An error is about an earlier packet that was not delivered.
+            // A receive error refers to an earlier packet that could not be delivered.
             let Ok((length, from)) = outer.recv_from(&mut packet) else { continue };
             if self.is_cut(from) {
                 continue;
@@ -84,7 +84,7 @@ impl Relay {
                     new.insert(socket)
                 }
             };
-            // Packets may get lost.
+            // Packet loss is acceptable.
             _ = socket.send(&packet[..length]);
         }
     }
@@ -107,7 +107,7 @@ impl Relay {
         Ok(socket)
     }
 
-    /// The sender of a stream is unknown, so none passes while an agent is cut off.
+    /// Forwards streams. We cannot tell who opened a stream, so all streams are dropped during a partition.
     fn pass_streams(&self, outer: &TcpListener) {
         for stream in outer.incoming().flatten() {
             if self.cut_off.load(Ordering::Relaxed) == NOBODY
@@ -122,7 +122,7 @@ impl Relay {
 }
 
 fn pump(mut from: TcpStream, mut to: TcpStream) {
-    // Either end may fail. Then the other one is closed.
+    // If either end fails, close the other.
     _ = io::copy(&mut from, &mut to);
     _ = to.shutdown(Shutdown::Write);
 }

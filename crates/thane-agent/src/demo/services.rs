@@ -1,4 +1,4 @@
-//! `thane demo services`: two instances of a small service, one dies, and requests go on.
+//! `thane demo services`: a small service has two instances, one dies, and requests keep succeeding.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -14,7 +14,7 @@ use crate::client::{ListServices, RegisterServices, ServiceEntry};
 use crate::goflags::{FlagSet, Parsed};
 use crate::output::{Failure, Output};
 
-/// How long a request may take.
+/// The timeout for a request.
 const REQUEST_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) fn flags() -> FlagSet {
@@ -31,7 +31,7 @@ pub(crate) fn run(_parsed: &Parsed, output: &mut Output) -> Result<(), Failure> 
     perform(output, |scratch, output| Story::begin(scratch, output)?.tell())
 }
 
-/// An instance of the service: it says who it is, until it is stopped.
+/// An instance of the service, which responds with its name until it is stopped.
 struct Instance {
     port: u16,
     is_stopped: Arc<AtomicBool>,
@@ -47,17 +47,17 @@ impl Instance {
                 if ends.load(Ordering::Relaxed) {
                     return;
                 }
-                // A client that breaks off asks somebody else.
+                // If the connection fails, the client tries another instance.
                 _ = stream.and_then(|stream| answer(stream, name));
             }
         })?;
         Ok(Self { port, is_stopped })
     }
 
-    /// Ends it without a word to anybody: its port refuses connections from now on.
+    /// Stops the instance without notifying anyone. Its port refuses connections from now on.
     fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
-        // The last connection that it accepts ends its thread.
+        // Connect once more to wake the thread, which then exits.
         drop(TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)));
     }
 }
@@ -69,7 +69,7 @@ fn answer(mut stream: TcpStream, name: &str) -> io::Result<()> {
     write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{name}", name.len())
 }
 
-/// Asks an instance who it is.
+/// Sends a request to an instance, and returns the name that it responds with.
 fn ask(instance: &ServiceEntry) -> io::Result<String> {
     let port = u16::try_from(instance.port).unwrap_or_default();
     let mut stream = TcpStream::connect((instance.address.as_str(), port))?;
@@ -84,9 +84,9 @@ fn ask(instance: &ServiceEntry) -> io::Result<String> {
 struct Story<'a> {
     stage: Stage<'a>,
     instances: Vec<Instance>,
-    /// Requests that were answered, by the agent beside whose machine the instance runs.
+    /// The number of requests served by the instance on each agent's machine.
     answered: [u32; 3],
-    /// Requests that the first instance did not answer, and another one did.
+    /// The number of requests that failed on the first instance and succeeded on another.
     retried: u32,
     turn: usize,
 }
@@ -148,7 +148,7 @@ impl<'a> Story<'a> {
         self.stage.say(&format!("Not one request was lost: {}.", self.counts()))
     }
 
-    /// Registers the instance beside an agent, with a check.
+    /// Registers an agent's instance, with a health check.
     fn register(&mut self, agent: usize) -> Result<(), Failure> {
         let port = self.instances[agent].port;
         let url = format!("http://{}:{port}/", Ipv4Addr::LOCALHOST);
@@ -164,7 +164,7 @@ impl<'a> Story<'a> {
         self.stage.wait(what, |stage| Ok(healthy(stage)?.len() == count))
     }
 
-    /// Sends requests until cedar knows so many healthy instances.
+    /// Sends requests until cedar sees `count` healthy instances.
     fn request_until_healthy(&mut self, count: usize, what: &str) -> Result<(), Failure> {
         let Self { stage, answered, retried, turn, .. } = self;
         stage.wait(what, |stage| {
@@ -190,7 +190,7 @@ impl<'a> Story<'a> {
         format!("ash answered {ash}, birch {birch}{again}")
     }
 
-    /// The instances as cedar knows them.
+    /// Prints the instances as cedar sees them.
     fn show(&mut self) -> Result<(), Failure> {
         for it in instances(&mut self.stage)? {
             self.stage.line(&format!(
@@ -202,7 +202,7 @@ impl<'a> Story<'a> {
     }
 }
 
-/// All instances that cedar knows.
+/// Lists all instances that cedar knows.
 fn instances(stage: &mut Stage<'_>) -> Result<Vec<ServiceEntry>, Failure> {
     let request = ListServices { name: "web".to_owned() };
     stage.clients[CEDAR].call(&request).map_err(|error| failed("list the services", error))
@@ -212,7 +212,7 @@ fn healthy(stage: &mut Stage<'_>) -> Result<Vec<ServiceEntry>, Failure> {
     Ok(instances(stage)?.into_iter().filter(|it| it.health == "passing").collect())
 }
 
-/// Sends a request to the next healthy instance, and to the one after it if that does not answer.
+/// Sends a request to the next healthy instance, and falls back to the following ones if it fails.
 fn request(
     stage: &mut Stage<'_>,
     answered: &mut [u32; 3],

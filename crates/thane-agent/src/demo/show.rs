@@ -1,4 +1,4 @@
-//! How the story looks: a table and a feed that redraw themselves on a terminal, or plain lines.
+//! The demo's display: a live table and feed on a terminal, or plain lines.
 
 mod frame;
 
@@ -9,21 +9,21 @@ use self::frame::{Size, farewell, frame, table_lines};
 use super::world::{Seen, World};
 use crate::terminal::{Colours, stdout_columns, stdout_rows};
 
-/// How often the clock on the screen moves when nothing else does.
+/// How often to redraw, so that the clock advances even when nothing else changes.
 pub(super) const REDRAW_EVERY: Duration = Duration::from_millis(200);
 
-/// Hides the cursor and lets long lines run off the edge instead of wrapping, which would spoil the redrawing.
+/// Hides the cursor and disables line wrapping, which would break the redrawing.
 const BEGIN: &str = "\x1b[?25l\x1b[?7l";
 
 /// Undoes [`BEGIN`].
 const END: &str = "\x1b[?7h\x1b[?25h";
 
-/// A step of the story, as it is announced and ticked off.
+/// A step of the story, as shown in the checklist.
 #[derive(Debug, Clone)]
 pub(super) struct Tick {
-    /// Its name, one or two words.
+    /// The step's name, in one or two words.
     pub(super) name: &'static str,
-    /// How long it took and what shows it, once it has happened.
+    /// Once the step is complete, how long it took and the evidence for it.
     pub(super) done: Option<(Duration, String)>,
 }
 
@@ -39,25 +39,25 @@ pub(super) struct Show {
 
 #[derive(Debug)]
 enum Mode {
-    /// One line after the other.
+    /// Lines are printed in sequence.
     Plain,
-    /// A frame that is drawn over the last one.
+    /// Each frame is drawn over the previous one.
     Live {
         colours: Colours,
         lines_drawn: usize,
-        /// The table as it was last, which stays.
+        /// The most recent table, which stays on screen at the end.
         table: Vec<String>,
         is_over: bool,
     },
 }
 
 impl Show {
-    /// Plain lines.
+    /// Creates a display that prints plain lines.
     pub(super) fn plain() -> Self {
         Self::new(Mode::Plain)
     }
 
-    /// A frame on a terminal; in colours unless `NO_COLOR` asks for none.
+    /// Creates a live terminal display, in color unless `NO_COLOR` is set.
     pub(super) fn live() -> Self {
         Self::new(Mode::Live {
             colours: Colours::of_stdout(),
@@ -71,12 +71,12 @@ impl Show {
         Self { stdout: io::stdout(), began: Instant::now(), headline: String::new(), ticks: Vec::new(), mode }
     }
 
-    /// Time since the beginning.
+    /// Returns the time since the demo started.
     pub(super) fn elapsed(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// How long a person is given to look at what a step did. A pipe does not look.
+    /// Returns how long to pause after a step so that the user can see the result. There is no pause for a pipe.
     pub(super) fn pause(&self) -> Duration {
         match self.mode {
             Mode::Plain => Duration::ZERO,
@@ -89,7 +89,7 @@ impl Show {
         self.ticks = names.iter().map(|name| Tick { name, done: None }).collect();
     }
 
-    /// Shows the present action.
+    /// Shows the current action.
     pub(super) fn announce(&mut self, headline: String, world: &World) -> io::Result<()> {
         self.headline = headline;
         match self.mode {
@@ -122,7 +122,7 @@ impl Show {
         }
     }
 
-    /// Shows the table of members, where it is not on the screen anyway.
+    /// Prints the member table, unless it is already on the screen.
     pub(super) fn table(&mut self, world: &World) -> io::Result<()> {
         match self.mode {
             Mode::Plain => {
@@ -135,7 +135,7 @@ impl Show {
         }
     }
 
-    /// Draws the frame again, over the last one.
+    /// Draws a new frame over the previous one.
     pub(super) fn redraw(&mut self, world: &World) -> io::Result<()> {
         let elapsed = self.elapsed();
         let Mode::Live { colours, lines_drawn, table, .. } = &mut self.mode else { return Ok(()) };
@@ -147,8 +147,8 @@ impl Show {
             up => format!("\x1b[{up}A\r"),
         };
         for line in &lines {
-            // Each line is cleared as it is drawn rather than all at once, which would flicker; and before it is, since the cursor
-            // stays on the last letter of a full line.
+            // Clear line by line, since clearing everything at once would flicker. Clear before drawing, since the
+            // cursor stays on the last character of a full line.
             text.push_str("\x1b[K");
             text.push_str(line);
             text.push('\n');
@@ -158,7 +158,7 @@ impl Show {
         self.write(&text)
     }
 
-    /// Gives the terminal back. In the place of the last frame stay the table and what happened, which fit on one screen.
+    /// Restores the terminal, and replaces the last frame with the table and a summary that fit on one screen.
     pub(super) fn end(&mut self) -> io::Result<()> {
         match &mut self.mode {
             Mode::Live { is_over, lines_drawn, colours, table } if !*is_over && *lines_drawn > 0 => {
@@ -186,7 +186,7 @@ impl Show {
 
 impl Drop for Show {
     fn drop(&mut self) {
-        // A terminal without a cursor would be a poor farewell, also after a panic.
+        // Restore the cursor even after a panic.
         let _terminal_gone = self.end();
     }
 }

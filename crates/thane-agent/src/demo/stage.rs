@@ -1,4 +1,4 @@
-//! Three agents for a story that is told in plain lines.
+//! The agents for a demo that prints plain lines.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::sleep;
@@ -17,9 +17,9 @@ pub(super) const ASH: usize = 0;
 pub(super) const BIRCH: usize = 1;
 pub(super) const CEDAR: usize = 2;
 
-/// How long a step may take on a machine that is busy with something else.
+/// Maximum time for a step, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(40);
-/// How often the agents are asked whether it has happened.
+/// The interval at which to poll the agents.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// The agents and the story so far.
@@ -35,7 +35,7 @@ pub(super) fn failed(what: &str, error: impl std::fmt::Display) -> Failure {
     Failure::told(format!("The demonstration failed: cannot {what}: {error}."))
 }
 
-/// Tells a story, and prints the agents' last log lines if it fails.
+/// Runs a story, and prints the agents' last log lines if it fails.
 pub(super) fn perform(
     output: &mut Output,
     tell: impl FnOnce(&Scratch, &mut Output) -> Result<(), Failure>,
@@ -61,11 +61,11 @@ impl<'a> Stage<'a> {
         ports: &[Ports],
         flags: impl Fn(usize) -> Vec<String>,
     ) -> Result<Self, Failure> {
-        // The agents do not hear of an interrupt themselves, and would live on.
         Self::begin_named(scratch, output, &NAMES, ports, flags)
     }
 
-    /// The same with agents of these names.
+    /// Like `begin`, but with custom agent names. Watches for interrupts, which do not reach the agents and would
+    /// otherwise leave them running.
     pub(super) fn begin_named(
         scratch: &Scratch,
         output: &'a mut Output,
@@ -87,7 +87,7 @@ impl<'a> Stage<'a> {
         Ok(stage)
     }
 
-    /// The agent may not listen yet.
+    /// Connects to an agent, retrying until it listens.
     fn connect(&self, address: &str) -> Result<Client, Failure> {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -100,7 +100,7 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Fails if the demonstration was interrupted.
+    /// Fails if the demo was interrupted.
     fn go_on(&self) -> Result<(), Failure> {
         match self.interrupts.try_recv() {
             Ok(_interrupted) => Err(Failure::told("Interrupted; all agents are stopped.")),
@@ -108,18 +108,17 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Prints a sentence with the time.
+    /// Prints a sentence, prefixed with the elapsed time.
     pub(super) fn say(&mut self, text: &str) -> Result<(), Failure> {
         let at = self.begun.elapsed().as_secs_f64();
         self.line(&format!("{at:5.1} s  {text}"))
     }
 
-    /// Prints a line.
     pub(super) fn line(&mut self, text: &str) -> Result<(), Failure> {
         Ok(self.output.line(text)?)
     }
 
-    /// Whether each agent sees each other one so.
+    /// Whether each agent sees each member with the status that `wanted` returns for that pair.
     pub(super) fn all_see(
         &mut self,
         wanted: impl Fn(usize, usize) -> Option<&'static str>,
@@ -137,7 +136,7 @@ impl<'a> Stage<'a> {
         Ok(true)
     }
 
-    /// Waits until something holds.
+    /// Waits until `holds` returns true.
     pub(super) fn wait(
         &mut self,
         what: &str,

@@ -30,10 +30,10 @@ const EVENT: (&str, &str) = ("deploy", "v1.2.3");
 /// The pause after each step, if it can be watched in a browser.
 const PAGE_PAUSE: Duration = Duration::from_secs(6);
 
-/// How often something that no news announces is looked at, such as the end of a process.
+/// How often to poll for conditions that send no notification, such as the exit of a process.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// The steps, with the time that each may take on a machine that is busy with something else.
+/// The steps, each with a time limit that allows for a busy machine.
 const STEPS: [(&str, Duration); 8] = [
     ("started", Duration::from_secs(20)),
     ("joined", Duration::from_secs(20)),
@@ -45,54 +45,54 @@ const STEPS: [(&str, Duration); 8] = [
     ("left", Duration::from_secs(40)),
 ];
 
-/// The reason why the story has ended early.
+/// The reason why the story ended early.
 #[derive(Debug, Error)]
 pub(super) enum Problem {
-    /// A step did not happen.
+    /// A step did not complete in time.
     #[error("the step '{step}' did not happen within {} seconds: {missing}", .limit.as_secs())]
     TooLate {
-        /// Its name.
+        /// The step's name.
         step: &'static str,
-        /// The time that it had.
+        /// The step's time limit.
         limit: Duration,
-        /// The unfulfilled condition.
+        /// The condition that was not met.
         missing: String,
     },
-    /// An agent ended that should not have.
+    /// An agent exited unexpectedly.
     #[error("{agent} ended on its own ({status})")]
     Ended {
-        /// Its name.
+        /// The agent's name.
         agent: &'static str,
-        /// How.
+        /// The agent's exit status.
         status: ExitStatus,
     },
-    /// An agent left with another exit code than 0.
+    /// An agent left the cluster but exited with a nonzero status.
     #[error("{agent} left, but not with exit code 0 ({status})")]
     BadExit {
-        /// Its name.
+        /// The agent's name.
         agent: &'static str,
-        /// How.
+        /// The agent's exit status.
         status: ExitStatus,
     },
-    /// An agent did not do what it was asked to.
+    /// A request to an agent failed.
     #[error("{agent} was asked to {what}, and answered: {why}")]
     Refused {
-        /// Its name.
+        /// The agent's name.
         agent: &'static str,
-        /// The expected action.
+        /// The requested action.
         what: &'static str,
-        /// Its answer.
+        /// The agent's error message.
         why: String,
     },
-    /// The machine refused.
+    /// A system call failed.
     #[error("cannot {what}: {source}")]
     System {
         /// The failed action.
         what: String,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The user has ended it.
+    /// The user interrupted the demo.
     #[error("interrupted")]
     Interrupted,
     /// Standard output is closed.
@@ -107,7 +107,7 @@ pub(super) struct Kept {
 }
 
 impl Kept {
-    /// Commands for the running cluster, to be copied.
+    /// Returns commands that the user can copy to work with the running cluster.
     pub(super) fn instructions(&self, scratch: &Scratch) -> String {
         let program = std::env::current_exe().map_or_else(|_| "thane".to_owned(), |path| shell_word(&path));
         let command = |agent: usize, name: &str, rest: &str| {
@@ -134,7 +134,7 @@ impl Kept {
         lines.join("\n")
     }
 
-    /// Lets the agents live on.
+    /// Lets the agents outlive the demo.
     pub(super) fn release(self) {
         for (_, process) in self.agents {
             process.release();
@@ -142,10 +142,10 @@ impl Kept {
     }
 }
 
-/// The unfulfilled condition of a step; `None` once it is complete.
+/// A step's unmet condition, or `None` once the step is complete.
 type Missing = Option<String>;
 
-/// The teller: runs the agents, listens to them, and waits for each step.
+/// Drives the story: runs the agents, follows their reports, and waits for each step.
 pub(super) struct Story<'a> {
     world: World,
     show: &'a mut Show,
@@ -155,7 +155,7 @@ pub(super) struct Story<'a> {
     news: Receiver<News>,
     sender: Sender<News>,
     requests: u32,
-    /// Where the first agent serves the live page, if it does.
+    /// The address at which the first agent serves the web UI, if it does.
     page: Option<String>,
 }
 
@@ -326,7 +326,7 @@ impl<'a> Story<'a> {
         for (index, &agent) in order.iter().enumerate() {
             let name = self.world.name(agent);
             self.announce(&format!("{name} leaves."))?;
-            // From here on its end is no surprise.
+            // From here on, the process is expected to exit.
             let process = self.processes[agent].take();
             self.request(agent, "leave", began, STEPS[7], Client::leave)?;
             let remaining = &order[index + 1..];
@@ -361,7 +361,7 @@ impl<'a> Story<'a> {
         Kept { agents }
     }
 
-    /// Starts an agent, and begins to listen to it.
+    /// Starts an agent, and starts following its reports.
     fn start(&mut self, agent: usize) -> Result<(), Problem> {
         let plan = self.world.plan(agent).clone();
         let page = self.page.iter().filter(|_| agent == ASH).map(|page| format!("-http-addr={page}"));
@@ -380,7 +380,7 @@ impl<'a> Story<'a> {
         })
     }
 
-    /// Makes a request of an agent, and waits until it has done it.
+    /// Sends a request to an agent, and waits for it to complete.
     fn request(
         &mut self,
         agent: usize,
@@ -401,7 +401,7 @@ impl<'a> Story<'a> {
         }
     }
 
-    /// Waits until nothing is missing, and ticks the step off.
+    /// Waits until `missing` returns `None`, and marks the step as done.
     fn wait_for(
         &mut self,
         step: &'static str,
@@ -413,7 +413,7 @@ impl<'a> Story<'a> {
         self.ticked(step, began, proof)
     }
 
-    /// Waits until nothing is missing, listening meanwhile.
+    /// Processes notifications until `missing` returns `None`.
     fn wait(
         &mut self,
         (step, limit): (&'static str, Duration),
@@ -429,7 +429,7 @@ impl<'a> Story<'a> {
         Ok(())
     }
 
-    /// Gives people time to look.
+    /// Pauses so that the user can see the result.
     fn rest(&mut self) -> Result<(), Problem> {
         let until = Instant::now() + self.page.as_ref().map_or(self.show.pause(), |_| PAGE_PAUSE);
         while let Some(left) = until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
@@ -438,7 +438,7 @@ impl<'a> Story<'a> {
         Ok(())
     }
 
-    /// Takes one piece of news, if any comes in time, and looks after the agents.
+    /// Handles one notification if it arrives in time, and checks that the agents are still running.
     fn listen(&mut self, patience: Duration) -> Result<(), Problem> {
         match self.news.recv_timeout(patience) {
             Ok(News::Interrupted) => return Err(Problem::Interrupted),
@@ -448,7 +448,7 @@ impl<'a> Story<'a> {
                     self.show.seen(&seen, &self.world)?;
                 }
             }
-            // The channel stays open, since this end has a sender too.
+            // The channel cannot disconnect, since we hold a sender too.
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
                 self.show.redraw(&self.world)?;
             }
@@ -470,14 +470,14 @@ impl<'a> Story<'a> {
     }
 }
 
-/// A path as one word of a shell's command line.
+/// Quotes a path for a shell, if necessary.
 fn shell_word(path: &Path) -> String {
     let text = path.display().to_string();
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+=:@,".contains(c);
     if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-/// A step with its limit.
+/// Looks up a step and its time limit.
 fn step_named(name: &'static str) -> (&'static str, Duration) {
     STEPS
         .into_iter()
@@ -485,7 +485,7 @@ fn step_named(name: &'static str) -> (&'static str, Duration) {
         .unwrap_or_else(|| panic!("the story has no step {name}"))
 }
 
-/// All pairs of an observer and a member.
+/// Returns all pairs of an observer and a member.
 fn pairs(
     observers: impl Iterator<Item = usize>,
     members: impl Iterator<Item = usize> + Clone,
@@ -493,7 +493,7 @@ fn pairs(
     observers.flat_map(move |observer| members.clone().map(move |member| (observer, member)))
 }
 
-/// The first accusation of a member since the mark, as a sentence.
+/// Describes the first accusation against a member since the mark.
 fn accusation(world: &World, mark: usize, accused: usize) -> Option<String> {
     let name = world.name(accused);
     world.since(mark).find_map(|seen| match &seen.what {

@@ -6,45 +6,45 @@ use std::time::{Duration, Instant};
 
 use crate::client::{Client, EventName, Member, Record, RpcError};
 
-/// How often an agent is asked for its members.
+/// How often to poll an agent for its members.
 const ASK_EVERY: Duration = Duration::from_millis(150);
 
-/// How often an agent that has just been started is tried.
+/// The interval between attempts to connect to a newly started agent.
 const CONNECT_EVERY: Duration = Duration::from_millis(50);
 
-/// How long an agent that has just been started is tried.
+/// Maximum time to keep trying to connect to a newly started agent.
 const CONNECT_FOR: Duration = Duration::from_secs(30);
 
-/// The events that are shown. `member-suspect` is Thane's own.
+/// The events that are shown. `member-suspect` is specific to Thane.
 const FILTER: &str = "member-join,member-leave,member-failed,member-update,member-reap,member-suspect,user";
 
-/// Something that the story waits for.
+/// A notification to the story's thread.
 #[derive(Debug)]
 pub(super) enum News {
-    /// A message of an agent.
+    /// A report from an agent.
     FromAgent {
-        /// Its number.
+        /// The agent's index.
         agent: usize,
-        /// The number of its starts, to recognise late news of an earlier life.
+        /// How many times the agent has started, used to recognize late reports from a previous run.
         life: u32,
-        /// The message.
+        /// The report.
         word: Word,
     },
-    /// A request that the story made was answered.
+    /// The result of a request that the story made.
     Answer {
         /// The number of the request.
         request: u32,
-        /// The answer, or why there is none.
+        /// Success, or the error message.
         result: Result<(), String>,
     },
-    /// The user ends the demonstration.
+    /// The user interrupted the demo.
     Interrupted,
 }
 
-/// A message of an agent.
+/// A report from an agent.
 #[derive(Debug)]
 pub(super) enum Word {
-    /// The present members.
+    /// The current members.
     Members(Vec<Member>),
     /// Something happened to a member.
     Member {
@@ -62,7 +62,7 @@ pub(super) enum Word {
         /// Its payload.
         payload: String,
     },
-    /// Nothing any more.
+    /// The connection to the agent has closed.
     Gone,
 }
 
@@ -78,7 +78,7 @@ pub(super) fn follow(agent: usize, life: u32, address: String, news: Sender<News
                 Err(_never) => return,
             }
         };
-        // An error only ends the stream: the reason is in the agent's log.
+        // An error just ends the stream. The agent's log has the reason.
         let _connection_over = follow_client(&mut client, tell);
         tell(Word::Gone);
     });
@@ -109,8 +109,8 @@ fn follow_client(client: &mut Client, tell: impl Fn(Word) -> bool) -> Result<(),
     }
 }
 
-/// Connects to the agent behind `address` and makes `request`; its answer comes as [`News::Answer`]. The story goes on
-/// meanwhile, so that it stays alive on the screen and can be interrupted.
+/// Sends `request` to the agent at `address` in the background, and reports the result as [`News::Answer`]. In the
+/// meantime, the story keeps redrawing and can be interrupted.
 pub(super) fn ask(
     number: u32,
     address: String,
@@ -121,17 +121,17 @@ pub(super) fn ask(
         let result = Client::connect(&address, "")
             .map_err(|error| error.to_string())
             .and_then(|mut client| request(&mut client).map_err(|error| error.to_string()));
-        // Without a listener the story is over.
+        // If the receiver is gone, the story is over.
         let _story_over = news.send(News::Answer { request: number, result });
     });
 }
 
-/// Reports requests to end: from the keyboard, by `kill`, or because the terminal is gone.
+/// Reports requests to exit: Ctrl-C, `kill`, or a terminal hangup.
 pub(super) fn watch_for_interrupts(news: Sender<News>) {
     thread::spawn(move || {
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else { return };
         runtime.block_on(async {
-            // Where signals cannot be caught, the default remains: the program dies, and its agents live on.
+            // If signals cannot be caught, the default action applies: the demo dies and its agents keep running.
             if interrupted().await.is_ok() {
                 let _story_over = news.send(News::Interrupted);
             }

@@ -8,7 +8,7 @@ use super::ports::Ports;
 use super::watch::Word;
 use crate::client::EventName;
 
-/// Events that are remembered for the feed.
+/// Maximum number of events kept for the feed.
 const FEED_LINES_MAX: usize = 100;
 
 /// How an agent is started.
@@ -23,12 +23,12 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Where its peers find it.
+    /// The address that peers connect to.
     pub(super) fn gossip_address(&self) -> String {
         format!("{}:{}", Ipv4Addr::LOCALHOST, self.ports.gossip)
     }
 
-    /// Where its clients find it.
+    /// The address that clients connect to.
     pub(super) fn rpc_address(&self) -> String {
         format!("{}:{}", Ipv4Addr::LOCALHOST, self.ports.rpc)
     }
@@ -37,22 +37,22 @@ impl Plan {
 /// A member's condition as one agent sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Sight {
-    /// The agent does not run, or does not know the member.
+    /// The agent is not running, or does not know the member.
     Nothing,
-    /// Fine.
+    /// Alive.
     Alive,
-    /// Leaving on its own account.
+    /// Leaving gracefully.
     Leaving,
-    /// Gone on its own account.
+    /// Left gracefully.
     Left,
     /// Accused of having failed.
     Suspect,
-    /// Taken for failed.
+    /// Declared failed.
     Failed,
 }
 
 impl Sight {
-    /// The word for it.
+    /// Returns the label shown in the table.
     pub(super) fn word(self) -> &'static str {
         match self {
             Self::Nothing => "-",
@@ -78,15 +78,15 @@ impl Sight {
 /// A line of the feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// When, since the beginning.
+    /// The time since the demo started.
     pub(super) at: Duration,
-    /// The number of the agent that saw it.
+    /// The index of the agent that saw it.
     pub(super) by: usize,
     /// The event.
     pub(super) what: Happening,
 }
 
-/// An observation of an agent.
+/// An event that an agent observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Happening {
     /// Something happened to a member.
@@ -108,7 +108,7 @@ pub(super) enum Happening {
 }
 
 impl Happening {
-    /// The sentence for it.
+    /// Describes the event.
     pub(super) fn sentence(&self) -> String {
         match self {
             Self::User { name, payload } => format!("user event '{name}' with '{payload}'"),
@@ -132,15 +132,15 @@ impl Happening {
 #[derive(Debug)]
 struct AgentView {
     plan: Plan,
-    /// How often it was started.
+    /// How many times the agent has started.
     life: u32,
-    /// Whether its RPC has answered in this life.
+    /// Whether its RPC has responded since it last started.
     has_answered: bool,
-    /// Statuses by name, as it lists them.
+    /// The statuses in its member list, by name.
     statuses: BTreeMap<String, Sight>,
     /// How its process ended, if it has.
     end: Sight,
-    /// The members that it suspects. Its list of statuses does not show them.
+    /// The members that it suspects, which its member list does not show.
     suspects: Vec<String>,
 }
 
@@ -149,13 +149,13 @@ struct AgentView {
 pub(super) struct World {
     agents: Vec<AgentView>,
     feed: VecDeque<Seen>,
-    /// The number of lines that were ever in the feed.
+    /// The total number of lines ever added to the feed.
     feed_count: usize,
     answers: BTreeMap<u32, Result<(), String>>,
 }
 
 impl World {
-    /// The world before anything runs.
+    /// Creates the initial state, with no agent running.
     pub(super) fn new(plans: Vec<Plan>) -> Self {
         let view = |plan| AgentView {
             plan,
@@ -173,29 +173,27 @@ impl World {
         }
     }
 
-    /// The numbers of all agents.
+    /// Returns the indexes of all agents.
     pub(super) fn numbers(&self) -> std::ops::Range<usize> {
         0..self.agents.len()
     }
 
-    /// How an agent is started.
     pub(super) fn plan(&self, agent: usize) -> &Plan {
         &self.agents[agent].plan
     }
 
-    /// An agent's name.
     pub(super) fn name(&self, agent: usize) -> &'static str {
         self.agents[agent].plan.name
     }
 
-    /// An agent begins another life; gives its number.
+    /// Records that an agent has started, and returns the number of this run.
     pub(super) fn begin_life(&mut self, agent: usize) -> u32 {
         self.end_life(agent, Sight::Nothing);
         self.agents[agent].life += 1;
         self.agents[agent].life
     }
 
-    /// An agent's process has ended in this way. Its view ends too.
+    /// Records how an agent's process ended, and clears its view.
     pub(super) fn end_life(&mut self, agent: usize, end: Sight) {
         self.forget(agent);
         self.agents[agent].end = end;
@@ -208,12 +206,12 @@ impl World {
         view.suspects.clear();
     }
 
-    /// Whether the agent's RPC has answered since it was started.
+    /// Whether the agent's RPC has responded since it last started.
     pub(super) fn has_answered(&self, agent: usize) -> bool {
         self.agents[agent].has_answered
     }
 
-    /// Takes an agent's word, at a time since the beginning. Gives the line that it adds to the feed.
+    /// Applies an agent's report, received `at` this time since the start. Returns the line added to the feed, if any.
     pub(super) fn hear(&mut self, agent: usize, life: u32, word: Word, at: Duration) -> Option<Seen> {
         let view = &mut self.agents[agent];
         if view.life != life {
@@ -250,12 +248,12 @@ impl World {
         Some(seen)
     }
 
-    /// Keeps the answer to a request.
+    /// Stores the result of a request.
     pub(super) fn keep_answer(&mut self, request: u32, result: Result<(), String>) {
         self.answers.insert(request, result);
     }
 
-    /// The answer to a request, once it is there.
+    /// Returns the result of a request, once it has arrived.
     pub(super) fn answer(&self, request: u32) -> Option<&Result<(), String>> {
         self.answers.get(&request)
     }
@@ -282,7 +280,7 @@ impl World {
         worst.filter(|sight| *sight != Sight::Nothing).unwrap_or(self.agents[member].end)
     }
 
-    /// A place in the feed, to look only at what comes after.
+    /// Returns the current position in the feed, for use with `since`.
     pub(super) fn mark(&self) -> usize {
         self.feed_count
     }

@@ -1,4 +1,4 @@
-//! Cells that are silent or too large, and members that are in the wrong one or in none.
+//! Checks for cells that are silent or too large, and for members that are in the wrong cell or in none.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The checks of the cluster: members, keys, versions, views.
+//! Cluster-wide checks of members, keys, versions and views.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,17 +16,18 @@ use super::view::View;
 use crate::events::event::ip_of;
 use crate::format::span;
 
-/// A leave takes a few seconds; longer than this it will not end by itself.
+/// Maximum duration of a leave. One normally takes a few seconds, so a member that is still leaving after this is
+/// stuck.
 const LEAVE_MAX: Duration = Duration::from_secs(60);
 
-/// What to look for when many members have failed.
+/// Advice for when many members have failed.
 pub(super) const ONE_CAUSE: &str =
     "So many at once have one cause: a network, a switch, a power line, a deployment.";
 
-/// Characters of a key that are shown.
+/// The number of characters of a key that are shown.
 const KEY_CHARS: usize = 4;
 
-/// Clocks that are apart by more than this make log lines hard to put in order.
+/// Maximum clock skew. More than this makes it hard to correlate logs.
 const CLOCKS_APART_MS: i64 = 2000;
 
 /// All findings about the agent, its cluster, and its peers' views.
@@ -54,7 +55,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings
 }
 
-/// The checks that were skipped, and how to include them.
+/// Lists the checks that were skipped, and how to enable them.
 pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
     let mut unchecked = Vec::new();
     if peers.is_empty() && own.members.len() > 1 {
@@ -76,13 +77,13 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
     unchecked
 }
 
-/// An agent named with `-peer-rpc` that cannot be asked.
+/// Reports an agent given with `-peer-rpc` that could not be queried.
 pub(super) fn unreachable_peer(SilentPeer { rpc_addr, reason }: &SilentPeer) -> Finding {
     let remedy = "Its view was not compared. Is it Thane's agent, is its RPC listening there, and is the token the same?";
     Finding::new(Severity::Warning, "peer-unreachable", rpc_addr, reason, remedy)
 }
 
-/// Members that failed, are suspect or are stuck leaving.
+/// Reports members that have failed, are suspect, or are stuck leaving.
 fn members(own: &View, troubled: &[Explanation]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = troubled.iter().filter_map(troubled_member).collect();
     let explained: BTreeSet<&str> = troubled.iter().map(|why| why.name.as_str()).collect();
@@ -145,7 +146,7 @@ fn troubled_member(why: &Explanation) -> Option<Finding> {
     }
 }
 
-/// What its failure says of its machine.
+/// Summarizes what a member's failure reveals about its machine.
 fn in_short(why: &Explanation) -> &'static str {
     let recent = || why.evidence.iter().rev().take_while(|record| record.state != "alive");
     let has_tcp = |tcp: &str| recent().any(|record| record.tcp == tcp);
@@ -173,7 +174,7 @@ fn alone(own: &View) -> Option<Finding> {
             "Nothing, if that was intended.",
         ));
     }
-    // Others may have tried to join this one with a wrong key.
+    // Check for outgoing streams too, or this could be other agents trying to join with the wrong key.
     if others.is_empty()
         && own.number("recent", "streams_undecryptable") > 0
         && own.number("recent", "streams_dialed") > 0
@@ -209,7 +210,7 @@ fn tcp_only(own: &View) -> Vec<Finding> {
     own.section("tcp_only").iter().map(finding).collect()
 }
 
-/// Members with different versions. All are compatible, or they would not be in one cluster.
+/// Reports members with different versions. They are all compatible, or they would not be in the same cluster.
 fn versions(own: &View) -> Option<Finding> {
     let mut speakers: BTreeMap<(u8, u8), Vec<&str>> = BTreeMap::new();
     for member in own.members.iter().filter(|member| member.status == "alive") {
@@ -230,7 +231,8 @@ fn versions(own: &View) -> Option<Finding> {
     Some(Finding::new(Severity::Note, "versions-differ", "cluster", what, remedy))
 }
 
-/// A prefix that identifies a key. Reports go into tickets and chats, where a whole key must not be.
+/// Returns a prefix that identifies a key. Reports get pasted into tickets and chats, so they must not contain whole
+/// keys.
 fn abbreviated(key: &str) -> String {
     format!("{}...", key.chars().take(KEY_CHARS).collect::<String>())
 }
@@ -277,7 +279,7 @@ fn keys(own: &View) -> Vec<Finding> {
     findings
 }
 
-/// Where two agents see the cluster differently.
+/// Reports where two agents see the cluster differently.
 fn differences(own: &View, peer: &View) -> Vec<Finding> {
     let by_name = |view: &View| -> BTreeMap<String, Member> {
         view.members.iter().map(|member| (member.name.clone(), member.clone())).collect()

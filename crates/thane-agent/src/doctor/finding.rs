@@ -19,7 +19,7 @@ pub(crate) enum Severity {
     Error,
     /// Something works badly, or will not work for long.
     Warning,
-    /// Good to know.
+    /// Informational only.
     Note,
 }
 
@@ -37,9 +37,9 @@ impl Severity {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Finding {
     pub(super) severity: Severity,
-    /// A word of a fixed set, for scripts: `member-failed`, `views-differ`, ...
+    /// An identifier from a fixed set, for scripts: `member-failed`, `views-differ`, ...
     pub(super) kind: &'static str,
-    /// The member, agent or key that it is about.
+    /// The member, agent or key that the finding is about.
     pub(super) subject: String,
     /// The problem.
     pub(super) what: String,
@@ -49,15 +49,15 @@ pub(crate) struct Finding {
     headline: Option<Headline>,
 }
 
-/// The same in fewer words, for the live page.
+/// A shorter form of a finding, for the web UI.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Headline {
-    /// The name of the member, service or place.
+    /// The name of the member, service or location.
     subject: String,
-    /// A sentence with the subject in it.
+    /// A sentence that includes the subject.
     what: String,
     remedy: String,
-    /// Since when, in milliseconds since 1970.
+    /// When the problem began, as Unix time in milliseconds.
     since: Option<u64>,
 }
 
@@ -73,7 +73,7 @@ impl Finding {
         Self { severity, kind, subject, what, remedy, headline: None }
     }
 
-    /// Adds a headline. `subject`: the name alone.
+    /// Adds a headline. `subject` is just the name.
     pub(super) fn in_short(
         mut self,
         subject: &str,
@@ -86,7 +86,7 @@ impl Finding {
         self
     }
 
-    /// The finding for the live page.
+    /// Converts the finding for the web UI.
     pub(crate) fn entry(&self) -> FindingEntry {
         let (severity, kind) = (self.severity.name(), self.kind);
         match &self.headline {
@@ -110,16 +110,16 @@ impl Finding {
     }
 }
 
-/// A finding in the form that the web UI gets.
+/// A finding as sent to the web UI.
 #[derive(Debug, Serialize)]
 pub(crate) struct FindingEntry {
     pub(crate) severity: &'static str,
     pub(crate) kind: &'static str,
-    /// The member, service or place that it is about.
+    /// The member, service or location that the finding is about.
     pub(crate) subject: String,
     pub(crate) what: String,
     pub(crate) remedy: String,
-    /// Milliseconds since 1970.
+    /// When the problem began, as Unix time in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! The checks of the members that give messages one order.
+//! Checks of the voters.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use thane_wire::rpc::{Member, OrderVoter};
 use super::finding::{Finding, Severity};
 use super::view::View;
 
-/// A disk with slower writes than this delays all publishers, in microseconds.
+/// Maximum acceptable disk write latency in microseconds. A slower disk delays all publishers.
 const SLOW: u64 = 50_000;
-/// A voter that lacks more entries needs a while to catch up.
+/// Maximum acceptable lag in entries. A voter that is further behind needs a while to catch up.
 const BEHIND: i64 = 1000;
-/// With less room, a voter may soon have to rest.
+/// Minimum free disk space. With less, a voter may soon have to stop participating.
 const FREE_MIN: u64 = 1 << 30;
 
-/// Problems of the voters. A cluster without a total order has none.
+/// Reports problems with the voters, if the cluster has any.
 pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
     let majority = Majority::of(voters);
     let mut findings: Vec<Finding> = Vec::new();
@@ -57,7 +57,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
     findings
 }
 
-/// Whether voters can decide, in the group that is worst off.
+/// Whether the voters have a quorum and a leader, in the group that is in the worst state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Majority {
     IsMissing { there: usize, needed: usize },
@@ -84,7 +84,7 @@ impl Majority {
     }
 }
 
-/// Problems with the start of voters, and with members that publish through them, as the agent itself reports them.
+/// Reports the agent's own complaints about the voters' startup, and about members that publish through the voters.
 pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     let missing = own.text("order", "missing");
@@ -158,7 +158,7 @@ fn one(name: &str, voter: &OrderVoter, majority: Majority) -> Vec<Finding> {
     findings
 }
 
-/// Voters on one machine fail together.
+/// Reports voters that share a machine, and so would fail together.
 fn together(voters: &BTreeMap<&str, &OrderVoter>, members: &[Member]) -> Option<Finding> {
     let mut machines: BTreeMap<&[u8], Vec<&str>> = BTreeMap::new();
     for member in members.iter().filter(|it: &&Member| voters.contains_key(it.name.as_str())) {

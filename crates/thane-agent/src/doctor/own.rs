@@ -1,4 +1,4 @@
-//! The checks of an agent itself, by what it counts.
+//! Checks of the agent itself, based on its counters.
 
 use std::time::Duration;
 
@@ -7,24 +7,26 @@ use super::services;
 use super::view::View;
 use crate::format::span;
 
-/// Broadcasts in one queue from which Serf's agent warns, too. (Serf: `config.go`, `QueueDepthWarning`.)
+/// The queue depth at which we warn, the same as Serf's agent. (Serf: `config.go`, `QueueDepthWarning`.)
 const QUEUE_MAX: u64 = 128;
 
-/// The packet size that passes almost every network unsplit.
+/// The packet size that crosses almost every network without fragmentation.
 const PACKET_BYTES: u64 = 1400;
 
-/// Streams that fail now and then have many causes, a member that restarts or a port scan; with so many, something is closed.
+/// Minimum number of failed streams that suggests a blocked port. Occasional failures have many causes, such as a
+/// restart or a port scan.
 const STREAMS_FAILED_MIN: u64 = 3;
 
-/// Members compare topics and the store every second until they are the same. If they are not by now, they will not be.
+/// How long topics or the store may differ between members. Members compare them every second until they match, so a
+/// difference that lasts this long will not resolve itself.
 const DIFFERS: Duration = Duration::from_secs(60);
 
-/// A counter that should stay where it is.
+/// A counter that should not increase.
 struct Watched {
     counter: &'static str,
     severity: Severity,
     kind: &'static str,
-    /// The unit of the count.
+    /// Describes what is counted.
     what: &'static str,
     remedy: &'static str,
 }
@@ -186,7 +188,7 @@ const WATCHED: &[Watched] = &[
     },
 ];
 
-/// All findings about the agent with this view.
+/// Returns all findings about the agent with this view.
 pub(super) fn checks(view: &View) -> Vec<Finding> {
     let mut findings: Vec<Finding> = WATCHED.iter().filter_map(|watched| counted(view, watched)).collect();
     findings.extend(health(view));
@@ -202,7 +204,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings
 }
 
-/// An agent that was away, and is back.
+/// Reports an agent that has recently restarted after being declared gone.
 fn restart(view: &View) -> Option<Finding> {
     if view.refuted_at_start == 0 || view.uptime() > view.window() {
         return None;
@@ -213,10 +215,10 @@ fn restart(view: &View) -> Option<Finding> {
     Some(Finding::new(Severity::Note, "restarted", view.name(), what, remedy))
 }
 
-/// Files that the agent cannot write: a restart will miss what is in none of them.
+/// Reports files that the agent cannot write. Their unsaved contents would be lost on a restart.
 fn files(view: &View) -> impl Iterator<Item = Finding> {
     view.section("files_failed").iter().map(move |(file, log)| {
-        // The rest of the line is about the node's reaction.
+        // The rest of the line describes how the node reacts.
         let what = log.split("; ").next().unwrap_or_default();
         let (severity, remedy) = match file.as_str() {
             "key ring" => (
@@ -233,10 +235,10 @@ fn files(view: &View) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// After this time the failure of a handler is no longer a warning.
+/// A handler failure older than this is only a note, not a warning.
 const LONG_AGO: Duration = Duration::from_secs(600);
 
-/// Event handlers whose script fails.
+/// Reports event handlers whose script fails.
 fn handlers(view: &View) -> impl Iterator<Item = Finding> {
     let failed = view.diagnosis.keys().filter(|section| section.starts_with("handler_failed."));
     failed.map(move |section| {
@@ -254,7 +256,7 @@ fn handlers(view: &View) -> impl Iterator<Item = Finding> {
         let (severity, remedy) = if is_over {
             (Severity::Note, "It has succeeded since. What it missed is not given to it again.")
         } else if view.number(section, "seconds_ago") > LONG_AGO.as_secs() {
-            // Its event may be rare, and this report is used as a health check.
+            // The event may be rare, so a lasting warning would break health checks that use this report.
             (Severity::Note, "Run it by hand as the agent's user, before its next event.")
         } else {
             (Severity::Warning, "Run it by hand as the agent's user. 'thane monitor -log-level=debug' shows all that it writes at the next event.")
@@ -264,7 +266,7 @@ fn handlers(view: &View) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// A store that does not become the same as that of the others.
+/// Reports a store that does not converge with the other members' stores.
 fn store(view: &View) -> Option<Finding> {
     let since: Duration = Duration::from_secs(view.section("kv").get("differs")?.parse().ok()?);
     let what = || {
@@ -276,7 +278,7 @@ fn store(view: &View) -> Option<Finding> {
     (since >= DIFFERS).then(|| Finding::new(Severity::Warning, "kv-differs", "the store", what(), remedy))
 }
 
-/// Topics that do not become the same everywhere, and members whose messages are not taken.
+/// Reports topics that do not converge, and members whose messages are rejected.
 fn topics(view: &View) -> Vec<Finding> {
     let differ = view.section("topics_differ").iter().filter_map(|(topic, seconds)| {
         let since: Duration = Duration::from_secs(seconds.parse().ok()?);
@@ -340,11 +342,11 @@ fn topics(view: &View) -> Vec<Finding> {
     differ.chain(doubted).chain(aside).chain(distrusted).collect()
 }
 
-/// A recent count is a finding, and an old one a note.
+/// Reports a watched counter: with its full severity if it grew recently, and otherwise as a note.
 fn counted(view: &View, watched: &Watched) -> Option<Finding> {
     let number = |section: &str| {
         let count = view.number(section, watched.counter);
-        // The sum of all drops, of which the others are parts that have their own finding.
+        // `packets_dropped` includes these two counters, which have separate findings.
         let parts = ["packets_undecryptable", "packets_mislabeled"];
         let parts: u64 = match watched.counter {
             "packets_dropped" => parts.iter().map(|part| view.number(section, part)).sum(),
@@ -354,13 +356,13 @@ fn counted(view: &View, watched: &Watched) -> Option<Finding> {
     };
     let (mut recent, total) = (number("recent"), number("total"));
     if watched.counter == "refutations" {
-        // Refutations about the earlier life have a finding of their own.
+        // Refutations that concern the previous run have a separate finding.
         recent = recent.saturating_sub(view.refuted_at_start);
         if total <= view.refuted_at_start {
             return None;
         }
     }
-    // "1 time", "2 times"; the other sentences read well enough with any number.
+    // Only "times" needs a singular. The other phrases read well enough with any number.
     let counted = |count: u64| match watched.what.strip_prefix("times ") {
         Some(rest) if count == 1 => format!("1 time {rest}"),
         _ => format!("{count} {}", watched.what),
@@ -383,7 +385,7 @@ fn counted(view: &View, watched: &Watched) -> Option<Finding> {
 
 fn health(view: &View) -> Option<Finding> {
     let score = view.number("health", "health_score");
-    // Each accusation that a node refutes raises its score for a while, and after a restart some are waiting for it.
+    // Each refutation raises the score for a while, and a restarted node usually has accusations to refute.
     let is_explained = restart(view).is_some() && score <= view.refuted_at_start;
     if score == 0 || is_explained {
         return None;
@@ -405,10 +407,11 @@ fn queues(view: &View) -> Vec<Finding> {
         .collect()
 }
 
-/// State exchanges and joins use TCP. A closed TCP port makes no member fail, since pings arrive over UDP, so it only
-/// shows here. (Pings over TCP are counted separately: a paused member answers none, although its port is open.)
+/// Reports failing TCP streams, which state exchanges and joins need. Pings use UDP, so a blocked TCP port makes no
+/// member fail and shows up only here. (Pings over TCP are counted separately, because a paused member misses them even
+/// though its port is open.)
 fn streams(view: &View) -> Option<Finding> {
-    // Streams without a common key have a finding of their own.
+    // Streams that fail for lack of a common key have a separate finding.
     let count = view.number("recent", "streams_failed");
     let count = count.saturating_sub(view.number("recent", "streams_undecryptable"));
     if count < STREAMS_FAILED_MIN {
@@ -417,7 +420,7 @@ fn streams(view: &View) -> Option<Finding> {
     let mut what = format!("{count} TCP connections with members failed in the last {}", span(view.window()));
     let failed = view.members.iter().filter(|member| member.status == "failed").count();
     if failed > 0 {
-        // Failed members are tried over and over.
+        // Failed members are retried repeatedly.
         what = format!("{what}; members that are failed ({failed}) may be why");
         let remedy = "See to the failed members first. If connections fail afterwards, too, the gossip port is closed for TCP.";
         return Some(Finding::new(Severity::Note, "streams-failed", view.name(), what, remedy));

@@ -1,4 +1,4 @@
-//! Places whose members fell silent together.
+//! Checks for locations whose members failed together.
 
 use std::time::Duration;
 

@@ -8,7 +8,8 @@ use super::view::View;
 use crate::api::backup::RESTORE_MARKER;
 use crate::format::span;
 
-/// Usage from which a key space is reported as nearly full, and as full, in percent. The alert rules use the same thresholds.
+/// The usage in percent at which a key space is reported as nearly full, and as full. The alert rules use the same
+/// thresholds.
 const NEARLY_FULL: u64 = 80;
 const FULL: u64 = 99;
 
@@ -193,7 +194,7 @@ pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
     ))
 }
 
-/// Names the part of [`http_kv`] that could not be checked.
+/// Describes the part of [`http_kv`] that could not be checked.
 pub(super) fn unchecked(own: &View) -> Option<String> {
     let skipped = own.number("survey", "skipped");
     (skipped > 0).then(|| {

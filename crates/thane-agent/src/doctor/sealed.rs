@@ -1,4 +1,4 @@
-//! Whether the key has sealed as much as it safely can.
+//! Checks whether the gossip key is close to its safe usage limit.
 
 use std::time::Duration;
 
@@ -6,17 +6,18 @@ use super::finding::{Finding, Severity};
 use super::view::View;
 use crate::format::span;
 
-/// Messages that may be sealed with one key, by all members together, while nonces are drawn at random. (NIST SP 800-38D, section 8.3.)
+/// Maximum number of messages that all members together may encrypt with one key when nonces are random. (NIST SP
+/// 800-38D, section 8.3.)
 const SEALED_MAX: f64 = 4_294_967_296.0;
 
-/// The part of it at which it is time for another key.
+/// The fraction of the limit at which the key should be rotated.
 const WORN: f64 = 0.5;
 
-/// A count over a shorter time says little about months.
+/// Minimum sampling time. A shorter sample cannot be extrapolated to months.
 const WINDOW_MIN: Duration = Duration::from_secs(600);
 
-/// An agent knows what it has sealed itself since its start. The others seal about as much, and have done so for as long as the key has
-/// been in use.
+/// Estimates the key's total use. The agent knows only what it has encrypted since it started, so we assume that every
+/// member has encrypted at the same rate for as long as the key has been in use.
 pub(super) fn check(own: &View) -> Option<Finding> {
     let seconds = |key: &str| Duration::from_secs(own.number("sealed", key));
     let window = seconds("window_seconds");

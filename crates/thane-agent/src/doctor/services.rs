@@ -1,16 +1,16 @@
-//! Services of the cluster that are not healthy, and those of the agent that would not outlive it.
+//! Checks for unhealthy services in the cluster, and for local services that would be lost on a restart.
 
 use std::collections::BTreeMap;
 
 use super::finding::{Finding, Severity};
 use super::view::View;
 
-/// Services of the cluster that are not healthy.
+/// Reports the cluster's unhealthy services.
 pub(super) fn of_cluster(view: &View) -> impl Iterator<Item = Finding> {
     view.sections("service_failing").map(unhealthy)
 }
 
-/// Findings about this agent and its own services.
+/// Reports problems with this agent's own checks and services.
 pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
     let failing = view.section("checks_failing").iter().map(|(check, what)| {
         let remedy = "Look at this machine, or at the check itself; 'thane checks' has what it has found.";
@@ -24,7 +24,7 @@ pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
     failing.chain(lost)
 }
 
-/// A service with instances whose checks fail.
+/// Reports a service that has instances with failing checks.
 fn unhealthy(section: &BTreeMap<String, String>) -> Finding {
     let text = |key: &str| section.get(key).map_or("", String::as_str);
     let (service, failing, instances) = (text("service"), text("failing"), text("instances"));

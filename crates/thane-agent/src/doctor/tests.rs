@@ -29,7 +29,7 @@ fn view(name: &str, members: &[(&str, u8, &str)], values: &[(&str, &str, &str)])
 
 const ALIVE: &[(&str, u8, &str)] = &[("a", 1, "alive"), ("b", 2, "alive")];
 
-/// What was found; scripts may rely on the words, so each must be in the document.
+/// Returns the kinds of the findings, and checks that each is documented, since scripts may rely on them.
 fn kinds(findings: &[Finding]) -> Vec<(&'static str, Severity)> {
     let document = include_str!("../../../../docs/reference/json.md");
     for finding in findings {
@@ -42,7 +42,7 @@ fn kinds(findings: &[Finding]) -> Vec<(&'static str, Severity)> {
     findings.iter().map(|finding| (finding.kind, finding.severity)).collect()
 }
 
-/// What is found in a view of `a` with these values.
+/// Asserts the findings for a view of `a` with these values.
 fn check(values: &[(&str, &str, &str)], wanted: &[(&'static str, Severity)]) {
     let findings = checks::all(&view("a", ALIVE, values), &[], &[]);
     assert_eq!(kinds(&findings), wanted, "{values:?}");
@@ -153,7 +153,7 @@ fn a_restart_is_no_load_of_the_machine() {
     let mut own = view("a", ALIVE, &refuted);
     own.refuted_at_start = 1;
     assert_eq!(kinds(&checks::all(&own, &[], &[])), [("restarted", Severity::Note)]);
-    // Some minutes later somebody accuses it again.
+    // A few minutes later, another member accuses it again.
     own.diagnosis.get_mut("total").unwrap().insert("refutations".to_owned(), "2".to_owned());
     own.diagnosis.get_mut("recent").unwrap().insert("refutations".to_owned(), "2".to_owned());
     assert_eq!(
@@ -173,7 +173,7 @@ fn who_has_the_wrong_key_is_not_sent_to_the_firewall() {
     let findings = checks::all(&view("a", &[("a", 1, "alive")], &values), &[], &[]);
     assert_eq!(kinds(&findings), [("alone", Severity::Error), ("undecryptable", Severity::Error)]);
     assert!(findings.iter().all(|it| it.remedy.contains("key") && !it.remedy.contains("firewall")));
-    // Here it is the others that use a wrong key, and this one is a cluster of its own.
+    // Here the other agents use the wrong key, and this agent is a single-member cluster.
     let findings = checks::all(&view("a", &[("a", 1, "alive")], &values[..3]), &[], &[]);
     assert_eq!(kinds(&findings), [("alone", Severity::Note), ("undecryptable", Severity::Error)]);
 }
@@ -230,7 +230,7 @@ fn a_report_tells_keys_apart_without_giving_them_away() {
 fn streams_that_fail_while_nobody_does_mean_a_closed_port() {
     check(&[("recent", "streams_failed", "2"), ("total", "streams_failed", "9")], &[]);
     check(&[("recent", "streams_failed", "3")], &[("streams-failed", Severity::Warning)]);
-    // A member that missed a change of the key: its port is open.
+    // A member that missed a key rotation still has an open port.
     let without_key = [("recent", "streams_undecryptable", "3"), ("total", "streams_undecryptable", "3")];
     check(
         &[&without_key[..], &[("recent", "streams_failed", "4")]].concat(),
@@ -429,7 +429,7 @@ Not looked at:
     assert_eq!(json(&report.document()).unwrap(), wanted);
 }
 
-/// A thousand members get there in 25 days.
+/// A cluster of a thousand members reaches this point in 25 days.
 #[test]
 fn a_key_that_has_sealed_enough_is_to_be_changed() {
     let sealed = |packets: &'static str, window: &'static str, age: &'static str| {
@@ -440,15 +440,15 @@ fn a_key_that_has_sealed_enough_is_to_be_changed() {
             ("sealed", "age_seconds", age),
         ]
     };
-    // Of the two members of the cluster each seals two packets a second.
+    // Each of the two members encrypts two packets per second.
     for (packets, window, age, wanted) in [
-        // 25 days, 6,500 days with the key ring file's date, and 13,000.
+        // Key ages of 25 days, then 6,500 and 13,000 days according to the keyring file's date.
         ("4320000", "2160000", "2160000", None),
         ("4320000", "2160000", "561600000", Some(Severity::Warning)),
         ("4320000", "2160000", "1123200000", Some(Severity::Error)),
-        // This agent alone has sealed more than that.
+        // This agent alone has exceeded the limit.
         ("4300000000", "2160000", "0", Some(Severity::Error)),
-        // It has just started: what it seals in its first minutes says nothing.
+        // The agent has just started, so its rate is not meaningful yet.
         ("100000", "60", "561600000", None),
         ("0", "2160000", "561600000", None),
     ] {

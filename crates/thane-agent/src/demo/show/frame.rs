@@ -1,4 +1,4 @@
-//! The lines of the table and of the whole frame.
+//! Renders the table and the frame as lines.
 
 use std::time::Duration;
 
@@ -7,16 +7,15 @@ use crate::demo::world::{Sight, World};
 use crate::format::{for_terminal, wrap};
 use crate::terminal::{Colours, Style};
 
-/// Lines of the feed in a frame, at most.
+/// Maximum number of feed lines in a frame.
 const FEED_LINES: usize = 10;
 
-/// Columns before the sentence of a line of the feed.
+/// The number of columns before the text of a feed line.
 const FEED_INDENT: usize = 18;
 
-/// Stands above everything.
 const TITLE: &str = "Three Thane agents on this machine";
 
-/// The room that a terminal has.
+/// The size of a terminal.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Size {
     pub(super) columns: usize,
@@ -24,12 +23,12 @@ pub(super) struct Size {
 }
 
 impl Size {
-    /// The known size; otherwise that of the smallest common terminal.
+    /// Uses the given size, defaulting to that of the smallest common terminal.
     pub(super) fn of_terminal(columns: Option<usize>, rows: Option<usize>) -> Self {
         Self { columns: columns.unwrap_or(80), rows: rows.unwrap_or(24) }
     }
 
-    /// A text in lines that fit, behind an indent.
+    /// Wraps text to the width that remains after `indent`.
     fn fold(self, text: &str, indent: usize) -> Vec<String> {
         wrap(text, self.columns.saturating_sub(indent).max(20), 0).split('\n').map(str::to_owned).collect()
     }
@@ -46,8 +45,8 @@ fn painted_sight(colours: Colours, sight: Sight, text: &str) -> String {
     colours.paint(style, text)
 }
 
-/// The members, and how each agent sees each of them. The status is the worst of all views. If there are too few
-/// columns, tags and then addresses are left out.
+/// Renders the members, and how each agent sees each of them. The status is the worst of all views. On a narrow
+/// terminal, tags and then addresses are omitted.
 pub(super) fn table_lines(world: &World, colours: Colours, columns: usize) -> Vec<String> {
     let names = world.numbers().map(|agent| world.name(agent).len());
     let name_width = names.max().unwrap_or(0).max("MEMBER".len());
@@ -59,7 +58,7 @@ pub(super) fn table_lines(world: &World, colours: Colours, columns: usize) -> Ve
     let seen: usize = world.numbers().map(|agent| 2 + title(agent).len()).sum();
     let tags_width =
         2 + world.numbers().map(|member| tags(member).len()).max().unwrap_or(0).max("TAGS".len());
-    // With the indent of the frame.
+    // This includes the frame's indent.
     let with_addresses = 2 + name_width + 17 + 9 + seen;
     let (has_addresses, has_tags) = (with_addresses <= columns, with_addresses + tags_width <= columns);
     let mut head = vec![format!("{:name_width$}", "MEMBER")];
@@ -86,7 +85,7 @@ pub(super) fn table_lines(world: &World, colours: Colours, columns: usize) -> Ve
     lines
 }
 
-/// Everything that is on the screen.
+/// Renders the whole screen.
 pub(super) fn frame(
     world: &World,
     table: &[String],
@@ -107,11 +106,11 @@ pub(super) fn frame(
     lines.extend(marked(headline, colours, size));
     lines.push(String::new());
     lines.push(format!("  {}", colours.paint(Style::Dim, "EVENTS, AS EACH AGENT SEES THEM")));
-    // The cursor stands below the last line.
+    // Leave one row for the cursor, below the last line.
     let left = size.rows.saturating_sub(lines.len() + 1);
     for seen in world.last_seen(FEED_LINES.min(left)) {
         let at = format!("{:5.1}s", seen.at.as_secs_f64());
-        // Names and payloads come over the wire, if only from ourselves.
+        // Names and payloads come from the network, so sanitize them even though we sent them.
         let sentence = seen.what.sentence().replace(['\n', '\t'], " ");
         let sentence: String =
             for_terminal(&sentence).chars().take(size.columns.saturating_sub(FEED_INDENT)).collect();
@@ -120,7 +119,7 @@ pub(super) fn frame(
     lines
 }
 
-/// The parts that stay on the last screen: the table, each step, and the end.
+/// Renders the final screen: the table, each step's result, and the closing message.
 pub(super) fn farewell(
     table: &[String],
     headline: &str,
@@ -137,7 +136,7 @@ pub(super) fn farewell(
     lines
 }
 
-/// The sentence about the present action.
+/// Renders the sentence that describes the current action.
 fn marked(headline: &str, colours: Colours, size: Size) -> Vec<String> {
     let line = |(index, line): (usize, &String)| {
         let mark = if index == 0 { colours.paint(Style::Mark, ">") } else { " ".to_owned() };
@@ -146,7 +145,7 @@ fn marked(headline: &str, colours: Colours, size: Size) -> Vec<String> {
     size.fold(headline, 4).iter().enumerate().map(line).collect()
 }
 
-/// The steps: what has happened, what is awaited, what is to come; in as many lines as it takes.
+/// Renders the checklist of completed, current and upcoming steps, wrapped as needed.
 fn progress(ticks: &[Tick], colours: Colours, size: Size) -> Vec<String> {
     let awaited = ticks.iter().position(|tick| tick.done.is_none());
     let (mut lines, mut column) = (vec![String::new()], 0);
@@ -172,7 +171,7 @@ fn progress(ticks: &[Tick], colours: Colours, size: Size) -> Vec<String> {
     lines
 }
 
-/// The results, step by step.
+/// Renders the result of each step.
 fn summary_lines(ticks: &[Tick], colours: Colours, size: Size) -> Vec<String> {
     let width = ticks.iter().map(|tick| tick.name.len()).max().unwrap_or(0);
     let lines = |tick: &Tick| {
@@ -224,7 +223,7 @@ mod tests {
         frame(world, &table, headline, ticks, Duration::from_millis(2345), colours, size)
     }
 
-    /// The whole story on terminals of all sizes: nothing runs off the edge, and nothing scrolls away.
+    /// Runs the whole story on terminals of all sizes, and checks that nothing is cut off or scrolls away.
     #[test]
     fn everything_fits_on_the_screen() {
         let tags: &[(&str, &str)] = &[("role", "web")];
