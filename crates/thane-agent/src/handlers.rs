@@ -1,15 +1,15 @@
 //! Event handlers: shell commands that run when events happen. (Serf: `event_handler.go` and `invoke.go`.)
 //!
-//! Scripts run in lanes. In a lane each event runs its scripts one after the other, in the order of the
-//! configuration; then comes the next event. All handlers for membership events share one lane, as in Serf: if one
-//! script handles joins, another one leaves, and both write the same file, the file ends with the last event.
+//! Scripts run in lanes. A lane handles one event at a time, running its scripts sequentially in configuration order.
+//! All handlers for membership events share one lane, as in Serf: if one script handles joins, another handles leaves,
+//! and both write the same file, the file reflects the last event.
 //!
-//! Differs from Serf, where all scripts share one lane, and no other event is delivered meanwhile. Here the other
-//! handlers, which take only user events or queries, have a lane each, and so has every handler with the word
-//! `own-lane` among its filters. Streams of RPC clients do not wait for scripts.
+//! Differs from Serf, where all scripts share one lane and block the delivery of other events. Here each handler that
+//! takes only user events or queries gets a separate lane, and so does each handler with `own-lane` among its filters.
+//! RPC streams do not wait for scripts.
 //!
-//! A script that hangs blocks its lane, which is bounded, and is logged once a minute. `event_handler_timeout` ends
-//! it. Without that key scripts run as long as they like, and outlive the agent, as in Serf.
+//! A hung script blocks its lane, whose queue is bounded, and is logged once a minute. `event_handler_timeout` kills
+//! it. Without that key, scripts can run indefinitely and outlive the agent, as in Serf.
 
 mod children;
 mod group;
@@ -33,9 +33,9 @@ pub(crate) use children::reap_orphans;
 use invoke::Payload;
 use lane::{Lane, Mark};
 
-/// Among the filters of a handler: it waits for no other.
+/// A pseudo-filter that gives a handler a separate lane, so that it waits for no other handler.
 const OWN_LANE: &str = "own-lane";
-/// Among the filters of a handler: its standard input is the exact payload or value.
+/// A pseudo-filter that passes the exact payload or value on standard input.
 const RAW_INPUT: &str = "raw-input";
 
 /// A handler as configured: `FILTER[,FILTER...]=SCRIPT` or `SCRIPT`.
@@ -47,7 +47,7 @@ pub(crate) struct HandlerSpec {
     payload: Payload,
 }
 
-/// A handler whose filter is none.
+/// The error for a handler with an invalid filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InvalidHandler {
     filter: String,
@@ -67,10 +67,11 @@ impl fmt::Display for InvalidHandler {
 }
 
 impl HandlerSpec {
-    /// Reads a handler. The first `=` ends the filters; without one the whole text is the script, for every event.
+    /// Parses a handler. The first `=` ends the filters. Without one, the whole text is a script that runs for every
+    /// event.
     ///
     /// # Errors
-    /// The first part that is no filter.
+    /// The first invalid filter.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidHandler> {
         let (filters, script) = text.split_once('=').unwrap_or(("", text));
         let own_lane = filters.split(',').any(|part| part == OWN_LANE);
@@ -83,24 +84,24 @@ impl HandlerSpec {
         Ok(Self { filters, script: script.into(), own_lane, payload })
     }
 
-    /// `TYPE:NAME` and the script, for each filter, as `stats` lists them.
+    /// Returns `TYPE:NAME` and the script for each filter, as `stats` lists them.
     fn listing(&self) -> impl Iterator<Item = (String, String)> {
         self.filters.iter().map(|filter| (filter.listing(), self.script.to_string()))
     }
 
-    /// The topics whose messages these handle.
+    /// Returns the topics that these handlers subscribe to.
     pub(crate) fn topics(specs: &[Self]) -> BTreeSet<String> {
         let filters = specs.iter().flat_map(|spec: &Self| &spec.filters);
         filters.filter_map(|filter: &EventFilter| filter.topic().map(str::to_owned)).collect()
     }
 
-    /// The keys whose changes these handle.
+    /// Returns the key patterns that these handlers watch.
     pub(crate) fn keys(specs: &[Self]) -> BTreeSet<String> {
         let filters = specs.iter().flat_map(|spec: &Self| &spec.filters);
         filters.filter_map(|filter: &EventFilter| filter.keys().map(str::to_owned)).collect()
     }
 
-    /// The listings of several, as `stats` has them.
+    /// Lists these handlers for `stats`.
     pub(crate) fn list(specs: &[Self]) -> BTreeMap<String, String> {
         specs.iter().flat_map(Self::listing).collect()
     }
@@ -109,25 +110,25 @@ impl HandlerSpec {
         self.filters.iter().any(|filter| event.passes(filter))
     }
 
-    /// Whether it waits for the others that do.
+    /// Whether the handler runs in the shared lane.
     fn shares_lane(&self) -> bool {
         !self.own_lane && self.filters.iter().any(EventFilter::wants_members)
     }
 }
 
-/// The context of the scripts.
+/// The running handlers and their lanes.
 #[derive(Debug, Clone)]
 pub(crate) struct Handlers {
     lanes: Arc<[Lane]>,
-    /// Lanes that are at work: these, and those of earlier configurations that are not done yet.
+    /// The active lanes: the current ones, and any from earlier configurations that have not finished.
     marks: Vec<Mark>,
-    /// How long a script may run.
+    /// Maximum run time of a script.
     limit: Arc<watch::Sender<Option<Duration>>>,
 }
 
 impl Handlers {
-    /// Starts the lanes. A script that runs longer than `limit` is ended. The tasks end when this and all its clones
-    /// are dropped and the lanes are empty. A script with a limit is told to end when its task is dropped.
+    /// Starts the lanes. A script that runs longer than `limit` is killed. The tasks finish once this value and all its
+    /// clones are dropped and the lanes are empty. A script with a limit gets SIGTERM when its task is dropped.
     pub(crate) fn start(
         specs: &[HandlerSpec],
         limit: Option<Duration>,
@@ -139,8 +140,8 @@ impl Handlers {
         none.replace(specs, limit, agent, tasks)
     }
 
-    /// Starts the lanes of a new configuration. Events that wait in the present lanes come first, wherever their
-    /// order is visible. The new limit applies to all.
+    /// Starts the lanes for a new configuration. Events queued in the current lanes run first wherever the order would
+    /// be observable. The new limit applies to old and new lanes.
     pub(crate) fn replace(
         &self,
         specs: &[HandlerSpec],
@@ -165,7 +166,7 @@ impl Handlers {
     }
 }
 
-/// Adds an event to each lane with a handler for it.
+/// Queues an event in each lane that has a handler for it.
 impl Subscriber for Handlers {
     fn take(&self, news: &News) {
         for lane in &*self.lanes {
@@ -203,7 +204,7 @@ mod tests {
             ("member-reap=x", "member-reap", true),
             ("user:deploy,member-leave=x", "user:deploy,member-leave", true),
             ("user,query=x", "user,query", false),
-            // It is delivered at once, ahead of events that happened before it.
+            // Suspicions are delivered immediately, ahead of earlier events.
             ("member-suspect=x", "member-suspect", false),
             ("own-lane,member-failed=x", "member-failed", false),
             ("member-failed,own-lane=x", "member-failed", false),

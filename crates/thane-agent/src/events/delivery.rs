@@ -1,4 +1,4 @@
-//! From the node's events to the log and the hub.
+//! Delivers the node's events to the log and the hub.
 
 use std::sync::Arc;
 
@@ -11,22 +11,23 @@ use super::event::{self, AgentEvent};
 use super::hub::{Hub, News, Timing};
 use crate::format::one_line;
 
-/// The delays of coalescing. (Serf: `config.go` of its agent and `agent.go`, Create.)
+/// The coalescing periods. (Serf: the agent's `config.go`, and `agent.go`, Create.)
 const HELD: CoalesceConfig = CoalesceConfig { members: Some(Periods::AGENT), user: Some(Periods::AGENT) };
 
-/// The number of events before the tasks that write to clients have their turn: fewer than a client's queue takes.
+/// Maximum number of events delivered before yielding to the tasks that write to clients. It is smaller than a client's
+/// queue.
 const AT_ONCE_MAX: usize = 128;
 
-/// Logs each event at once, and delivers it to the subscribers, at once or coalesced. No subscriber can delay it.
-/// Ends when the node, whose name is `own_name`, has stopped and all delayed events are delivered.
+/// Logs each event immediately, and delivers it to the subscribers either immediately or coalesced. Subscribers cannot
+/// delay it. Returns once the node, named `own_name`, has stopped and all held events have been delivered.
 ///
-/// Coalesced events are differences from the last delivery. A new subscriber would miss an earlier delivery that is
-/// undone while events are delayed. So delayed events are delivered first when one subscribes.
+/// A coalesced event is the difference from the last delivery, so a change that is undone while events are held
+/// produces no event. A new subscriber could miss such a change, so held events are flushed whenever one subscribes.
 pub(crate) async fn deliver_events(mut events: Events, hub: Arc<Hub>, own_name: String, catalog: Catalog) {
     let mut delivery =
         Delivery { own_name, catalog, hub, coalescer: Coalescer::new(HELD), start: Instant::now() };
     let mut at_once = 0;
-    // No events are delayed yet that earlier subscribers would have to receive first.
+    // Discard any pending notification: no events are held yet, so there is nothing to flush for existing subscribers.
     tokio::select! {
         biased;
         () = delivery.hub.begun() => {}
@@ -62,7 +63,7 @@ pub(crate) async fn deliver_events(mut events: Events, hub: Arc<Hub>, own_name: 
 struct Delivery {
     hub: Arc<Hub>,
     own_name: String,
-    /// The services of this member, which some events are for.
+    /// The catalog, used to match events that target this member's services.
     catalog: Catalog,
     coalescer: Coalescer,
     /// The coalescer's time zero.
@@ -74,7 +75,7 @@ impl Delivery {
         Time::from_start(self.start.elapsed())
     }
 
-    /// Waits until a delayed event is due; forever if there is none.
+    /// Waits until a held event is due, or forever if there is none.
     async fn held_long_enough(&self) {
         match self.coalescer.poll_timeout() {
             Time::NEVER => std::future::pending().await,
@@ -82,8 +83,7 @@ impl Delivery {
         }
     }
 
-    /// After a reload the new handlers receive events from now on. Delayed ones happened before, and are for the old
-    /// handlers.
+    /// Switches to the new handlers after a reload. Held events predate the reload, so they go to the old handlers.
     fn install_successors(&mut self) {
         if self.hub.has_successors() {
             self.coalescer.flush_members();
@@ -118,7 +118,7 @@ impl Delivery {
         self.coalescer.push(self.now(), event);
     }
 
-    /// Delivers due events.
+    /// Delivers the events that are due.
     fn tell(&mut self) {
         while let Some(event) = self.coalescer.poll(self.now()) {
             let ours = matches!(&event, CoalescedEvent::Pass(event) if is_ours(event));
@@ -133,7 +133,8 @@ impl Delivery {
     }
 }
 
-/// Serf has no lines about suspicion; scripts that count its lines must not meet them at its levels.
+/// Whether the event is specific to Thane. Serf does not log suspicions, so we log them at debug level to avoid
+/// confusing scripts that count Serf's lines.
 fn is_ours(event: &Event) -> bool {
     matches!(event, Event::Suspected(_) | Event::Refuted(_))
 }

@@ -1,4 +1,4 @@
-//! An event on its way to streams and handlers.
+//! Events as they are delivered to streams and handlers.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -19,26 +19,25 @@ pub(crate) enum AgentEvent {
     Members {
         /// The kind of event.
         event: EventName,
-        /// One member, or several with the same event within a short time.
+        /// One member, or several that had the same event within a short time.
         members: Vec<Member>,
         /// The accuser, for `member-suspect`.
         by: Option<String>,
     },
     /// A user event.
     User(UserEvent),
-    /// A query, which the first that has an answer answers.
+    /// A query. The first recipient that has a response sends it.
     Query(IncomingQuery),
-    /// A message of a topic that a handler names. Event streams of clients do not have it, since clients read topics
-    /// themselves.
+    /// A message in a topic that a handler subscribes to. It is not sent to event streams, since clients read topics
+    /// directly.
     Message(TopicMessage),
-    /// A change of a key that a handler names. Event streams of clients do not have it, since clients watch keys
-    /// themselves.
+    /// A change to a key that a handler watches. It is not sent to event streams, since clients watch keys directly.
     Key(KeyChange),
 }
 
 impl AgentEvent {
-    /// The event in the form of Serf's clients; `None` for Thane's own events without a name there. `own_name` is the
-    /// accuser if this node's own probe has failed.
+    /// Converts an event for Serf's clients. Returns `None` for Thane-specific events that have no name in Serf's
+    /// protocol. `own_name` is the accuser if this node's own probe failed.
     pub(crate) fn from_library(event: &Event, own_name: &str) -> Option<Self> {
         let (name, change) = match event {
             Event::Joined(change) => (EventName::MemberJoin, change),
@@ -58,7 +57,7 @@ impl AgentEvent {
         Some(Self::Members { event: name, members: vec![change.member.clone()], by })
     }
 
-    /// A coalesced event in the form of Serf's clients; `None` as for [`Self::from_library`].
+    /// Like [`Self::from_library`], but for a coalesced event.
     pub(crate) fn from_coalesced(event: CoalescedEvent, own_name: &str) -> Option<Self> {
         Some(match event {
             CoalescedEvent::Members { kind, changes } => {
@@ -77,7 +76,7 @@ impl AgentEvent {
         })
     }
 
-    /// Its type in `SERF_EVENT` and in log lines: `member-join`, `user`.
+    /// Returns the type used in `SERF_EVENT` and in log lines, such as `member-join` or `user`.
     pub(crate) fn kind(&self) -> &str {
         match self {
             Self::Members { event, .. } => event.name(),
@@ -88,7 +87,7 @@ impl AgentEvent {
         }
     }
 
-    /// How the log names it. (Serf: `event.go`, the String methods.)
+    /// Describes the event for the log. (Serf: `event.go`, the String methods.)
     pub(crate) fn describe(&self) -> String {
         match self {
             Self::Members { event, .. } => event.name().to_owned(),
@@ -99,19 +98,19 @@ impl AgentEvent {
         }
     }
 
-    /// Whether it passes a filter.
+    /// Whether the event matches a filter.
     pub(crate) fn passes(&self, filter: &EventFilter) -> bool {
         match self {
             Self::Members { event, .. } => filter.wants_member_event(event),
             Self::User(event) => filter.wants_user_event(&event.name),
             Self::Query(query) => filter.wants_query(&query.name),
             Self::Message(message) => filter.topic() == Some(&message.topic),
-            // Each pattern is watched on its own.
+            // Each pattern has a separate watch.
             Self::Key(change) => filter.keys() == Some(&change.pattern),
         }
     }
 
-    /// The record that streams send. `query_id` is the number by which the client answers it, if it is a query.
+    /// Builds the record that streams send. For a query, `query_id` is the ID that the client uses to respond.
     pub(crate) fn to_record(&self, query_id: u64) -> rpc::Record {
         match self {
             Self::Members { event, members, by } => rpc::Record::Members(rpc::MemberEvent {
@@ -137,7 +136,7 @@ impl AgentEvent {
     }
 }
 
-/// A member's address, or `None` if the agent gave none that is 4 or 16 bytes long.
+/// Returns a member's IP address, or `None` if it is missing or is not 4 or 16 bytes long.
 pub(crate) fn ip_of(member: &rpc::Member) -> Option<IpAddr> {
     let bytes = member.addr.as_deref()?;
     if let Ok(bytes) = <[u8; 4]>::try_from(bytes) {
@@ -146,14 +145,14 @@ pub(crate) fn ip_of(member: &rpc::Member) -> Option<IpAddr> {
     <[u8; 16]>::try_from(bytes).ok().map(|bytes| IpAddr::from(Ipv6Addr::from(bytes)).to_canonical())
 }
 
-/// Answers a query.
+/// Responds to a query.
 ///
 /// # Errors
-/// In Serf's words, which mention keys for every query.
+/// Serf's message, which says "key query" for every kind of query.
 pub(crate) async fn respond(query: &IncomingQuery, answer: Vec<u8>) -> Result<(), thane::Error> {
     query.respond(answer).await.map_err(|refusal| {
         let refusal = match refusal {
-            // The query was known, and is forgotten only after its deadline.
+            // The node knew this query, and forgets queries only after their deadline.
             RespondError::Unknown => RespondError::Late,
             other => other,
         };
@@ -162,15 +161,15 @@ pub(crate) async fn respond(query: &IncomingQuery, answer: Vec<u8>) -> Result<()
     })
 }
 
-/// The line that Serf's log has for an event, without its level: scripts look for these. (Serf: `serf.go`,
-/// handleNodeJoin and its neighbours.)
+/// Returns Serf's log line for an event, without the level. Scripts match these lines. (Serf: `serf.go`, handleNodeJoin
+/// and related functions.)
 pub(crate) fn log_line(event: &Event, own_name: &str) -> Option<String> {
     let line =
         |word: &str, change: &Change| format!("{word}: {} {}", change.member.name, change.member.addr.ip());
     Some(match event {
         Event::Joined(change) => line("EventMemberJoin", change),
-        // A member that announces its own leave is gone by its own decision. A failed one can only have been forced
-        // to leave.
+        // A voluntary leave is announced by the member itself. A leave caused by an intent means that a failed member
+        // was forced out.
         Event::Left(change) if matches!(change.cause, Cause::LeaveIntent { .. }) => {
             line("EventMemberLeave (forced)", change)
         }
@@ -196,7 +195,7 @@ fn accuser(change: &Change, own_name: &str) -> Option<String> {
     }
 }
 
-/// A member as RPC shows it.
+/// Converts a member to its RPC form.
 pub(crate) fn rpc_member(member: &Member) -> rpc::Member {
     let addr = match member.addr.ip() {
         IpAddr::V4(ip) => ip.octets().to_vec(),

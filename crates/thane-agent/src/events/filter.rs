@@ -1,4 +1,4 @@
-//! Which events a stream or a handler wants. (Serf: `event_handler.go`, `EventFilter`.)
+//! Filters that select the events for a stream or a handler. (Serf: `event_handler.go`, `EventFilter`.)
 
 use thane_wire::rpc::EventName;
 
@@ -14,13 +14,13 @@ pub(crate) struct EventFilter {
 enum Kind {
     All,
     Member(EventName),
-    /// Of this name, or any where it is empty.
+    /// User events with this name, or all of them if it is empty.
     User(String),
-    /// Of this name, or any where it is empty.
+    /// Queries with this name, or all of them if it is empty.
     Query(String),
-    /// Of this name.
+    /// Messages of the topic with this name.
     Topic(String),
-    /// Of these keys: one, or all that begin so.
+    /// Changes to one key, or to all keys with a prefix.
     Keys(String),
 }
 
@@ -30,8 +30,8 @@ impl EventFilter {
                                      member-suspect, user, user:NAME, query, query:NAME, topic:NAME, kv:KEY, \
                                      kv:PREFIX*, shared:KEY or shared:PREFIX*";
 
-    /// Reads one filter. Case counts, nothing is trimmed. `member-suspect` is Thane's own; Serf's users never ask for
-    /// it and `*` does not include it.
+    /// Parses one filter. Matching is case-sensitive, and whitespace is not trimmed. `member-suspect` is specific to
+    /// Thane, and `*` excludes it because Serf's users do not expect it.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let kind = match text {
             "*" => Kind::All,
@@ -51,8 +51,7 @@ impl EventFilter {
         Some(Self { kind, text: text.to_owned() })
     }
 
-    /// Reads a list with commas between filters; empty text is `*`. One bad filter makes the whole list bad; returns it
-    /// then.
+    /// Parses a comma-separated list of filters. An empty string means `*`. The error is the first invalid filter.
     pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>, String> {
         if text.is_empty() {
             return Self::parse("*").map(|filter| vec![filter]).ok_or_else(String::new);
@@ -60,7 +59,7 @@ impl EventFilter {
         text.split(',').map(|part| Self::parse(part).ok_or_else(|| part.to_owned())).collect()
     }
 
-    /// The topic whose messages it asks for.
+    /// Returns the topic that the filter selects, if any.
     pub(crate) fn topic(&self) -> Option<&str> {
         match &self.kind {
             Kind::Topic(name) => Some(name),
@@ -68,7 +67,7 @@ impl EventFilter {
         }
     }
 
-    /// The keys whose changes it asks for.
+    /// Returns the key pattern that the filter selects, if any.
     pub(crate) fn keys(&self) -> Option<&str> {
         match &self.kind {
             Kind::Keys(pattern) => Some(pattern),
@@ -76,7 +75,7 @@ impl EventFilter {
         }
     }
 
-    /// Whether it lets any event of members through that Serf knows.
+    /// Whether the filter matches any of Serf's member events.
     pub(crate) fn wants_members(&self) -> bool {
         match &self.kind {
             Kind::All => true,
@@ -85,7 +84,7 @@ impl EventFilter {
         }
     }
 
-    /// Whether there can be an event that passes both.
+    /// Whether any event could match both filters.
     pub(crate) fn meets(&self, other: &Self) -> bool {
         let same_name = |a: &str, b: &str| a.is_empty() || b.is_empty() || a == b;
         match (&self.kind, &other.kind) {
@@ -101,7 +100,7 @@ impl EventFilter {
         }
     }
 
-    /// Whether an event about members of this name passes.
+    /// Whether the filter matches this kind of member event.
     pub(crate) fn wants_member_event(&self, event: &EventName) -> bool {
         match &self.kind {
             Kind::All => *event != EventName::MemberSuspect,
@@ -110,7 +109,7 @@ impl EventFilter {
         }
     }
 
-    /// Whether a user event of this name passes.
+    /// Whether the filter matches a user event with this name.
     pub(crate) fn wants_user_event(&self, name: &str) -> bool {
         match &self.kind {
             Kind::All => true,
@@ -119,7 +118,7 @@ impl EventFilter {
         }
     }
 
-    /// Whether a query of this name passes.
+    /// Whether the filter matches a query with this name.
     pub(crate) fn wants_query(&self, name: &str) -> bool {
         match &self.kind {
             Kind::All => true,
@@ -128,7 +127,7 @@ impl EventFilter {
         }
     }
 
-    /// `TYPE:NAME`, as `stats` lists handlers; the colon is always there.
+    /// Formats the filter as `TYPE:NAME`, the way `stats` lists handlers. The colon is always present.
     pub(crate) fn listing(&self) -> String {
         match &self.kind {
             Kind::User(_) | Kind::Query(_) | Kind::Topic(_) | Kind::Keys(_) if self.text.contains(':') => {

@@ -14,16 +14,17 @@ use super::event::AgentEvent;
 pub(crate) enum Timing {
     /// Coalesced after a delay, as in Serf.
     Coalesced,
-    /// As soon as the agent knows, each event for itself.
+    /// Individually, as soon as the agent learns of it.
     AtOnce,
 }
 
-/// A receiver of events. It has a bounded queue for those that it cannot handle at once, and counts what it drops.
+/// A receiver of events. It buffers events that it cannot handle immediately in a bounded queue, and counts what it
+/// drops.
 pub(crate) trait Subscriber: Send + Sync {
-    /// Takes an event if it is wanted. It must not wait.
+    /// Accepts an event if the subscriber wants it. Must not block.
     fn take(&self, news: &News);
 
-    /// Whether the receiver is gone. Then it is removed.
+    /// Whether the receiver is gone, in which case the hub removes it.
     fn is_gone(&self) -> bool {
         false
     }
@@ -41,18 +42,18 @@ impl News {
         Self { event: Arc::new(event), record: OnceCell::new() }
     }
 
-    /// The record for RPC clients, encoded once for all of them. For a query it lacks the number that an answer
-    /// needs.
+    /// Returns the record for RPC clients, which is built once for all of them. A query's record does not yet have the
+    /// ID needed to respond.
     pub(crate) fn record(&self) -> &Record {
         self.record.get_or_init(|| self.event.to_record(0))
     }
 }
 
-/// All subscribers. Those that subscribe bound their number: the RPC server its clients and the streams of each.
+/// All subscribers. Callers limit their number: the RPC server limits its clients and the streams per client.
 #[derive(Default)]
 pub(crate) struct Hub {
     subscribers: Mutex<Subscribers>,
-    /// Notified when a subscriber to coalesced events begins, or is about to.
+    /// Notified when a subscriber to coalesced events is added, or is about to be.
     begun: Notify,
 }
 
@@ -64,7 +65,7 @@ struct Succession {
 #[derive(Default)]
 struct Subscribers {
     told: Vec<(Timing, Arc<dyn Subscriber>)>,
-    /// Subscribers that replace others once all delayed events are delivered.
+    /// Subscribers that replace others once all held events have been delivered.
     successors: Vec<Succession>,
     has_ended: bool,
 }
@@ -76,7 +77,7 @@ impl fmt::Debug for Hub {
 }
 
 impl Hub {
-    /// Adds a subscriber. Coalesced events that are delayed at this moment are delivered before that.
+    /// Adds a subscriber. Adding one for coalesced events triggers delivery of the events that are currently held.
     pub(crate) fn subscribe(&self, timing: Timing, subscriber: Arc<dyn Subscriber>) {
         let mut subscribers = self.lock();
         if subscribers.has_ended {
@@ -89,13 +90,12 @@ impl Hub {
         }
     }
 
-    /// Forgets who is gone. The next event would do it too, but there may never be one.
+    /// Removes subscribers that are gone. The next event would do this too, but there may never be one.
     pub(crate) fn forget_gone(&self) {
         self.lock().told.retain(|(_timing, subscriber)| !subscriber.is_gone());
     }
 
-    /// Delivers coalesced events from now on to `successor` instead of `former`. Delayed ones happened before, and
-    /// still go to `former`.
+    /// Replaces `former` with `successor` for coalesced events. Events that are already held still go to `former`.
     pub(crate) fn succeed(&self, former: Arc<dyn Subscriber>, successor: Arc<dyn Subscriber>) {
         let mut subscribers = self.lock();
         if !subscribers.has_ended {
@@ -105,17 +105,17 @@ impl Hub {
         self.begun.notify_one();
     }
 
-    /// Waits until a subscriber begins for which delayed events are to be delivered now. Cancel-safe.
+    /// Waits for a new subscriber that requires the held events to be flushed. Cancel-safe.
     pub(super) async fn begun(&self) {
         self.begun.notified().await;
     }
 
-    /// Whether a successor waits for [`install_successors`](Self::install_successors).
+    /// Whether a successor is waiting for [`install_successors`](Self::install_successors).
     pub(super) fn has_successors(&self) -> bool {
         !self.lock().successors.is_empty()
     }
 
-    /// All delayed events are delivered.
+    /// Replaces subscribers with their successors. Call this once all held events have been delivered.
     pub(super) fn install_successors(&self) {
         let mut subscribers = self.lock();
         for Succession { former, successor } in std::mem::take(&mut subscribers.successors) {
@@ -124,7 +124,7 @@ impl Hub {
         }
     }
 
-    /// Delivers an event to all subscribers of this timing, without waiting.
+    /// Delivers an event to all subscribers with this timing, without blocking.
     pub(crate) fn tell(&self, news: &News, timing: Timing) {
         self.lock().told.retain(|(wanted, subscriber)| {
             if subscriber.is_gone() {
@@ -137,7 +137,7 @@ impl Hub {
         });
     }
 
-    /// There will be no more events: removes all subscribers, and refuses new ones.
+    /// Ends event delivery: removes all subscribers and rejects new ones.
     pub(super) fn end(&self) {
         *self.lock() = Subscribers { has_ended: true, ..Subscribers::default() };
     }

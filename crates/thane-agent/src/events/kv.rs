@@ -1,4 +1,4 @@
-//! Keys of the store in the form of clients, and their changes for handlers.
+//! The client representation of the store's keys, and key changes for handlers.
 
 mod handled;
 mod watched;
@@ -14,7 +14,7 @@ pub(crate) use self::watched::{KeyChange, Watched};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Store {
     Own,
-    /// The one that all cells share.
+    /// The store that all cells share.
     Shared,
 }
 
@@ -26,7 +26,7 @@ impl Store {
         }
     }
 
-    /// Its name in filters and in `SERF_EVENT`.
+    /// Returns the store's name in filters and in `SERF_EVENT`.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Own => "kv",
@@ -34,14 +34,14 @@ impl Store {
         }
     }
 
-    /// The store and the keys of a filter such as `shared:config/*`.
+    /// Splits a filter such as `shared:config/*` into the store and the key pattern.
     pub(crate) fn split(filter: &str) -> (Self, &str) {
         let (word, keys) = filter.split_once(':').unwrap_or_default();
         (if word == Self::Shared.word() { Self::Shared } else { Self::Own }, keys)
     }
 }
 
-/// An entry, as clients get it.
+/// Converts an entry to the form that clients receive.
 pub(crate) fn entry(entry: &Entry) -> KeyEntry {
     KeyEntry {
         key: entry.key.to_string(),
@@ -64,7 +64,7 @@ pub(crate) fn value(value: &Value) -> KeyValue {
     }
 }
 
-/// About how many bytes an entry has.
+/// Returns the approximate size of an entry in bytes.
 pub(crate) fn size(entry: &KeyEntry) -> usize {
     let size = |value: &KeyValue| match value {
         KeyValue::Value(value) => value.len(),
@@ -75,7 +75,7 @@ pub(crate) fn size(entry: &KeyEntry) -> usize {
     entry.key.len() + std::iter::once(&entry.value).chain(&entry.others).map(size).sum::<usize>()
 }
 
-/// A value as people and scripts read it: elements and fields have a line each.
+/// Formats a value for people and scripts, with one line per element or field.
 pub(crate) fn shown(value: &KeyValue) -> Vec<u8> {
     match value {
         KeyValue::Value(value) => value.clone(),
@@ -88,7 +88,7 @@ pub(crate) fn shown(value: &KeyValue) -> Vec<u8> {
     }
 }
 
-/// Which keys a handler wants: one, or with a star at the end all that begin so.
+/// Whether a key matches a handler's pattern, which is either an exact key or a prefix followed by `*`.
 pub(crate) fn matches(pattern: &str, key: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == key, |prefix: &str| key.starts_with(prefix))
 }

@@ -1,7 +1,7 @@
-//! Messages of topics, for the scripts that handle them.
+//! Delivers topic messages to handler scripts.
 //!
-//! Each topic that a handler names has a task that reads it, from now on. Few messages wait for scripts; the others stay in the topic, which keeps them.
-//! So a burst loses nothing that the topic keeps.
+//! Each topic that a handler names has a task that reads its new messages. Only a few messages are queued for scripts,
+//! and the rest stay in the topic. A burst therefore loses nothing that the topic retains.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,23 +17,23 @@ use tracing::{info, warn};
 use super::event::AgentEvent;
 use super::hub::{Hub, News, Timing};
 
-/// Messages of one topic that wait for scripts.
+/// Maximum number of messages per topic that are queued for scripts.
 const WAITING_MAX: usize = 64;
-/// How often it is looked whether a topic is there by now.
+/// How often to check whether a missing topic has been created.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A message on its way to scripts.
+/// A message to be delivered to scripts.
 #[derive(Debug, Clone)]
 pub(crate) struct TopicMessage {
     pub(crate) topic: Arc<str>,
     pub(crate) sender: Sender,
     pub(crate) number: u64,
-    /// In milliseconds since 1970.
+    /// Unix time in milliseconds.
     pub(crate) time: u64,
-    /// The kind of the message's number.
+    /// The kind of sequence number that the message has.
     pub(crate) placed: SequencedBy,
     pub(crate) payload: bytes::Bytes,
-    /// Given back when all scripts are done with it.
+    /// Released when all scripts have finished with the message.
     _place: Arc<OwnedSemaphorePermit>,
 }
 
@@ -43,7 +43,7 @@ impl PartialEq for TopicMessage {
     }
 }
 
-/// The topics that are read for handlers. Their tasks end with this.
+/// The topics that are read for handlers. Dropping this stops their tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Followed {
     tasks: JoinSet<()>,
@@ -51,7 +51,7 @@ pub(crate) struct Followed {
 }
 
 impl Followed {
-    /// Reads these topics from now on, and no others. Those that were read before go on.
+    /// Reads these topics from now on, and no others. Existing subscriptions continue.
     pub(crate) fn follow(&mut self, topics: &BTreeSet<String>, node: &Node, hub: &Arc<Hub>) {
         self.by_topic.retain(|topic: &String, task: &mut AbortHandle| {
             let goes_on: bool = topics.contains(topic);
@@ -71,7 +71,7 @@ impl Followed {
     }
 }
 
-/// Passes each message to the hub, as long as the node runs.
+/// Passes each message to the hub until the node stops.
 async fn follow(topic: String, node: Node, hub: Arc<Hub>) {
     let (places, name): (Arc<Semaphore>, Arc<str>) =
         (Arc::new(Semaphore::new(WAITING_MAX)), topic.as_str().into());
@@ -101,8 +101,8 @@ async fn follow(topic: String, node: Node, hub: Arc<Hub>) {
             info!(target: "agent", "A handler waits for topic '{topic}': {refused}");
         }
         sleep(LOOK_INTERVAL).await;
-        // The topic may have been created meanwhile. Then its first messages count, but not those from before the
-        // agent has joined.
+        // If the topic is created in the meantime, deliver its first messages, except those from before the agent
+        // joined.
         from = StartAt::Fresh;
     }
 }

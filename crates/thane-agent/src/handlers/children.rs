@@ -1,18 +1,17 @@
-//! Child processes: those that the agent has started, and orphans.
+//! Child processes: the agent's own, and adopted orphans.
 //!
-//! A process that loses its parent becomes a child of process 1, or of the nearest process that has asked for such
-//! children. In a container that is often the agent. It must reap them, or they stay as zombies until no process can
-//! be started any more. But reaping a child consumes its exit code. So the agent's own children are
-//! [listed](thane_services::children), and left alone.
+//! An orphaned process becomes a child of PID 1 or of the nearest subreaper. In a container, that is often the agent.
+//! It must reap orphans, or zombies accumulate until no process can be started. Reaping consumes the exit status,
+//! though, so the agent's own children are [listed](thane_services::children) and left alone.
 
 use std::time::Duration;
 
 pub(super) use thane_services::children::{running as ours, spawn};
 
-/// The interval of checks for ended children, in case a signal was missed.
+/// How often to check for exited children, in case a signal was missed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Reaps orphans, if this process gets any. Never ends then.
+/// Reaps orphans forever if this process adopts them, and otherwise returns immediately.
 #[cfg(target_os = "linux")]
 pub(crate) async fn reap_orphans() {
     use rustix::process::{child_subreaper, getpid};
@@ -30,7 +29,7 @@ pub(crate) async fn reap_orphans() {
     }
 }
 
-/// Elsewhere no container makes the agent process 1.
+/// Does nothing: on other systems, the agent does not run as PID 1 of a container.
 #[cfg(not(target_os = "linux"))]
 pub(crate) async fn reap_orphans() {}
 
@@ -41,9 +40,9 @@ mod orphans {
     use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
     use tracing::debug;
 
-    /// Reaps all ended children that are not registered.
+    /// Reaps all exited children that are not registered.
     pub(super) fn reap() {
-        // Mostly there is none.
+        // Usually no child has exited, so check that before scanning `/proc`.
         let look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         if !matches!(waitid(WaitId::All, look), Ok(Some(_))) {
             return;
@@ -61,8 +60,8 @@ mod orphans {
         }
     }
 
-    /// Whether this is an ended child of `parent`: `ID (NAME) STATE PARENT ...`, where the name may contain any
-    /// character.
+    /// Whether `stat` describes an exited child of `parent`. The format is `ID (NAME) STATE PARENT ...`, where the name
+    /// may contain any character.
     pub(super) fn has_ended(stat: &str, parent: u32) -> bool {
         let Some((_, fields)) = stat.rsplit_once(')') else { return false };
         let mut fields = fields.split_whitespace();

@@ -1,6 +1,6 @@
-//! A script and all that it started, as one group of processes that can be signalled together.
+//! A script and its descendants, as a process group that can be signaled together.
 //!
-//! The system call for it has no safe wrapper in the standard library. The shell that runs the script has one.
+//! The standard library has no safe wrapper for signaling a group, so we use the shell's `kill`.
 
 use std::process::{Command, Stdio};
 
@@ -8,36 +8,36 @@ use tracing::debug;
 
 use super::children;
 
-/// The processes of one run. If this is dropped before [`Group::is_over`], they are told to end: an agent with a time
-/// limit for scripts leaves none behind.
+/// The processes of one run. Dropping this before [`Group::is_over`] sends them SIGTERM, so that an agent with a
+/// handler timeout leaves no scripts behind.
 #[derive(Debug)]
 pub(super) struct Group {
-    /// The group's number, which is that of its first process; `None` once there is nothing to signal.
+    /// The process group ID, which is the PID of the first process. `None` once there is nothing to signal.
     id: Option<u32>,
 }
 
 impl Group {
-    /// The group whose first process is `id`.
+    /// Tracks the group whose first process is `id`.
     pub(super) fn new(id: Option<u32>) -> Self {
         Self { id }
     }
 
-    /// No part of it is waited for any more.
+    /// Stops tracking the group, so that dropping it sends no signal.
     pub(super) fn is_over(&mut self) {
         self.id = None;
     }
 
-    /// Asks all of them to end.
+    /// Sends SIGTERM to the group.
     pub(super) async fn terminate(&self) {
         self.signal("TERM").await;
     }
 
-    /// Whether any of them is left.
+    /// Whether any process in the group is left.
     pub(super) async fn is_alive(&self) -> bool {
         self.signal("0").await
     }
 
-    /// Ends all of them.
+    /// Sends SIGKILL to the group.
     pub(super) async fn kill(&self) {
         self.signal("KILL").await;
     }
@@ -45,7 +45,7 @@ impl Group {
     /// Returns whether there was a process to signal.
     async fn signal(&self, signal: &str) -> bool {
         let Some(id) = self.id else { return false };
-        // Processes that are gone already are no error.
+        // It is not an error if the processes are already gone.
         let mut command = tokio::process::Command::from(kill_command(id, signal));
         let status = async {
             let (mut child, _ours) = children::spawn(&mut command)?;

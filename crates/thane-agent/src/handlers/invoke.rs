@@ -25,36 +25,38 @@ use crate::events::kv::shown;
 use crate::events::topics::TopicMessage;
 use crate::troubles;
 
-/// Output kept, in bytes: the last ones. (Serf: `invoke.go`, maxBufSize.)
+/// Maximum number of output bytes kept. The last bytes are the ones kept. (Serf: `invoke.go`, maxBufSize.)
 const OUTPUT_BYTES_MAX: usize = 8 * 1024;
 
-/// Of the first line, for `thane doctor`, in bytes.
+/// Maximum number of bytes kept from the first line, for `thane doctor`.
 const FIRST_LINE_BYTES_MAX: usize = 200;
 
-/// After this long the log says once that a script is slow. (Serf: `invoke.go`, slowScriptWarning.)
+/// A script that runs longer than this is logged as slow, once. (Serf: `invoke.go`, slowScriptWarning.)
 const SLOW: Duration = Duration::from_secs(1);
 
-/// How long a script that has run for too long has to end in good order before it is killed.
+/// The time between SIGTERM and SIGKILL for a script that has timed out.
 const TERMINATE_GRACE: Duration = Duration::from_secs(5);
-/// How often it is looked meanwhile whether any of them is left.
+/// How often to check, during that grace period, whether any process of the group is left.
 const GROUP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The time for the output of a killed script to close. A process that keeps it open has left the script's group, and
-/// is not waited for.
+/// Maximum time to wait for a killed script's output to close. A process that keeps it open has left the script's
+/// group, and we do not wait for it.
 const KILL_GRACE: Duration = Duration::from_secs(1);
 
-/// How long after a script's end its output may stay open before the next script has its turn. What was written before is here at once.
+/// Maximum time to wait for the output to close after a script exits, before the next script runs. Output written
+/// before the exit is available immediately.
 const OUTPUT_GRACE: Duration = Duration::from_millis(200);
-/// Background jobs whose output is read at one time. With more, a script that leaves another one waits for it, as with Serf.
+/// Maximum number of background jobs whose output is read concurrently. Beyond this, a script that leaves a job behind
+/// blocks its lane until the job ends, as in Serf.
 const BACKGROUND_OUTPUTS_MAX: usize = 256;
 static BACKGROUND_OUTPUTS: Semaphore = Semaphore::const_new(BACKGROUND_OUTPUTS_MAX);
 
 /// The result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Run {
-    /// The script has ended by itself, or could not be started.
+    /// The script exited by itself, or could not be started.
     Over,
-    /// The script has exceeded its time limit, and was ended.
+    /// The script exceeded its time limit and was killed.
     OutOfTime,
 }
 
@@ -66,11 +68,11 @@ pub(super) enum Payload {
     Exact,
 }
 
-/// Runs a script for an event, and logs the result. With a `limit`, the script and all processes with its output are
-/// ended after that time, and its output is not used.
+/// Runs a script for an event, and logs the result. If it exceeds `limit`, the script and every process that shares its
+/// output are killed, and its output is discarded.
 ///
-/// Differs from Serf, which waits for every background child that has not redirected its output. Here the end of the
-/// script itself counts. Later output of such a child is read and dropped.
+/// Differs from Serf, which waits for every background child that has not redirected its output. We wait only for the
+/// script itself. Later output from such a child is read and discarded.
 pub(super) async fn run(
     script: &str,
     event: &AgentEvent,
@@ -105,7 +107,7 @@ pub(super) async fn run(
     }
 }
 
-/// Logs how a script ended, and answers the query that it ran for.
+/// Logs how a script exited and, if it ran for a query, sends the response.
 async fn conclude(script: &str, event: &AgentEvent, ended: &Ended) {
     let output = &ended.output;
     if output.total_bytes > OUTPUT_BYTES_MAX as u64 {
@@ -135,7 +137,7 @@ struct Ended {
     output: Tail,
 }
 
-/// Runs a command to its end; `None` if it had to be ended.
+/// Runs a command to completion. Returns `None` if it timed out and was killed.
 async fn run_command(
     mut command: Command,
     input: &[u8],
@@ -146,13 +148,14 @@ async fn run_command(
     let mut output = Output::new(output)?;
     command.stdin(Stdio::piped()).stdout(output_end.try_clone()?).stderr(output_end);
     if limit.is_some() {
-        // Without a limit it stays in the agent's own group, as with Serf, and shares the signals of its terminal.
+        // Only a script with a limit gets a separate group. Others stay in the agent's group, as in Serf, and receive
+        // its terminal's signals.
         command.process_group(0);
     }
     let (mut child, _ours) = children::spawn(&mut command)?;
     let mut group = Group::new(child.id().filter(|_id| limit.is_some()));
     let start = Instant::now();
-    // The command has copies of the pipe's writing end. As long as they are open, the output does not end.
+    // The command holds copies of the pipe's write end, which would prevent end-of-file.
     drop(command);
     let outcome = {
         let finished = finish(&mut child, input, &mut output);
@@ -181,8 +184,8 @@ async fn run_command(
     Ok(Some(Ended { status, output: tail }))
 }
 
-/// Waits until a script has ended and its output is closed. If a background child keeps the output open, the script's
-/// end is enough. The status then comes with a slot for such outputs.
+/// Waits until a script has exited and its output is closed. If a background child keeps the output open, the script's
+/// exit is enough, and the status comes with a permit to keep reading in the background.
 async fn finish(
     child: &mut Child,
     input: &[u8],
@@ -191,7 +194,7 @@ async fn finish(
     let stdin = child.stdin.take();
     let feed = async {
         let Some(mut stdin) = stdin else { return };
-        // A script need not read its input; the pipe then breaks, which is no failure.
+        // A script need not read its input, so a broken pipe is not a failure.
         if let Err(reason) = stdin.write_all(input).await {
             debug!(target: "agent", "Error writing payload: {reason}");
         }
@@ -215,12 +218,12 @@ async fn finish(
     }
 }
 
-/// Ends a script that has run for too long, with all that it has started.
+/// Stops a script that has timed out, along with its descendants.
 async fn end_group<T>(group: &Group, mut finished: Pin<&mut impl Future<Output = T>>) {
     group.terminate().await;
     let grace_ends = Instant::now() + TERMINATE_GRACE;
     let is_finished = timeout_at(grace_ends, &mut finished).await.is_ok();
-    // Processes of the group that have closed its output may still run.
+    // Processes in the group may still be running even though they have closed the output.
     while group.is_alive().await {
         if Instant::now() >= grace_ends {
             group.kill().await;
@@ -229,13 +232,13 @@ async fn end_group<T>(group: &Group, mut finished: Pin<&mut impl Future<Output =
         sleep(GROUP_CHECK_INTERVAL).await;
     }
     if !is_finished {
-        // Whether its output is closed by now or not, it is not read any more.
+        // Stop reading after this, whether or not the output has closed.
         _ = timeout(KILL_GRACE, &mut finished).await;
     }
 }
 
-/// Goes on reading what a script's background job prints, so that it neither waits for a reader nor breaks for lack of one. It has the
-/// script's time limit.
+/// Keeps draining a background job's output, so that the job neither blocks nor gets a broken pipe. The script's time
+/// limit still applies.
 async fn outlast(
     mut output: Output,
     mut group: Group,
@@ -271,7 +274,7 @@ impl Output {
         Ok(Self { pipe: pipe::Receiver::from_owned_fd(OwnedFd::from(pipe))?, tail: Tail::default() })
     }
 
-    /// Reads until all writing ends are closed. Cancel-safe.
+    /// Reads until all write ends are closed. Cancel-safe.
     async fn collect(&mut self) -> io::Result<()> {
         let mut chunk = [0; 1024];
         loop {
@@ -309,14 +312,15 @@ impl Tail {
         String::from_utf8_lossy(&self.bytes()).into_owned()
     }
 
-    /// The first line with text, if it begins early.
+    /// Returns the first nonblank line, if it is near the start of the output.
     fn first_line(&self) -> String {
         let first = String::from_utf8_lossy(&self.first);
         first.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default().to_owned()
     }
 }
 
-/// The variables that a script gets on top of the agent's own. A later one replaces an earlier one of its name.
+/// Returns the variables that a script gets in addition to the agent's own. A later variable overrides an earlier one
+/// with the same name.
 fn environment(event: &AgentEvent, own_name: &str, own_tags: &Tags) -> Vec<(String, String)> {
     let role = own_tags.get("role").cloned().unwrap_or_default();
     let mut variables = vec![
@@ -357,14 +361,15 @@ fn environment(event: &AgentEvent, own_name: &str, own_tags: &Tags) -> Vec<(Stri
     variables
 }
 
-/// `SERF_TAG_` and the tag's key in upper case, with `_` for everything that a shell does not take in a name.
+/// Returns `SERF_TAG_` followed by the tag's key in uppercase, with `_` for each character that is invalid in a shell
+/// variable.
 fn tag_variable(key: &str) -> String {
     let name = key.to_uppercase();
     let name = name.chars().map(|c| if c.is_ascii_uppercase() || c.is_ascii_digit() { c } else { '_' });
     format!("SERF_TAG_{}", name.collect::<String>())
 }
 
-/// The standard input of a script: a line for each member, or the payload of a user event or a query.
+/// Builds a script's standard input: one line per member, or the event's payload or value.
 fn standard_input(event: &AgentEvent, payload: Payload) -> Vec<u8> {
     let input = match payload {
         Payload::WithNewline => with_newline,
@@ -389,8 +394,8 @@ fn with_newline(payload: &[u8]) -> Vec<u8> {
     input
 }
 
-/// Name, address, role and tags with tabs between. Tabs and line breaks inside are written `\t` and `\n`; nothing else
-/// is escaped, not even a backslash. (Serf: `invoke.go`, eventClean.)
+/// Formats the name, address, role and tags, separated by tabs. Embedded tabs and newlines become `\t` and `\n`.
+/// Nothing else is escaped, not even a backslash. (Serf: `invoke.go`, eventClean.)
 fn member_line(member: &Member) -> String {
     let clean = |text: &str| text.replace('\t', "\\t").replace('\n', "\\n");
     let tags = member.tags();
@@ -404,7 +409,7 @@ fn member_line(member: &Member) -> String {
     format!("{}\t{}\t{}\t{}\n", clean(&member.name), member.addr.ip(), clean(role), clean(&all))
 }
 
-/// How a script ended, in Go's words.
+/// Describes an exit status as Go does.
 fn describe_status(status: ExitStatus) -> String {
     let Some(signal) = status.signal() else {
         return format!("exit status {}", status.code().unwrap_or_default());
@@ -523,12 +528,12 @@ mod tests {
         assert!(ended.output.text().starts_with("2\n1363\n") && ended.output.text().ends_with("\n3000\n"));
     }
 
-    /// The background job outlives the script, and its output neither blocks nor ends it.
+    /// The background job outlives the script, and writing output neither blocks nor kills it.
     #[tokio::test]
     async fn a_background_job_holds_nobody_up_and_goes_on() {
         for limit in [None, Some(Duration::from_secs(600))] {
             let (go, done) = (Fifo::new("background-go"), Fifo::new("background-done"));
-            // More than fits the pipe.
+            // More output than the pipe can hold.
             let job = format!("read go <{}; seq 1 30000; echo $? >{}", go.0.display(), done.0.display());
             let mut command = Command::new("/bin/sh");
             command.arg("-c").arg(format!("({job}) & echo started"));
@@ -557,7 +562,7 @@ mod tests {
         assert!(ended.status.success());
     }
 
-    /// A named pipe that is removed with the test.
+    /// A named pipe that is removed on drop.
     struct Fifo(std::path::PathBuf);
 
     impl Fifo {
@@ -568,7 +573,7 @@ mod tests {
             Self(path)
         }
 
-        /// Reads everything that is written to it, until all writing ends are closed.
+        /// Reads from the pipe until all write ends are closed.
         fn read_to_end(&self) -> tokio::task::JoinHandle<String> {
             let path = self.0.clone();
             tokio::task::spawn_blocking(move || std::fs::read_to_string(path).unwrap())
@@ -581,7 +586,7 @@ mod tests {
         }
     }
 
-    /// Long enough for a script to begin on a busy machine.
+    /// Long enough for a script to start on a busy machine.
     const LIMIT: Duration = Duration::from_secs(6);
 
     async fn limited(script: &str, limit: Duration) -> Option<Ended> {
@@ -627,7 +632,7 @@ mod tests {
                 (lines, said)
             });
             let go = Fifo::new(&format!("go-{}", limit.is_some()));
-            // Open both ways, so that neither side waits for the other.
+            // Open for both reading and writing, so that neither side blocks.
             let mut opened = std::fs::OpenOptions::new().read(true).write(true).open(&go.0).unwrap();
             let mut command = Command::new("/bin/sh");
             let script =

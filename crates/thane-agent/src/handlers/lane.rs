@@ -1,4 +1,4 @@
-//! A lane: events in order, and the scripts that they run.
+//! A lane: an ordered queue of events, and the scripts that run for them.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,13 +17,14 @@ use crate::losses::{self, NOTICE_INTERVAL, NoticeLimit};
 use crate::metrics::Metrics;
 use crate::troubles;
 
-/// Events of members that wait in one lane, and as many others. Further ones are dropped and counted.
+/// Maximum number of membership events queued in a lane, and separately of other events. Any more are dropped and
+/// counted.
 const LANE_EVENTS_MAX: usize = 4096;
 
-/// Where events wait for their scripts.
+/// A queue of events that are waiting for their scripts.
 #[derive(Debug)]
 pub(super) struct Lane {
-    /// In the order of the configuration.
+    /// In configuration order.
     specs: Arc<[HandlerSpec]>,
     queue: mpsc::UnboundedSender<Arc<AgentEvent>>,
     load: Arc<Load>,
@@ -31,24 +32,24 @@ pub(super) struct Lane {
     drops: Mutex<Trouble>,
 }
 
-/// The part of a lane that a later configuration uses.
+/// A handle that lets the lanes of a later configuration wait for this lane.
 #[derive(Debug, Clone)]
 pub(super) struct Mark {
     specs: Arc<[HandlerSpec]>,
-    /// Closed when its last script has ended.
+    /// Closed when the lane's last script has finished.
     at_work: watch::Receiver<()>,
 }
 
-/// The queue of a lane. A flood of user events leaves room for membership events.
+/// The load on a lane. Membership events are counted separately, so that a flood of user events cannot crowd them out.
 #[derive(Debug, Default)]
 struct Load {
     members: AtomicUsize,
     others: AtomicUsize,
-    /// The script that runs.
+    /// The script that is currently running.
     running: Mutex<Option<Arc<str>>>,
 }
 
-/// A repeated problem that is logged rarely.
+/// A recurring problem whose log messages are rate-limited.
 #[derive(Debug, Default)]
 struct Trouble {
     count: u64,
@@ -56,7 +57,7 @@ struct Trouble {
 }
 
 impl Trouble {
-    /// Counts an occurrence. Returns their number, if it is time to log it.
+    /// Counts an occurrence, and returns the total if it is time to log again.
     fn count(&mut self, now: Instant) -> Option<u64> {
         self.count += 1;
         self.notices.is_due(now).then_some(self.count)
@@ -91,7 +92,7 @@ impl Mark {
         while self.at_work.changed().await.is_ok() {}
     }
 
-    /// Whether a lane for these handlers must wait until this one is done, since the order would be visible.
+    /// Whether a new lane for `specs` must wait for this one to finish, because their order would be observable.
     fn comes_before(&self, specs: &[HandlerSpec]) -> bool {
         let is_shared = |specs: &[HandlerSpec]| specs.iter().any(HandlerSpec::shares_lane);
         let (old, new) = (is_shared(&self.specs), is_shared(specs));
@@ -106,7 +107,8 @@ impl Mark {
 }
 
 impl Lane {
-    /// Starts a lane for these. It begins when those of the earlier ones are done that come before it.
+    /// Starts a lane for `specs`. It begins running scripts once the `earlier` lanes that must precede it have
+    /// finished.
     pub(super) fn start(
         specs: Vec<HandlerSpec>,
         earlier: &[Mark],
@@ -138,19 +140,19 @@ impl Lane {
         (Self { specs, queue, load, metrics: agent.metrics.clone(), drops: Mutex::default() }, mark)
     }
 
-    /// Adds an event if a handler of this lane takes it, without waiting.
+    /// Queues an event if any handler in this lane wants it. Does not block.
     pub(super) fn deliver(&self, event: &Arc<AgentEvent>) {
         if !self.specs.iter().any(|spec| spec.wants(event)) {
             return;
         }
         let waiting = self.load.of(event);
-        // Few tasks deliver, so it is exceeded by few.
+        // This check can race, but few tasks deliver events, so the limit is exceeded only slightly.
         if waiting.load(Ordering::Relaxed) >= LANE_EVENTS_MAX {
             self.count_drop(event);
             return;
         }
         waiting.fetch_add(1, Ordering::Relaxed);
-        // A lane that is closed ends with the agent, and its events with it.
+        // A lane closes only when the agent exits, and its events are then discarded.
         _ = self.queue.send(Arc::clone(event));
     }
 
@@ -174,7 +176,7 @@ impl Lane {
     }
 }
 
-/// The remedy for a script of these that blocks later events.
+/// Returns advice for when one of these scripts is blocking later events.
 fn remedy(specs: &[HandlerSpec]) -> String {
     let ends = "event_handler_timeout ends scripts that hang";
     if specs.len() > 1 {
@@ -184,10 +186,10 @@ fn remedy(specs: &[HandlerSpec]) -> String {
     }
 }
 
-/// Runs the scripts of a lane for one event after the other.
+/// Runs a lane's scripts, one event at a time.
 struct Runner {
     specs: Arc<[HandlerSpec]>,
-    /// How long a script may run; a reload may change it.
+    /// Maximum run time of a script. A reload may change it.
     limit: watch::Receiver<Option<Duration>>,
     node: thane::Node,
     metrics: Option<Metrics>,
@@ -201,7 +203,8 @@ impl Runner {
         while let Some(event) = events.recv().await {
             self.load.of(&event).fetch_sub(1, Ordering::Relaxed);
             for spec in &*specs {
-                // Each filter is a handler of its own: an event that passes two runs the script twice, as in Serf.
+                // Each filter counts as a separate handler: an event that matches two runs the script twice, as in
+                // Serf.
                 for _match in spec.filters.iter().filter(|filter| event.passes(filter)) {
                     self.run_script(spec, &event).await;
                 }
@@ -265,12 +268,12 @@ impl Runner {
     }
 }
 
-/// Waits until a limit is set, and then for as long as it allows.
+/// Waits until a limit is set, and then until it expires.
 async fn out_of_new_time(mut limit: watch::Receiver<Option<Duration>>) {
     let set = limit.wait_for(Option::is_some).await.map(|limit| *limit);
     match set {
         Ok(Some(limit)) => sleep(limit).await,
-        // The agent ends.
+        // The agent is exiting.
         _ => std::future::pending().await,
     }
 }

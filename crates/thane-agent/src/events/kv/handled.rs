@@ -35,7 +35,7 @@ impl Fingerprint {
     /// Saved while a handler is pending, so that the next start runs it again whatever the key's state is then.
     const PENDING: Self = Self(0);
 
-    /// Unlike [`Entry::version`], this does not change when a concurrent value that lost is removed.
+    /// Unlike [`Entry::version`], the fingerprint does not change when a losing concurrent value is removed.
     pub(super) fn of(entry: &Entry) -> Self {
         let value = super::shown(&super::value(&entry.value));
         Self((digest(&value) ^ entry.time).max(1))

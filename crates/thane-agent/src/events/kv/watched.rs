@@ -23,13 +23,13 @@ use crate::events::hub::{Hub, News, Timing};
 /// Maximum number of changes to one pattern that wait for scripts.
 const WAITING_MAX: usize = 64;
 
-/// A key that has changed, on its way to scripts.
+/// A key change to be delivered to scripts.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyChange {
     pub(crate) key: Arc<str>,
     /// The pattern that was watched.
     pub(crate) pattern: Arc<str>,
-    /// The present value; `None` if the key was deleted.
+    /// The current value, or `None` if the key was deleted.
     pub(crate) value: Option<KeyValue>,
     /// Dropped when all scripts are done with the change.
     held: Arc<(OwnedSemaphorePermit, Option<Receipt>)>,
@@ -50,7 +50,7 @@ impl PartialEq for KeyChange {
     }
 }
 
-/// The patterns that are watched for handlers. Their tasks end with this.
+/// The patterns that are watched for handlers. Dropping this stops their tasks.
 #[derive(Debug)]
 pub(crate) struct Watched {
     /// The location of the records of handled keys, if the agent has a data directory.
@@ -95,7 +95,7 @@ impl Watched {
             record: record.clone(),
             places: Arc::new(Semaphore::new(WAITING_MAX)),
         };
-        // Subscribes before the task runs, so that no change is missed.
+        // Subscribe before the task runs, so that no change is missed.
         match follower.kv.watch_changes(follower.prefix()) {
             Ok(changes) => {
                 let task = self.tasks.spawn(follower.run(changes));
@@ -151,7 +151,8 @@ impl Follower {
             {}
             return;
         };
-        // After a restart the record decides what is new. On the first run the store does, which knows what it copied.
+        // After a restart, the record determines what is new. On the first run the store does, since it knows which
+        // keys it merely copied.
         let changes = if record.load().await { None } else { Some(changes) };
         tokio::select! {
             _stopped = self.track(record, changes) => {}
@@ -235,13 +236,13 @@ impl Follower {
         Some(())
     }
 
-    /// Waits until there is room for a change, and the store has loaded: scripts often read other keys.
+    /// Waits for capacity for another change, and for the store to load, since scripts often read other keys.
     async fn ready(&self) -> Option<OwnedSemaphorePermit> {
         let place = Arc::clone(&self.places).acquire_owned().await.ok()?;
         self.loaded().await.map(|()| place)
     }
 
-    /// No client waits for a handler, so there is no time limit.
+    /// Waits for the store to load. There is no timeout, since no client is waiting for a handler.
     async fn loaded(&self) -> Option<()> {
         tokio::select! {
             biased;
