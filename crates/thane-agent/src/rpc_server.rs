@@ -1,11 +1,11 @@
 //! The agent's RPC server, which translates between Serf's RPC and the [API layer](crate::api). (Serf: `ipc.go`.)
 //!
-//! Each client has a task of its own, which handles its requests one after the other, and an [`outbox::Outbox`], from
-//! which another future writes to its socket. All messages to a client go through its outbox without waiting, so no
-//! client can delay the agent or another client.
+//! Each client has a task that handles its requests sequentially, and an [`outbox::Outbox`] that a second future drains
+//! to the socket. Messages are added to the outbox without blocking, so a client cannot delay the agent or other
+//! clients.
 //!
-//! Everything that a client can make grow is bounded: the number of clients, the bytes of an unfinished request, the
-//! streams of a client, its unread responses and records, and the time for which it may read nothing.
+//! Everything that a client can grow is bounded: the number of clients, the size of an incomplete request, the streams
+//! per client, its unread responses and records, and the time that it may go without reading.
 
 mod backup;
 mod cells;
@@ -35,11 +35,11 @@ use crate::listen::listen;
 use crate::losses::NoticeLimit;
 use crate::seats::{Seats, Spoken};
 
-/// The most connected clients. A further one replaces the one that has been silent for longest. If all have sent a
-/// request, it is closed at once.
+/// Maximum number of connected clients. A new client evicts the one that has been silent longest. If all clients have
+/// sent a request, the new connection is closed immediately.
 const CLIENTS_MAX: usize = 256;
 
-/// How long to wait after a connection could not be accepted: file descriptors may have run out.
+/// The delay after `accept` fails, for example because file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 /// State that all connections share.
@@ -60,7 +60,8 @@ impl RpcServer {
     /// Listens on `address`, `HOST:PORT`; an empty host means all addresses.
     ///
     /// # Errors
-    /// In Go's words, which scripts know (`listen tcp 127.0.0.1:7373: bind: address already in use`), and what to do.
+    /// Go's message, which scripts match (`listen tcp 127.0.0.1:7373: bind: address already in use`), and a suggested
+    /// fix.
     pub(crate) async fn bind(address: &str, auth: AuthKey) -> Result<Self, String> {
         let parts = hostport::split_with_port(address)
             .and_then(|(host, port)| hostport::port(port).map(|port| (host, port)));
@@ -72,10 +73,10 @@ impl RpcServer {
         }
     }
 
-    /// Where it listens.
+    /// Returns the address that the server listens on.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any error from the operating system.
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
@@ -121,12 +122,12 @@ impl RpcServer {
 }
 
 async fn serve(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, spoken: Spoken) {
-    // Answers are small, and a client waits for each.
+    // Responses are small, and the client waits for each one.
     _ = stream.set_nodelay(true);
     client::serve(stream, peer, shared, &spoken).await;
 }
 
-/// The reason why a socket could not be bound, in Go's words, with the remedy.
+/// Explains why a socket could not be bound, using Go's message and a suggested fix.
 fn bind_failure(host: &str, error: &io::Error) -> String {
     let remedy = match error.kind() {
         io::ErrorKind::AddrInUse => {
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
     use crate::api::testing::backend;
 
-    /// Replays a conversation: what the client sends, and the errors of the answers that must come.
+    /// Plays a conversation: each request, and the errors expected in its responses.
     async fn check(key: &str, conversation: &[(Request, &[&str])]) {
         let server = RpcServer::bind("127.0.0.1:0", AuthKey::required(key)).await.unwrap();
         let mut client = TcpStream::connect(server.local_addr().unwrap()).await.unwrap();
@@ -189,7 +190,7 @@ mod tests {
             &[
                 (Request::Handshake { version: 1 }, &[""]),
                 (Request::Members, required),
-                // Its body is consumed with it. Serf refuses the body once more.
+                // The body is consumed with the header. Serf rejects the body as a second request.
                 (event(), required),
                 (Request::Unknown { command: "bogus".to_owned() }, required),
                 (auth(""), invalid),

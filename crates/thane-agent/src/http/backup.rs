@@ -29,7 +29,7 @@ pub(super) async fn restore(caller: Caller, request: axum::extract::Request) -> 
     document(&RestoreDocument::of(restore_from(caller, file, RestoreBackup { only, above }).await?))
 }
 
-/// Streams a backup. An error aborts the response, so the client cannot take a part of the file for all of it.
+/// Streams a backup. An error aborts the response, so that the client cannot mistake a partial file for a complete one.
 pub(super) fn body(download: Download) -> Body {
     Body::from_stream(stream::try_unfold(Some(download), async |rest: Option<Download>| match rest {
         Some(download) => download.next_part().await.map(|(part, rest)| Some((part.data, rest))),

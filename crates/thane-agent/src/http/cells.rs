@@ -17,7 +17,7 @@ use crate::api::events::SendEvent;
 use crate::api::members::Members;
 use crate::events::event::rpc_member;
 
-/// The answers of some cells, and why the others have none.
+/// The results of the cells that responded, and the errors of the others.
 #[derive(Serialize)]
 struct Partial<T> {
     #[serde(flatten)]

@@ -18,7 +18,7 @@ use crate::api::consistent::{
 use crate::api::store::KeyDocument;
 use crate::format::json_line;
 
-/// Lists keys at a single revision. Each key is encoded when the client has room for it.
+/// Lists keys at a single revision. Each key is encoded only when the client is ready for it.
 pub(super) async fn list(mut caller: Caller, request: Request) -> Reply {
     request.allow(&["prefix", "stale"])?;
     let list = ListConsistentKeys { prefix: request.text("prefix"), consistency: request.consistency()? };

@@ -14,8 +14,8 @@ use crate::api::events::SendEvent;
 use crate::api::members::ForceLeave;
 use crate::api::{Backend, Caller, Consistency, Operation};
 
-/// Passes these requests to the API layer. Consul reports all their failures with one status, so only the message
-/// is kept.
+/// Forwards these requests to the API layer. Consul uses one status for all their failures, so only the message is
+/// kept.
 #[derive(Debug)]
 pub(crate) struct ConsulControl(Arc<Backend>);
 
@@ -29,7 +29,7 @@ impl ConsulControl {
     }
 
     fn caller(&self) -> Caller {
-        // The guard of the server has already checked the token.
+        // The server's guard has already checked the token.
         Caller::new(&self.0, Principal::Root)
     }
 }

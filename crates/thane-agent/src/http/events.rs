@@ -24,7 +24,7 @@ use crate::events::hub::{Hub, News, Subscriber, Timing};
 use crate::logging::{LogLevel, LogSink, Taken};
 use crate::losses::{self, NoticeLimit};
 
-/// Events and log lines that wait for one client. The newest are dropped beyond that, and counted.
+/// Maximum number of events and log lines queued for one client. Beyond this, the newest are dropped and counted.
 const WAITING_MAX: usize = 512;
 
 pub(super) async fn send(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
@@ -34,7 +34,7 @@ pub(super) async fn send(mut caller: Caller, Path(name): Path<String>, request: 
     document(&SentEvent { event: &name, coalesce })
 }
 
-/// What `thane monitor` shows: events, and with `log-level` the log.
+/// Streams what `thane monitor` shows: events and, with `log-level`, the log.
 pub(super) async fn stream(State(context): State<Context>, mut caller: Caller, request: Request) -> Reply {
     request.allow(&["filter", "immediate", "log-level"])?;
     let filters = EventFilter::parse_list(request.text("filter")).map_err(|part| {
@@ -77,16 +77,16 @@ pub(super) async fn stream(State(context): State<Context>, mut caller: Caller, r
     Ok(response)
 }
 
-/// Something on its way to a client. It is encoded when the client has room for it.
+/// An item queued for a client. It is encoded only when the client is ready for it.
 enum Item {
-    /// With the number by which the client may answer it, if it is a query.
+    /// An event and, for a query, the ID that the client uses to respond.
     Event(Arc<AgentEvent>, u64),
     Log(Arc<str>),
-    /// So many were dropped here.
+    /// This many items were dropped at this position.
     Missed(u64),
 }
 
-/// Where the hub and the log put what a client wants.
+/// Receives the events and log lines for one client from the hub and the log.
 struct Sink {
     filters: Vec<EventFilter>,
     queue: Sender<Item>,
@@ -97,7 +97,7 @@ struct Sink {
 
 impl Sink {
     fn put(&self, item: Item) -> Taken {
-        // What was missed comes first, or else its place would be lost.
+        // Queue the gap first, so that it keeps its position.
         let missed = self.missed.swap(0, Ordering::Relaxed);
         let has_room = missed == 0 || self.queue.try_send(Item::Missed(missed)).is_ok();
         if has_room && self.queue.try_send(item).is_ok() {
@@ -157,7 +157,7 @@ impl Source for Events {
     async fn next(&mut self) -> Option<Vec<Event>> {
         let next = match self.waiting.try_recv() {
             Ok(item) => item,
-            // Nothing may follow that would have told it.
+            // Report a trailing gap now, since there may be no later item to trigger it.
             Err(_empty) => match self.missed.swap(0, Ordering::Relaxed) {
                 0 => self.waiting.recv().await?,
                 missed => Item::Missed(missed),
@@ -190,7 +190,7 @@ mod tests {
         }
     }
 
-    /// A client that reads nothing, then some, and in the end all.
+    /// The client reads nothing at first, then some items, and finally all of them.
     #[tokio::test]
     async fn what_was_dropped_is_told_in_its_place() {
         let (queue, mut waiting) = mpsc::channel(3);

@@ -1,4 +1,4 @@
-//! Keys: those that the cluster encrypts with, and those that members sign messages with.
+//! The gossip keys, and the members' signing keys.
 
 use axum::extract::Path;
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use crate::api::keyring::{KeyOutcome, KeyRequest, KeyringReport};
 use crate::api::members::ListMembers;
 use crate::api::topics::MemberKeyEntry;
 
-/// If not all members have answered, the document says so.
+/// Lists the gossip keys. If some members did not respond, the document reports that.
 pub(super) async fn list(mut caller: Caller, request: Request) -> Reply {
     request.allow(&[])?;
     let KeyOutcome { reply, error } = caller.call(KeyRequest::List).await?;
@@ -37,7 +37,7 @@ struct Key {
     key: String,
 }
 
-/// The key in the body, which gets into no log, as an address would.
+/// Reads the key from the body. Unlike the URL, the body never appears in logs.
 fn the_key(request: &Request) -> Result<String, Error> {
     let key = if request.is_json() {
         request.json::<Key>(r#"{"key": "..."}"#)?.key
@@ -72,7 +72,7 @@ pub(super) async fn renew_member_key(mut caller: Caller, request: Request) -> Re
     show(&caller.call(RenewMemberKey).await?)
 }
 
-/// Without a key in the body, the newest one of the member is meant.
+/// Trusts the key in the body, or the member's newest key if the body is empty.
 pub(super) async fn trust(mut caller: Caller, Path(member): Path<String>, request: Request) -> Reply {
     request.allow(&[])?;
     let key = if request.body().is_empty() { String::new() } else { the_key(&request)? };

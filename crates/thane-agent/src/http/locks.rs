@@ -34,7 +34,7 @@ pub(super) async fn session(mut caller: Caller, Path(id): Path<String>, request:
 
 pub(super) async fn open_session(mut caller: Caller, request: Request) -> Reply {
     request.allow(&["name", "lease"])?;
-    // A body would most likely hold settings, as in Consul's API, and the client would rely on them.
+    // Reject a body: it most likely holds settings, as in Consul's API, which the client would expect to take effect.
     if !request.body().is_empty() {
         return Err(Error::invalid("This route takes no body; write ?name=NAME&lease=15s.").into());
     }

@@ -31,7 +31,7 @@ pub(super) async fn list(mut caller: Caller, request: Request) -> Reply {
 pub(super) async fn force_leave(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
     request.allow(&["prune"])?;
     let prune = request.flag("prune")?;
-    // First, because the member may be forgotten afterwards.
+    // Check this first, because the forced leave may remove the member from the list.
     let known = caller.call(ListMembers).await?.members.iter().any(|member| *member.name == *name);
     caller.call(ForceLeave { name: &name, prune }).await?;
     document(&ForcedLeave { member: &name, prune, known: Some(known) })
@@ -113,6 +113,6 @@ pub(super) async fn leave(mut caller: Caller, request: Request) -> Reply {
     request.allow(&[])?;
     let left = caller.call(Leave).await;
     let shutdown = left.inspect_err(|reason| error!(target: "agent", "leave failed: {reason}"))?;
-    // The response owns the guard, so the agent stops only once the response is on its way.
+    // The response owns the guard, so the agent stops only once the response is being sent.
     Ok((Extension(Arc::new(shutdown)), document(&Left { left: true })?).into_response())
 }

@@ -90,27 +90,27 @@ fn payloads(api: &mut Document) {
     );
 }
 
-/// The parameters and errors that every operation under `/v1/thane/` has.
+/// Adds the parameters and errors that every operation under `/v1/thane/` has.
 fn common(operation: &mut Operation) {
     operation.params("pretty").errors("invalid forbidden internal unavailable");
 }
 
-/// The request body is a payload: raw bytes, or JSON that wraps them.
+/// Declares that the request body is a payload: raw bytes, or JSON that wraps them.
 fn takes_payload(operation: &mut Operation) {
     operation.takes_as(BYTES, any()).takes(named("PayloadInput")).errors("too-large");
 }
 
-/// The request must have a body.
+/// Declares that the request must have a body.
 fn required_body(operation: &mut Operation) {
     operation.requires_body().errors("too-large");
 }
 
-/// The operation responds without a body.
+/// Declares that the response has no body.
 fn no_content(operation: &mut Operation) {
     operation.status(204, "Success.");
 }
 
-/// The operation can respond with server-sent events, which count toward the agent's limit on streams.
+/// Declares that the operation can respond with server-sent events, which count toward the agent's limit on streams.
 fn can_stream(operation: &mut Operation) {
     operation
         .details("With `Accept: text/event-stream`, the response is a stream of server-sent events.")

@@ -1,4 +1,4 @@
-//! Questions to the members, and answers to theirs.
+//! Sending queries to members, and responding to their queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::api::Caller;
 use crate::api::events::Payload;
 use crate::api::queries::{QueryAnswers, Respond};
 
-/// Answers once all members have, or as they come if the client wants a stream.
+/// Sends a query. Returns all responses at the end, or each as it arrives if the client requests a stream.
 pub(super) async fn ask(
     State(context): State<Context>,
     mut caller: Caller,
@@ -47,7 +47,7 @@ pub(super) async fn ask(
     document(&QueryAnswers::of(&answers.acks, &answers.responses))
 }
 
-/// Answers a query that came in an event stream.
+/// Responds to a query that the client received from an event stream.
 pub(super) async fn respond(
     State(context): State<Context>,
     mut caller: Caller,
@@ -65,11 +65,11 @@ struct Answers {
     replies: Option<QueryReplies>,
     acks: BTreeSet<String>,
     responses: BTreeMap<String, Vec<u8>>,
-    /// The answers to wait for; all if `None`.
+    /// The number of responses to wait for, or `None` for all.
     enough: Option<usize>,
 }
 
-/// A reply as it comes.
+/// One reply in a stream.
 #[derive(Serialize)]
 #[serde(tag = "record", rename_all = "lowercase")]
 enum ReplyDocument {
@@ -79,7 +79,7 @@ enum ReplyDocument {
 }
 
 impl Answers {
-    /// The next reply. A relayed one may come several times, and counts once.
+    /// Returns the next new reply. A relayed reply may arrive several times, but is returned only once.
     async fn next_new(&mut self) -> Option<ReplyDocument> {
         if self.enough.is_some_and(|enough| self.responses.len() >= enough) {
             self.replies = None;

@@ -20,10 +20,11 @@ use super::response::HttpError;
 use crate::api::Consistency;
 use crate::goflags::{GoDuration, nearest, parse_duration};
 
-/// Largest body. Base64 makes a value of the greatest length, 1 MiB, a third longer; a batch of messages has room for more.
+/// Maximum body size. The largest value is 1 MiB, which base64 makes a third longer, and the rest allows for batches of
+/// messages.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
-/// Parameters that any request may have. The server looks at them.
+/// Parameters that every request accepts. The server handles them.
 const COMMON: [&str; 2] = ["pretty", "token"];
 
 /// Parameters, headers and body.
@@ -50,14 +51,14 @@ impl<S: Sync> FromRequest<S> for Request {
     }
 }
 
-/// The names of the parameters, of which one may be mistyped.
+/// Extracts the parameter names, so that typos can be detected.
 fn names(query: &str) -> Vec<String> {
     let name = |pair: &str| pair.split('=').next().unwrap_or_default().to_owned();
     query.split('&').filter(|pair| !pair.is_empty()).map(name).collect()
 }
 
 impl Request {
-    /// Checks that the request has no parameters but these.
+    /// Checks that the request has only `known` and common parameters.
     pub(super) fn allow(&self, known: &[&str]) -> Result<(), Error> {
         let is_known = |name: &str| known.contains(&name) || COMMON.contains(&name);
         let Some(unknown) = self.names.iter().find(|name| !is_known(name)) else { return Ok(()) };
@@ -68,22 +69,22 @@ impl Request {
         }))
     }
 
-    /// A parameter; empty if it is not there.
+    /// Returns a parameter, or an empty string if it is missing.
     pub(super) fn text(&self, name: &str) -> &str {
         self.params.get(name).unwrap_or_default()
     }
 
-    /// A parameter, unless it is missing or empty.
+    /// Returns a parameter, unless it is missing or empty.
     pub(super) fn optional(&self, name: &str) -> Option<&str> {
         self.params.get(name).filter(|value| !value.is_empty())
     }
 
-    /// All values of a parameter.
+    /// Returns all values of a parameter.
     pub(super) fn all(&self, name: &str) -> Vec<String> {
         self.params.all(name).map(str::to_owned).collect()
     }
 
-    /// Parameters of the form `tag=KEY=VALUE`.
+    /// Parses the parameters of the form `tag=KEY=VALUE`.
     pub(super) fn tags(&self) -> Result<BTreeMap<String, String>, Error> {
         let pair = |tag: &str| match tag.split_once('=') {
             Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
@@ -92,7 +93,7 @@ impl Request {
         self.params.all("tag").map(pair).collect()
     }
 
-    /// The parameters `name`, `status` and `tag`.
+    /// Builds a filter from the `name`, `status` and `tag` parameters.
     pub(super) fn member_filter(&self) -> Result<MemberFilter, Error> {
         Ok(MemberFilter {
             name: self.text("name").into(),
@@ -101,13 +102,13 @@ impl Request {
         })
     }
 
-    /// The consistency that the parameter `stale` selects.
+    /// Returns the consistency that the `stale` parameter selects.
     pub(super) fn consistency(&self) -> Result<Consistency, Error> {
         self.flag("stale").map(Consistency::unless_stale)
     }
 
-    /// The version in the parameter `cas`. An empty one is an error, because a script's unset variable must not turn
-    /// a conditional write into an unconditional one.
+    /// Parses the version in the `cas` parameter. An empty value is an error, so that an unset variable in a script
+    /// cannot turn a conditional write into an unconditional one.
     pub(super) fn expected_version(&self) -> Result<Option<u64>, Error> {
         if self.params.get("cas") == Some("") {
             return Err(Error::invalid(
@@ -117,14 +118,14 @@ impl Request {
         self.number("cas")
     }
 
-    /// A parameter that is true or false; false if it is not there.
+    /// Parses a boolean parameter, which defaults to false.
     pub(super) fn flag(&self, name: &str) -> Result<bool, Error> {
         let flag =
             self.params.flag(name).map_err(|_other| Error::invalid(format!("'{name}' is true or false.")))?;
         Ok(flag.unwrap_or_default())
     }
 
-    /// A number; `None` if it is not there.
+    /// Parses an optional numeric parameter.
     pub(super) fn number<N: FromStr>(&self, name: &str) -> Result<Option<N>, Error> {
         let parsed = self.optional(name).map(|text| {
             text.parse()
@@ -133,7 +134,7 @@ impl Request {
         parsed.transpose()
     }
 
-    /// A duration in Go's syntax; `None` if it is not there.
+    /// Parses an optional duration parameter in Go's syntax.
     pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, Error> {
         let parsed = self.optional(name).map(|text| {
             let parsed = parse_duration(text).ok().and_then(GoDuration::to_std);
@@ -147,7 +148,7 @@ impl Request {
         self.header(ACCEPT.as_str()).is_some_and(|accept| accept.contains("text/event-stream"))
     }
 
-    /// A header, if it is text.
+    /// Returns a header, if it is valid text.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
@@ -159,23 +160,23 @@ impl Request {
         })
     }
 
-    /// The body as it is.
+    /// Returns the raw body.
     pub(super) fn body(&self) -> &Bytes {
         &self.body
     }
 
-    /// The body, as JSON whatever its type says. `form`: how it must look.
+    /// Parses the body as JSON, regardless of its content type. `form` describes the expected shape for error messages.
     pub(super) fn json<T: DeserializeOwned>(&self, form: &str) -> Result<T, Error> {
         serde_json::from_slice(&self.body)
             .map_err(|error| Error::invalid(format!("The body is not {form}: {error}.")))
     }
 
-    /// The body as a payload: as it is, or JSON with its text or base64.
+    /// Returns the payload, which is either the raw body or JSON with `text` or `base64`.
     pub(super) fn payload(&self) -> Result<Vec<u8>, Error> {
         if self.is_json() { self.json::<JsonPayload>(PAYLOAD)?.bytes() } else { Ok(self.body.to_vec()) }
     }
 
-    /// The body as one payload, or as a JSON list of several.
+    /// Returns the payloads in the body, which is a single payload or a JSON list of them.
     pub(super) fn payloads(&self) -> Result<Vec<Vec<u8>>, Error> {
         if !self.is_json() || !self.body.trim_ascii_start().starts_with(b"[") {
             return Ok(vec![self.payload()?]);
@@ -188,7 +189,7 @@ impl Request {
 const PAYLOAD: &str =
     r#"{"text": "..."} or {"base64": "..."}; to send JSON itself as payload, say Content-Type: text/plain"#;
 
-/// A payload as the answers have it. Base64 counts, since the text may lack something.
+/// A payload in the form that responses use. `base64` takes precedence, since `text` may be lossy.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JsonPayload {

@@ -1,4 +1,4 @@
-//! Responses: a JSON document, or an error whose kind decides its status.
+//! Responses: a JSON document, or an error whose kind determines the status.
 
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
@@ -14,21 +14,21 @@ const CODE: HeaderName = HeaderName::from_static("x-thane-error-code");
 /// The result of a handler.
 pub(crate) type Reply = Result<Response, HttpError>;
 
-/// A document on one line. The server indents it for a client that sends `?pretty`.
+/// Responds with a document on one line. The server indents it for a client that sends `?pretty`.
 pub(super) fn document(value: &impl Serialize) -> Reply {
     let text =
         json_line(value).map_err(|error| Error::internal(format!("Cannot encode the response: {error}.")))?;
     Ok(([(CONTENT_TYPE, "application/json")], text + "\n").into_response())
 }
 
-/// A value as it is.
+/// Responds with a raw value.
 pub(super) fn raw(value: Vec<u8>) -> Response {
     let kind =
         if str::from_utf8(&value).is_ok() { "text/plain; charset=utf-8" } else { "application/octet-stream" };
     ([(CONTENT_TYPE, kind)], value).into_response()
 }
 
-/// A success without a body.
+/// Responds with success and no body.
 #[allow(clippy::unnecessary_wraps, reason = "it ends handlers that may fail before")]
 pub(super) fn done() -> Reply {
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -42,7 +42,7 @@ pub(crate) struct HttpError {
 }
 
 impl HttpError {
-    /// A request whose body exceeds the limit. HTTP has a separate status for this one invalid request.
+    /// Creates the error for an oversized body, the only invalid request with a separate HTTP status.
     pub(super) fn body_too_large(message: String) -> Self {
         Self { status: StatusCode::PAYLOAD_TOO_LARGE, error: Error::invalid(message) }
     }
@@ -81,7 +81,7 @@ impl IntoResponse for HttpError {
     }
 }
 
-/// Adds the kind to axum's own rejections, such as that of a path that is not UTF-8.
+/// Adds the error kind to axum's own rejections, such as for a path that is not UTF-8.
 pub(super) async fn classify_rejection(mut response: Response) -> Response {
     if response.status() == StatusCode::BAD_REQUEST {
         response.headers_mut().insert(KIND, HeaderValue::from_static(ErrorKind::Invalid.name()));
@@ -89,7 +89,7 @@ pub(super) async fn classify_rejection(mut response: Response) -> Response {
     response
 }
 
-/// Flattens one of Go's lists of errors, as a failed join returns it.
+/// Flattens a Go-style list of errors, such as a failed join returns, onto one line.
 fn on_one_line(message: &str) -> String {
     let lines = message.lines().map(|line| line.trim().trim_start_matches("* "));
     let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();

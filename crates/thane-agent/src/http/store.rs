@@ -1,4 +1,4 @@
-//! The store of keys and values.
+//! The key-value store.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -25,10 +25,10 @@ use crate::api::store::{EditDocument, KeyDocument, StoreStatus};
 use crate::events::kv::{Store, shown};
 use crate::format::json_line;
 
-/// How long a stream waits for a change before it asks again.
+/// How long a stream waits for a change before it polls again.
 const WAIT: Duration = Duration::from_secs(30);
 
-/// Keys with a prefix: a list, or a stream with their changes.
+/// Lists the keys with a prefix, or streams their changes.
 pub(super) async fn list(State(context): State<Context>, mut caller: Caller, request: Request) -> Reply {
     let prefix = request.text("prefix").to_owned();
     if request.wants_stream() {
@@ -47,12 +47,12 @@ async fn page(caller: &mut Caller, store: Store, prefix: &str, after: &str) -> R
     caller.call_on(store, read).await
 }
 
-/// A list that is written page by page, since the whole may be too much for memory.
+/// A listing that is written page by page, since all of it may not fit in memory.
 struct Listing {
     caller: Caller,
     store: Store,
     prefix: String,
-    /// `None` behind the last one.
+    /// `None` after the last page.
     page: Option<Vec<KeyEntry>>,
     is_first: bool,
 }
@@ -71,7 +71,7 @@ impl Listing {
         let Some(last) = page_now.last() else {
             return Some(Ok(if self.is_first { "[]\n" } else { "]\n" }.to_owned()));
         };
-        // A list that breaks off is no JSON, so nobody takes it for whole.
+        // A truncated list is invalid JSON, so a client cannot mistake it for a complete one.
         match page(&mut self.caller, self.store, &self.prefix, &last.key).await {
             Ok(next) => self.page = Some(next),
             Err(reason) => return Some(Err(std::io::Error::other(reason))),
@@ -106,7 +106,7 @@ pub(super) async fn read(
     Ok(raw(bytes))
 }
 
-/// The part of a key that is changed, which may be the whole.
+/// Builds an edit for the whole key, a field or an element, as the request selects.
 fn edit(
     request: &Request,
     key: String,
@@ -145,7 +145,7 @@ pub(super) async fn write(
             for it in &mut edits {
                 it.lasts_ms = it.lasts_ms.max(edit.lasts_ms);
             }
-            // All are one change of the store, so the first one speaks for the others.
+            // The edits are applied atomically, so a condition on the first covers all of them.
             if let Some(first) = edits.first_mut() {
                 first.expects = edit.expects;
             }
@@ -172,7 +172,7 @@ pub(super) fn key_in_body<T>(
     convert(document).map_err(|error| invalid(&error))
 }
 
-/// Adds to a counter, and answers with its sum.
+/// Adds to a counter, and responds with its sum.
 pub(super) async fn count(
     State(context): State<Context>,
     mut caller: Caller,
@@ -198,7 +198,7 @@ pub(super) async fn remove(
     done()
 }
 
-/// Several edits as one change: all of them, or none.
+/// Applies several edits atomically.
 pub(super) async fn edit_all(State(context): State<Context>, mut caller: Caller, request: Request) -> Reply {
     request.allow(&[])?;
     let documents: Vec<EditDocument> =
@@ -214,14 +214,14 @@ pub(super) async fn status(State(context): State<Context>, mut caller: Caller, r
     document(&StoreStatus::of(&numbers))
 }
 
-/// Which keys a stream is about.
+/// Which keys a stream covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Watched {
     Key,
     Prefix,
 }
 
-/// Streams what is there, then `{"complete":true}`, then each change.
+/// Streams the existing keys, then `{"complete":true}`, then each change.
 async fn watch(
     context: &Context,
     mut caller: Caller,
@@ -231,7 +231,7 @@ async fn watch(
 ) -> Reply {
     let begin = WatchKeys { prefix: prefix.clone(), watch: 0, wait_ns: 0 };
     let first = caller.call_on(context.store, begin).await?;
-    // Who was here before has missed changes, and finds them in what is there.
+    // A reconnecting client has missed changes, so it needs the existing keys even with `only-changes`.
     let is_new = request.header("last-event-id").is_none_or(str::is_empty);
     let is_shown = !(request.flag("only-changes")? && is_new);
     context.stream(Changes {
@@ -245,19 +245,19 @@ async fn watch(
     })
 }
 
-/// Changes of keys on their way to a client. Of a key that changes often it gets the newest state.
+/// A stream of key changes for a client. For a key that changes often, the client gets only the newest state.
 struct Changes {
     caller: Caller,
     store: Store,
     prefix: String,
     watched: Watched,
-    /// False until all present keys have been left out.
+    /// False while the existing keys are being skipped.
     is_shown: bool,
     first: Option<KeyUpdates>,
     watch: u64,
 }
 
-/// The id of each event: it tells a client that comes again from a new one.
+/// The ID of every event, which lets us tell a reconnecting client from a new one.
 const SEEN: &str = "seen";
 
 impl Changes {

@@ -1,5 +1,5 @@
-//! Server-sent events. A stream takes from its source only what the client has room for, ends with the agent, and sends a
-//! comment now and then, so that proxies keep the connection.
+//! Server-sent events. A stream reads from its source only as fast as the client consumes it, and ends when the agent
+//! stops. It sends periodic comments to keep proxies from closing the connection.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -19,18 +19,18 @@ use super::{Context, STREAMS_MAX};
 use crate::api::Backend;
 use crate::format::json_line;
 
-/// Time between comments. Most proxies close a connection after a minute of silence.
+/// The interval between keep-alive comments. Most proxies close a connection after a minute of silence.
 const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// How long a browser waits before it connects again.
+/// How long a browser waits before it reconnects.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Has nginx pass events on at once.
+/// Stops nginx from buffering events.
 const UNBUFFERED: (HeaderName, &str) = (HeaderName::from_static("x-accel-buffering"), "no");
 
-/// Where the events of a stream come from.
+/// The source of a stream's events.
 pub(super) trait Source: Send + 'static {
-    /// Waits for events, and returns those that are there; `None` at the end.
+    /// Waits for events, and returns all that are available. Returns `None` at the end of the stream.
     fn next(&mut self) -> impl Future<Output = Option<Vec<Event>>> + Send;
 }
 
@@ -41,12 +41,12 @@ struct Streaming<S> {
     _permit: OwnedSemaphorePermit,
 }
 
-/// An event with a document as its data.
+/// Builds an event with a document as its data.
 pub(super) fn event(document: &impl Serialize) -> Event {
     with_data(Event::default(), document)
 }
 
-/// The same with an id, which comes first: simple clients take data as the end of an event.
+/// Like `event`, but with an ID. The ID comes first, because simple clients treat the data as the end of an event.
 pub(super) fn event_with_id(id: &str, document: &impl Serialize) -> Event {
     with_data(Event::default().id(id), document)
 }
@@ -58,7 +58,7 @@ fn with_data(event: Event, document: &impl Serialize) -> Event {
     }
 }
 
-/// The last event of a stream that has failed.
+/// Builds the final event of a failed stream.
 pub(super) fn failure(error: &Error) -> Event {
     #[derive(Serialize)]
     struct ErrorDocument<'a> {
@@ -68,7 +68,7 @@ pub(super) fn failure(error: &Error) -> Event {
 }
 
 impl Context {
-    /// Answers with a stream.
+    /// Responds with a stream.
     pub(super) fn stream(&self, source: impl Source) -> Reply {
         let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_none_left| {
             Error::unavailable(format!(

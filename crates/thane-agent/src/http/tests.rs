@@ -12,9 +12,9 @@ use self::Counterpart::{Exempt, Routes};
 use super::*;
 use crate::api::testing;
 
-/// What an HTTP client uses in place of an RPC command.
+/// The HTTP equivalent of an RPC command.
 enum Counterpart {
-    /// Methods and paths. A relative path is below `/v1/thane/`.
+    /// Methods and paths. Relative paths are under `/v1/thane/`.
     Routes(&'static [&'static str]),
     /// The reason why there is no route.
     Exempt(&'static str),

@@ -20,10 +20,10 @@ use crate::api::topics::{MessageDocument, PublishedDocument, TopicEntry};
 const SETTINGS: [&str; 9] =
     ["order", "token", "authority", "start", "shard", "stop", "keep", "keep-bytes", "keep-age"];
 
-/// Messages that a stream reads at a time. The topic has the others.
+/// Maximum number of messages that a stream reads at a time. The rest stay in the topic.
 const AT_ONCE: u64 = 256;
 
-/// How long a stream waits for a message before it asks again.
+/// How long a stream waits for a message before it polls again.
 const WAIT: Duration = Duration::from_secs(30);
 
 pub(super) async fn list(mut caller: Caller, request: Request) -> Reply {
@@ -49,7 +49,8 @@ struct Settings {
     settings: BTreeMap<String, String>,
 }
 
-/// Settings come as parameters with the names of the flags, or as JSON with those that a topic shows.
+/// Creates a topic. Settings are given as parameters named after the flags, or as JSON with the names that a topic
+/// reports.
 pub(super) async fn create(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
     request.allow(&SETTINGS)?;
     let mut settings = settings(&request)?;
@@ -77,7 +78,8 @@ pub(super) async fn remove(mut caller: Caller, Path(name): Path<String>, request
     done()
 }
 
-/// With settings of the topic, it is created first, unless it is there with the same ones.
+/// Publishes messages. If the request has topic settings, the topic is created first, unless it already exists with
+/// those settings.
 pub(super) async fn publish(mut caller: Caller, Path(topic): Path<String>, request: Request) -> Reply {
     request.allow(&[&["key"], &SETTINGS[..]].concat())?;
     let messages = request.payloads()?;
@@ -92,19 +94,19 @@ pub(super) async fn publish(mut caller: Caller, Path(topic): Path<String>, reque
     document(&PublishedDocument::of(&topic, &published, count, &published.doubted_by))
 }
 
-/// A part of a topic.
+/// A batch of a topic's messages.
 #[derive(Serialize)]
 struct PartDocument<'a> {
     messages: Vec<MessageDocument<'a>>,
-    /// Where to read on.
+    /// The position from which to continue reading.
     cursor: &'a str,
-    /// Why the cursor has led to another place than it did before.
+    /// Why reading did not resume exactly at the given cursor.
     #[serde(skip_serializing_if = "str::is_empty")]
     note: &'a str,
 }
 
-/// Messages from a cursor on: those that are there, or all that come. Who reads what is there begins with the oldest, who
-/// streams with the next one.
+/// Reads the available messages from a cursor, or streams messages as they arrive. By default, a read starts at the
+/// oldest message and a stream at the next one.
 pub(super) async fn read(
     State(context): State<Context>,
     mut caller: Caller,
@@ -120,10 +122,10 @@ pub(super) async fn read(
     };
     if request.wants_stream() {
         request.allow(&["from", "portable"])?;
-        // A browser names the last event that it has got when it connects again.
+        // A reconnecting browser sends the ID of the last event that it received.
         let from = request.header("last-event-id").filter(|id| !id.is_empty()).or(request.optional("from"));
         let read = ReadTopic { count: AT_ONCE, ..part(from.unwrap_or("now")) };
-        // Mistakes are answered before a stream begins.
+        // Read once before the stream starts, so that errors get a proper status.
         let first = caller.call(read.clone()).await?;
         return context.stream(Messages { caller, read, first: Some(first), has_failed: false });
     }
@@ -139,10 +141,10 @@ pub(super) async fn read(
     document(&PartDocument { messages, cursor: &cursor, note: &note })
 }
 
-/// The messages of a topic on their way to a client. They stay in the topic until the client has room for them.
+/// A stream of a topic's messages for a client. They stay in the topic until the client is ready for them.
 struct Messages {
     caller: Caller,
-    /// The next part to read.
+    /// The request for the next batch.
     read: ReadTopic,
     first: Option<TopicPart>,
     has_failed: bool,
@@ -157,7 +159,7 @@ impl Messages {
         for message in &part.messages {
             events.push(event_with_id(&message.cursor, &MessageDocument::of(&self.read.topic, message)));
         }
-        // Without data it is no event for the client, but the place where it goes on.
+        // An event without data is not dispatched to the client, but it updates the position for resuming.
         if part.messages.is_empty() && self.read.from != part.cursor {
             events.push(Event::default().id(&part.cursor));
         }

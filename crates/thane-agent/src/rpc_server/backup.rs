@@ -12,7 +12,7 @@ use crate::api::Consistency;
 use crate::api::backup::{Download, Restore, Upload};
 use crate::api::export::Export;
 
-/// How often a client learns how far its restore has come.
+/// How often a client is sent the progress of its restore.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The transfers that one connection has in progress.

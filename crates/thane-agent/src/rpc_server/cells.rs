@@ -20,8 +20,8 @@ use crate::api::events::SendEvent;
 use crate::api::{Backend, Caller};
 use crate::events::event::rpc_member;
 
-/// The commands that a contact executes for other cells, besides events and lists of members. None of them ends or
-/// moves a member, or has state in its connection.
+/// The commands that a contact executes for other cells, besides events and member lists. None of them stops a member,
+/// changes its membership, or keeps state in the connection.
 const REMOTE: [&str; 23] = [
     "change-session",
     "consistent-import",
@@ -47,15 +47,15 @@ const REMOTE: [&str; 23] = [
     "stats",
     "take-lock",
 ];
-/// Longer than any of these commands takes, but for a query with a timeout of its own.
+/// The timeout for a forwarded command. It is longer than any of them takes, except a query with an explicit timeout.
 const PATIENCE: Duration = Duration::from_secs(120);
 const QUERY_MAX: Duration = Duration::from_secs(3600);
-/// After this time a client is answered that nothing has arrived yet.
+/// Maximum time that a poll waits before telling the client that nothing has arrived yet.
 const POLL_MAX: Duration = Duration::from_secs(5);
 const POLL_BYTES: usize = 1 << 20;
 
-/// A command that is under way in other cells. Events and lists of members are the library's own services, so
-/// contacts that embed it answer them too.
+/// A command in progress in other cells. Events and member lists use the library's own services, so contacts that embed
+/// the library can handle them too.
 #[derive(Debug)]
 pub(super) enum FanOut {
     Event(Answers<()>),
@@ -164,7 +164,8 @@ pub(super) fn serve(backend: &Arc<Backend>) -> Serving {
     backend.serve_cells(|caller, request| async move { execute(caller, &request).await.map(Bytes::from) })
 }
 
-/// An error in the result goes to the calling agent. The command's own error is a response for that agent's client.
+/// Executes a forwarded request. An `Err` goes to the calling agent, whereas the command's own error is encoded as a
+/// response for that agent's client.
 async fn execute(mut caller: Caller, request: &[u8]) -> Result<Vec<u8>, Error> {
     let mut decoder = RequestDecoder::new();
     decoder.push(request);

@@ -18,16 +18,18 @@ use super::outbox::Outbox;
 use super::writer::{PATIENCE, Writer};
 use crate::seats::Spoken;
 
-/// Largest request. The largest honest ones, a join of many addresses or a set of tags, have a few kilobytes.
+/// Maximum size of a request. The largest legitimate ones, a join with many addresses or a set of tags, take a few
+/// kilobytes.
 const REQUEST_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 
-/// Bytes read at a time.
+/// The size of the read buffer.
 const READ_BYTES: usize = 4096;
 
-/// How long a request for a lock runs before a closed connection cancels it. A client that has only closed its sending side still gets a free lock.
+/// How long a lock request runs before a closed connection cancels it. This lets a client that has only shut down its
+/// sending side still get a free lock.
 const HANG_UP_GRACE: Duration = Duration::from_millis(250);
 
-/// Serves a connection until either side ends it.
+/// Serves a connection until either side closes it.
 pub(super) async fn serve(mut stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, spoken: &Spoken) {
     let (read_half, mut write_half) = stream.split();
     let outbox = Arc::new(Outbox::new(peer));
@@ -36,7 +38,7 @@ pub(super) async fn serve(mut stream: TcpStream, peer: SocketAddr, shared: Arc<S
         let writer = Writer::new(&write_half, &outbox);
         let reading = async {
             read_requests(read_half, &mut session, &writer, spoken).await;
-            // Responses that are in the outbox are still written.
+            // Responses that are already in the outbox are still written.
             outbox.end();
             std::future::pending::<()>().await;
         };
@@ -46,7 +48,7 @@ pub(super) async fn serve(mut stream: TcpStream, peer: SocketAddr, shared: Arc<S
         }
     };
     match written {
-        // The client sees the end of the stream after the last answer.
+        // The client sees end-of-file after the last response.
         Ok(()) => {
             if let Err(reason) = write_half.shutdown().await {
                 debug!(target: "agent.ipc", "Connection of client {peer} broke: {reason}");
@@ -116,8 +118,8 @@ enum Step {
     Closes,
 }
 
-/// Takes and answers the next request, if it has arrived. What was answered goes out when no further request is here, or when one takes
-/// time, so that a client that sends many at once has its answers in few pieces.
+/// Handles the next request, if it has arrived. Responses are flushed when no more requests are buffered, or when a
+/// request blocks, so that a pipelining client gets its responses in few writes.
 async fn next_step(
     decoder: &mut RequestDecoder,
     session: &mut Session,
@@ -125,7 +127,7 @@ async fn next_step(
     socket: &mut ReadHalf<'_>,
 ) -> Result<Step, DecodeError> {
     let Some((seq, request)) = decoder.next_request()? else {
-        // A client without a handshake is refused without waiting for the rest.
+        // Reject a client that skipped the handshake without waiting for the request's body.
         return Ok(match decoder.pending_header() {
             Some(header) if session.turns_away(&header.command) => {
                 session.refuse_without_handshake(header.seq, &header.command);

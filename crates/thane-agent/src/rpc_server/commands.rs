@@ -29,7 +29,7 @@ use crate::events::filter::EventFilter;
 use crate::events::hub::{Hub, Timing};
 use crate::logging::{LogLevel, LogSink};
 
-/// Event streams of one client.
+/// Maximum number of event streams per client.
 const STREAMS_MAX: usize = 64;
 
 /// The state of a connection.
@@ -38,21 +38,21 @@ pub(super) struct Session {
     dispatcher: Dispatcher,
     outbox: Arc<Outbox>,
     has_shaken_hands: bool,
-    /// Whether the client has asked for the kinds of errors in its handshake.
+    /// Whether the client requested error kinds in its handshake.
     has_typed_errors: bool,
-    /// By the sequence number that began it.
+    /// Keyed by the sequence number of the request that started the stream.
     streams: BTreeMap<u64, Arc<EventStream>>,
-    /// The source of the streams, once there has been one.
+    /// The hub that feeds the streams. It is set when the first stream starts.
     hub: Option<Arc<Hub>>,
     monitor: Option<Arc<MonitorSink>>,
-    /// The queries of others that it may answer.
+    /// Incoming queries that the client may respond to.
     pending: Arc<PendingQueries>,
-    /// The connection's own queries. They end with it.
+    /// The queries that this client started. They are canceled when the connection closes.
     queries: JoinSet<()>,
     sources: u64,
 }
 
-/// How the connection goes on after a request.
+/// What to do with the connection after a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
     Continue,
@@ -76,12 +76,11 @@ impl Session {
         }
     }
 
-    /// The client's address.
     pub(super) fn client(&self) -> SocketAddr {
         self.outbox.client
     }
 
-    /// Whether the command is not even looked at.
+    /// Whether the command must be rejected because the handshake has not happened yet.
     pub(super) fn turns_away(&self, command: &Command) -> bool {
         !self.has_shaken_hands && *command != Command::Handshake
     }
@@ -103,17 +102,17 @@ impl Session {
         self.refuse(seq, error, None);
     }
 
-    /// Whether the client should take some of its answers before it asks for more.
+    /// Whether the client should read some responses before we handle more of its requests.
     pub(super) fn is_filling(&self) -> bool {
         self.outbox.is_filling()
     }
 
-    /// Waits until the client can have its answers, so that it cannot ask for more than it takes.
+    /// Waits until all responses have been written, which applies backpressure to the client.
     pub(super) async fn responses_written(&self) {
         self.outbox.responses_written().await;
     }
 
-    /// The connection has ended.
+    /// Stops the connection's streams and monitor.
     pub(super) fn end(&mut self) {
         for stream in self.streams.values() {
             stream.stop();
@@ -180,7 +179,7 @@ impl Session {
                 let contacted = self.call(Join { addresses: &existing.unwrap_or_default(), replay }).await?;
                 Some(ResponseBody::Join { contacted: i32::try_from(contacted).unwrap_or(i32::MAX) })
             }
-            // Differs from Serf, which closes the connection over an invalid expression without a response.
+            // Differs from Serf, which closes the connection without a response if an expression is invalid.
             Request::MembersFiltered { tags, status, name } => {
                 let found = self
                     .call(FindMembers(MemberFilter { name, status, tags: tags.unwrap_or_default() }))
@@ -238,7 +237,7 @@ impl Session {
         Ok(())
     }
 
-    /// The most frequent request. All clients share one encoded body.
+    /// Lists the members. This is the most frequent request, so all clients share one encoded body.
     async fn members(&mut self, seq: u64) -> Result<(), Error> {
         let listed = self.call(ListMembers).await?;
         self.outbox.respond([encoded(&Response::new(seq, "")), listed.body()]);
@@ -311,7 +310,7 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the stream and the monitor of a sequence number, whichever there are.
+    /// Stops the stream or monitor with this sequence number, if there is one.
     fn stop(&mut self, seq: u64) {
         if let Some(stream) = self.streams.remove(&seq) {
             stream.stop();
@@ -368,7 +367,7 @@ fn encoded(response: &Response) -> Bytes {
     bytes.into()
 }
 
-/// The body that follows an error. Serf's clients read one whether the command has failed or not.
+/// Returns the body that follows an error. Serf's clients read a body whether or not the command failed.
 fn empty_body(command: &Command) -> Option<ResponseBody> {
     Some(match command {
         Command::Join => ResponseBody::Join { contacted: 0 },

@@ -1,4 +1,4 @@
-//! Passes the commands that only Thane's agent knows to the API layer.
+//! Dispatches Thane-specific commands to the API layer.
 
 use thane::Error;
 use thane_wire::rpc::{AskCells, CellAnswers, RpcCommand, Service};

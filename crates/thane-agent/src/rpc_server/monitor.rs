@@ -1,4 +1,4 @@
-//! The log on its way to a client that monitors.
+//! Streams the log to a monitoring client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use thane_wire::rpc::Record;
 use super::outbox::{Outbox, Pushed, Source};
 use crate::logging::{LogSink, Taken};
 
-/// Log lines for a client that monitors.
+/// Receives the log lines for a monitoring client.
 #[derive(Debug)]
 pub(super) struct MonitorSink {
     outbox: Arc<Outbox>,
@@ -22,12 +22,12 @@ impl MonitorSink {
         Self { outbox, seq, source, stopped: false.into() }
     }
 
-    /// The client asked for no more.
+    /// Stops sending lines.
     pub(super) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Sequence number of the request that began it.
+    /// Returns the sequence number of the request that started the monitor.
     pub(super) fn seq(&self) -> u64 {
         self.seq
     }

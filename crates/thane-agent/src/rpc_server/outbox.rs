@@ -12,52 +12,52 @@ use tokio::sync::Notify;
 use crate::logging::RING_LINES;
 use crate::losses::{self, NoticeLimit};
 
-/// Records of one stream or monitor waiting for one client. The newest are dropped beyond that. (Serf: `ipc.go`, 512
+/// Maximum number of queued records per stream or monitor. Beyond this, the newest are dropped. (Serf: `ipc.go`, 512
 /// for both.)
 pub(super) const RECORDS_MAX: usize = 512;
 
-/// Bytes waiting for one client, whatever they are of. Records are dropped beyond that; responses are not, but the
-/// client's next request then waits.
+/// Maximum number of bytes queued for one client. Beyond this, records are dropped. Responses are never dropped, but
+/// the client's next request has to wait.
 const BYTES_MAX: usize = 4 << 20;
 
-/// Bytes taken for one write.
+/// Maximum number of bytes batched into one write.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// Room for so many entries is kept when the queue is empty.
+/// The entry capacity that is retained when the queue is empty.
 const ENTRIES_KEPT: usize = 16;
 
-/// Bytes of the buffer that are kept then.
+/// The buffer capacity that is retained when the queue is empty.
 const BUFFER_KEPT: usize = 8 << 10;
 
-// The backlog of a monitor fits its queue.
+// A monitor's initial backlog must fit into its queue.
 const _: () = assert!(RING_LINES <= RECORDS_MAX);
 
-/// Whose records they are: a number that a client's streams and monitors never share, also over time. Sequence numbers
-/// may repeat.
+/// Identifies the stream or monitor that a record belongs to. Unlike sequence numbers, these IDs are never reused
+/// within a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source(pub(super) u64);
 
 /// The result of adding a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Pushed {
-    /// It is in the queue.
+    /// The record was queued.
     Queued,
-    /// It was dropped.
+    /// The record was dropped.
     Dropped,
-    /// It was dropped, as so many were before, and it is time to log that.
+    /// The record was dropped, and it is time to log the total number of drops.
     DroppedAndDue(u64),
     /// The client is gone.
     Gone,
 }
 
-/// The queue of one client. Any task adds to it without waiting, and the task with the client's socket empties it.
+/// The queue of one client. Any task can add to it without blocking, and the task that owns the socket drains it.
 pub(super) struct Outbox {
     /// The client's address, for the log.
     pub(super) client: SocketAddr,
     queue: Mutex<Queue>,
-    /// Something was put in, or the end was announced.
+    /// Notified when an entry is added, or the outbox is ended.
     filled: Notify,
-    /// Something was written, or the socket is gone.
+    /// Notified when a batch has been written, or the socket is gone.
     emptied: Notify,
 }
 
@@ -67,11 +67,11 @@ struct Queue {
     bytes: usize,
     /// Records in the queue, by source.
     waiting: BTreeMap<Source, usize>,
-    /// Responses that were put in and are not written yet.
+    /// The number of responses that have not been written yet.
     responses: usize,
-    /// Of them, those in the batch being written.
+    /// How many of those responses are in the batch being written.
     responses_in_batch: usize,
-    /// Whether there is a batch that is being written.
+    /// Whether a batch is being written.
     is_writing: bool,
     state: State,
     dropped: u64,
@@ -82,14 +82,14 @@ struct Queue {
 enum State {
     #[default]
     Open,
-    /// The contents are still written, but nothing more is added.
+    /// Queued entries are still written, but no more are accepted.
     Ending,
     /// The socket is gone.
     Gone,
 }
 
 struct Entry {
-    /// `None` for a response, or a part of one.
+    /// `None` for a response or a part of one.
     source: Option<Source>,
     bytes: Bytes,
 }
@@ -97,9 +97,9 @@ struct Entry {
 /// The next batch to write.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
-    /// Entries in a row. The buffer is used again.
+    /// Consecutive small entries. The buffer is reused.
     small: Vec<u8>,
-    /// A large one, alone.
+    /// A single large entry.
     large: Option<Bytes>,
 }
 
@@ -114,7 +114,7 @@ impl Batch {
 pub(super) enum Supply {
     Batch,
     Nothing,
-    /// Nothing, for good.
+    /// The outbox is empty and has ended.
     End,
 }
 
@@ -129,8 +129,9 @@ impl Outbox {
         Self { client, queue: Mutex::default(), filled: Notify::new(), emptied: Notify::new() }
     }
 
-    /// Adds a response, in one part or several. It is never dropped: [`responses_written`](Self::responses_written)
-    /// limits the requests of a client that does not read. The caller then writes it.
+    /// Adds a response, in one or more parts. Responses are never dropped;
+    /// [`responses_written`](Self::responses_written) instead throttles a client that does not read. The caller must
+    /// flush the response.
     pub(super) fn respond(&self, parts: impl IntoIterator<Item = Bytes>) {
         let mut queue = self.lock();
         if queue.state == State::Open {
@@ -141,12 +142,12 @@ impl Outbox {
         }
     }
 
-    /// Whether so much waits that a client should take some of it before it asks for more.
+    /// Whether enough is queued that the client should read before we handle more of its requests.
     pub(super) fn is_filling(&self) -> bool {
         self.lock().bytes >= BATCH_BYTES
     }
 
-    /// Puts in a record, unless its source has its share already.
+    /// Queues a record, or drops it if its source or the outbox is at its limit.
     pub(super) fn record(&self, source: Source, bytes: impl Into<Bytes>) -> Pushed {
         let bytes: Bytes = bytes.into();
         let mut queue = self.lock();
@@ -162,11 +163,11 @@ impl Outbox {
         Pushed::Queued
     }
 
-    /// Puts in a record as soon as there is room for it; `false` if the client is gone.
+    /// Queues a record, waiting for room if necessary. Returns `false` if the client is gone.
     pub(super) async fn record_when_room(&self, source: Source, bytes: impl Into<Bytes>) -> bool {
         let bytes: Bytes = bytes.into();
         loop {
-            // Made before the check: a notification in between is kept for it.
+            // Create this before the check, so that a notification in between is not lost.
             let emptied = self.emptied.notified();
             {
                 let mut queue = self.lock();
@@ -187,7 +188,7 @@ impl Outbox {
     /// Waits until every response is written, or the client is gone.
     pub(super) async fn responses_written(&self) {
         loop {
-            // Made before the check: a notification in between is kept for it.
+            // Create this before the check, so that a notification in between is not lost.
             let emptied = self.emptied.notified();
             {
                 let queue = self.lock();
@@ -199,7 +200,7 @@ impl Outbox {
         }
     }
 
-    /// The last batch is written. Replaces the contents of `batch` with what is to be written next.
+    /// Marks the previous batch as written, and fills `batch` with the next one.
     pub(super) fn next(&self, batch: &mut Batch) -> Supply {
         let mut queue = self.lock();
         let is_written: bool = queue.count_written();
@@ -211,17 +212,17 @@ impl Outbox {
         supply
     }
 
-    /// Waits until something was put in, or the end was announced.
+    /// Waits until an entry is added, or the outbox is ended.
     pub(super) async fn filled(&self) {
         self.filled.notified().await;
     }
 
-    /// Has the writer look again.
+    /// Wakes the writer.
     pub(super) fn wake_writer(&self) {
         self.filled.notify_one();
     }
 
-    /// Nothing more will be put in.
+    /// Stops accepting entries. Queued entries are still written.
     pub(super) fn end(&self) {
         let mut queue = self.lock();
         if queue.state == State::Open {
@@ -231,7 +232,7 @@ impl Outbox {
         self.filled.notify_one();
     }
 
-    /// The socket is gone, and so is what waits for it.
+    /// Discards all queued entries, because the socket is gone.
     pub(super) fn abandon(&self) {
         let mut queue = self.lock();
         *queue = Queue { state: State::Gone, ..Queue::default() };
@@ -259,7 +260,7 @@ impl Queue {
         self.entries.push_back(Entry { source, bytes });
     }
 
-    /// Whether anything was in the last batch.
+    /// Accounts for the batch that was just written, and returns whether there was one.
     fn count_written(&mut self) -> bool {
         self.responses -= self.responses_in_batch;
         self.responses_in_batch = 0;

@@ -1,4 +1,4 @@
-//! A client's own queries: what comes back goes to the client as records.
+//! Queries that a client has started. Their replies go to the client as records.
 
 use std::sync::Arc;
 
@@ -7,10 +7,11 @@ use thane_wire::rpc::{QueryRecord, QueryRecordKind, Record};
 
 use super::outbox::{Outbox, Source};
 
-/// Queries of one client under way at a time.
+/// Maximum number of concurrent queries per client.
 pub(super) const QUERIES_MAX: usize = 256;
 
-/// Sends the replies to the client, and then the end. A client that does not read them delays only itself.
+/// Forwards the replies to the client, followed by the final record. A client that does not read them delays only
+/// itself.
 pub(super) async fn forward(
     mut replies: Option<QueryReplies>,
     seq: u64,
@@ -29,7 +30,7 @@ pub(super) async fn forward(
     outbox.record_when_room(source, done(seq)).await;
 }
 
-/// The last record of a query.
+/// Encodes the final record of a query.
 pub(super) fn done(seq: u64) -> Vec<u8> {
     encoded(QueryRecord { kind: QueryRecordKind::Done, from: String::new(), payload: None }, seq)
 }
@@ -49,7 +50,7 @@ pub(super) fn to_record(reply: Reply) -> Option<QueryRecord> {
             let payload = (!payload.is_empty()).then(|| payload.to_vec());
             Some(QueryRecord { kind: QueryRecordKind::Response, from: from.to_string(), payload })
         }
-        // Kinds that the library may have later mean nothing to Serf's clients.
+        // Serf's clients would not understand kinds that the library may add later.
         _ => None,
     }
 }

@@ -1,4 +1,4 @@
-//! Events on their way to a client that streams them.
+//! Streams events to a client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,13 +18,14 @@ pub(super) struct EventStream {
     seq: u64,
     source: Source,
     outbox: Arc<Outbox>,
-    /// The queries that the client may answer.
+    /// The queries that the client may respond to.
     pending: Arc<PendingQueries>,
     stopped: AtomicBool,
 }
 
 impl EventStream {
-    /// Sends the events that pass `filters`, under the sequence number of the request that asked for them.
+    /// Creates a stream of the events that match `filters`. Its records carry `seq`, the sequence number of the
+    /// request.
     pub(super) fn new(
         filters: Vec<EventFilter>,
         seq: u64,
@@ -35,7 +36,7 @@ impl EventStream {
         Self { filters, seq, source, outbox, pending, stopped: false.into() }
     }
 
-    /// The client wants no more, or is gone.
+    /// Stops the stream, because the client asked for that or is gone.
     pub(super) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
@@ -48,7 +49,7 @@ impl Subscriber for EventStream {
         }
         let mut bytes = Vec::new();
         if let AgentEvent::Query(query) = &*news.event {
-            // Each stream has a number of its own for it.
+            // Each stream assigns its own ID to the query.
             let id = self.pending.add(query.clone());
             news.event.to_record(id).encode(self.seq, &mut bytes);
         } else {

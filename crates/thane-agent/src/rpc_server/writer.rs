@@ -1,7 +1,7 @@
 //! Writes a client's outbox to its socket.
 //!
-//! After a request its answer is written at once. If the socket does not accept everything, [`Writer::run`] waits for
-//! it, and writes all further messages in the outbox.
+//! A response is written immediately after its request. If the socket does not accept all of it, [`Writer::run`] waits
+//! for the socket, and writes the rest of the outbox.
 
 use std::io::{self, ErrorKind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,26 +12,26 @@ use tokio::time::timeout;
 
 use super::outbox::{Batch, Outbox, Supply};
 
-/// How long a client may take none of what is written to it. Differs from Serf, which waits for ever and keeps what the
-/// client does not take.
+/// Maximum time that a client may go without reading pending output. Differs from Serf, which waits forever and buffers
+/// the output.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Writes to one client.
 pub(super) struct Writer<'a> {
     socket: &'a WriteHalf<'a>,
     outbox: &'a Outbox,
-    /// The present batch, and the number of its bytes that were written.
+    /// The current batch, and how many of its bytes have been written.
     begun: Mutex<(Batch, usize)>,
 }
 
-/// How far writing has come.
+/// The result of a write attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Written {
     /// Everything was written.
     All,
-    /// Everything was written, and nothing more will come.
+    /// Everything was written, and the outbox has ended.
     End,
-    /// The socket takes no more for now.
+    /// The socket would block.
     Full,
 }
 
@@ -40,7 +40,7 @@ impl<'a> Writer<'a> {
         Self { socket, outbox, begun: Mutex::default() }
     }
 
-    /// Writes what the socket takes at once; [`run`](Self::run) goes on with the rest.
+    /// Writes as much as the socket accepts without blocking. [`run`](Self::run) writes the rest.
     pub(super) fn flush(&self) {
         if !matches!(self.write(), Ok(Written::All)) {
             self.outbox.wake_writer();
@@ -50,7 +50,7 @@ impl<'a> Writer<'a> {
     /// Writes everything until the outbox ends.
     ///
     /// # Errors
-    /// Those of the socket, and [`ErrorKind::TimedOut`] when the client takes nothing for [`PATIENCE`].
+    /// Any socket error, or [`ErrorKind::TimedOut`] if the client reads nothing for [`PATIENCE`].
     pub(super) async fn run(&self) -> io::Result<()> {
         loop {
             match self.write()? {

@@ -24,7 +24,7 @@ pub(super) fn describe(api: &mut Document) {
     schemas(api);
 }
 
-/// An operation that is sent to several cells, and returns a partial result if some of them fail.
+/// Describes an operation that is sent to several cells, and returns a partial result if some of them fail.
 fn across_cells<'a>(operation: &'a mut Operation, result: &str) -> &'a mut Operation {
     operation
         .query("cell", list(string()), "The cells to include. Defaults to all.")

@@ -71,7 +71,7 @@ fn watch(operation: &mut Operation) {
         .streams(named("Key").or(named("WatchMarker")));
 }
 
-/// The parameters that select what a write changes, and on which condition.
+/// Adds the parameters that select what a write changes, and under which condition.
 fn target(operation: &mut Operation) {
     operation.query("cas", integer(), CAS).query("field", string(), "The field, if the key is a map.").query(
         "element",
