@@ -1,11 +1,11 @@
-//! The agent's log: from `tracing` to Serf's lines.
+//! The agent's log, which turns `tracing` events into Serf's log lines.
 //!
-//! Every line goes into a ring of the last [`RING_LINES`] lines, whatever its level, to clients that monitor at its
-//! level, and, if it passes the agent's own level, to standard output. Until the agent is up, lines for standard
-//! output are held back, so that they follow the banner; [`Log::open_gate`] releases them.
+//! Every line, whatever its level, goes into a ring of the last [`RING_LINES`] lines. It also goes to monitoring
+//! clients and to standard output if it passes their respective levels. Until the agent is up, lines for standard
+//! output are held back so that they follow the banner; [`Log::open_gate`] releases them.
 //!
-//! A line is `2006/01/02 15:04:05 [LEVEL] component: text` in local time. The component is the target of the
-//! `tracing` event (`agent`, `agent.ipc`), without the prefix of the library's own (`thane::serf` is `serf`).
+//! A line has the form `2006/01/02 15:04:05 [LEVEL] component: text`, in local time. The component is the target of the
+//! `tracing` event (`agent`, `agent.ipc`), without the library's prefix (`thane::serf` becomes `serf`).
 
 mod console;
 mod layer;
@@ -24,24 +24,24 @@ pub(crate) use syslog::SyslogSink;
 use crate::format::{for_terminal, one_line};
 use crate::local_time;
 
-/// The number of lines that are kept for clients that begin to monitor, and the most that are held back at the start.
-/// (Serf: `agent.go`, 512.)
+/// The number of lines kept for new monitoring clients, which is also the maximum held back at startup. (Serf:
+/// `agent.go`, 512.)
 pub(crate) const RING_LINES: usize = 512;
 
-/// Longest line kept, in bytes; what is longer ends in `...`. Ordinary lines are far shorter, only the output of a
-/// script and a large payload are not.
+/// Maximum length of a line in bytes. Longer lines are truncated with `...`. Only script output and large payloads come
+/// close.
 const LINE_BYTES_MAX: usize = 16 * 1024;
 
-/// The severity of a line, the lowest first. (Serf: `log_levels.go`.)
+/// The severity of a line, in ascending order. (Serf: `log_levels.go`.)
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LogLevel {
-    /// Thane has no lines of this level. It exists because Serf's does.
+    /// Thane logs nothing at this level. It exists for compatibility with Serf.
     Trace,
-    /// Ordinary traffic.
+    /// Routine activity.
     Debug,
     /// Useful in a later investigation.
     Info,
-    /// Something is not as it should be.
+    /// Something is wrong.
     Warn,
     /// Something failed.
     Err,
@@ -50,10 +50,10 @@ pub(crate) enum LogLevel {
 impl LogLevel {
     const ALL: [Self; 5] = [Self::Trace, Self::Debug, Self::Info, Self::Warn, Self::Err];
 
-    /// Reads a level in any case.
+    /// Parses a level, ignoring case.
     ///
     /// # Errors
-    /// The upper-cased text, which Serf's messages show.
+    /// The text in uppercase, as Serf's messages show it.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let upper = text.to_uppercase();
         Self::ALL.into_iter().find(|level| level.word() == upper).ok_or(upper)
@@ -88,12 +88,12 @@ impl From<tracing::Level> for LogLevel {
     }
 }
 
-/// Takes the lines for one monitoring client. It must not log: it is called with the log locked.
+/// Receives the lines for one monitoring client. It is called with the log locked, so it must not log.
 pub(crate) trait LogSink: Send + Sync {
-    /// Whether the client wants no more lines; then it gets none and is forgotten.
+    /// Whether the client has gone, in which case the sink is removed.
     fn is_gone(&self) -> bool;
 
-    /// Takes a line, or drops it if the client is behind.
+    /// Queues a line, or drops it if the client is behind.
     fn take(&self, line: &Arc<str>) -> Taken;
 }
 
@@ -104,7 +104,7 @@ pub(crate) enum Taken {
     Queued,
     /// The line was dropped, and perhaps others too.
     Dropped,
-    /// The line was dropped, and it is time to log that: the sentence for the log.
+    /// The line was dropped, and it is time to log this message about it.
     DroppedAndDue(String),
     /// The client is gone.
     Gone,
@@ -130,7 +130,7 @@ struct State {
     monitors: Vec<(LogLevel, Arc<dyn LogSink>)>,
 }
 
-/// Whether lines for standard output are held back. The ring has them meanwhile.
+/// Whether lines for standard output are being held back. Held lines are kept in the ring.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Gate {
     Closed { pushed_out: u64 },
@@ -150,7 +150,7 @@ impl fmt::Debug for Log {
 }
 
 impl Log {
-    /// A log that writes to `console` what passes `level`, once its gate is open.
+    /// Creates a log that writes lines at `level` and above to `console` once its gate is open.
     pub(crate) fn new(level: LogLevel, console: Console) -> Self {
         let state =
             State { ring: VecDeque::new(), gate: Gate::Closed { pushed_out: 0 }, monitors: Vec::new() };
@@ -164,32 +164,32 @@ impl Log {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Gives the system's log each line at the agent's level and above from now on. Only the first one counts.
+    /// Also sends lines at the agent's level and above to syslog. Only the first call has any effect.
     pub(crate) fn also_to(&self, syslog: SyslogSink) {
-        // It is set only once.
+        // Later calls are ignored.
         _ = self.shared.syslog.set(syslog);
     }
 
-    /// Makes this the log of the whole process.
+    /// Installs this as the process's global log.
     ///
     /// # Errors
-    /// If the process has one already.
+    /// If one is already installed.
     pub(crate) fn install(&self) -> Result<(), tracing::subscriber::SetGlobalDefaultError> {
         tracing::subscriber::set_global_default(layer::LogSubscriber::new(self.clone()))
     }
 
-    /// The least level that standard output gets.
+    /// Returns the minimum level for standard output.
     pub(crate) fn level(&self) -> LogLevel {
         let code = self.shared.level.load(Ordering::Relaxed);
         LogLevel::ALL.into_iter().find(|level| *level as u8 == code).unwrap_or(LogLevel::Info)
     }
 
-    /// Lets standard output have all lines of this level and above from now on.
+    /// Sets the minimum level for standard output.
     pub(crate) fn set_level(&self, level: LogLevel) {
         self.shared.level.store(level as u8, Ordering::Relaxed);
     }
 
-    /// Prints the lines that were held back, and each later one at once.
+    /// Prints the lines that were held back. Later lines are printed immediately.
     pub(crate) fn open_gate(&self) {
         let mut state = self.lock();
         let Gate::Closed { pushed_out } = state.gate else { return };
@@ -203,13 +203,12 @@ impl Log {
         }
     }
 
-    /// Logs one line now.
+    /// Logs a line with the current time.
     pub(crate) fn write(&self, level: LogLevel, component: &str, text: &str) {
         let now = Timestamp::now().to_zoned(self.shared.time_zone.clone());
         let line = Line { level, text: format_line(&now, level, component, text).into() };
         let due = self.publish(&line);
-        // Logged after the lock is released, and never to the clients that are behind, which have had their first
-        // notice.
+        // Log the notices after the lock is released. Any notices that they trigger in turn are discarded.
         for notice in due {
             let line = Line {
                 level: LogLevel::Warn,
@@ -254,10 +253,10 @@ impl Log {
         due
     }
 
-    /// Passes the lines of the ring at `level` and above to `sink`, and each later one until the sink is closed.
+    /// Sends `sink` the buffered lines at `level` and above, and then each new line until the sink is closed.
     pub(crate) fn monitor(&self, level: LogLevel, sink: Arc<dyn LogSink>) {
         let mut state = self.lock();
-        // A line at their level would find them gone, but at the level of errors it may never come.
+        // Remove closed sinks here too: publishing only does so for a line at their level, which may never come.
         state.monitors.retain(|(_level, sink)| !sink.is_gone());
         for line in state.ring.iter().filter(|line| line.level >= level) {
             sink.take(&line.text);

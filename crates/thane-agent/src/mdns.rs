@@ -1,17 +1,16 @@
-//! Discovery of other agents by multicast DNS, as with Serf's `-discover`.
+//! Discovery of other agents by multicast DNS, compatible with Serf's `-discover`.
 //!
-//! Every agent answers queries for the service `_serf_CLUSTER._tcp.local.` with its own address, and sends such a
-//! query at its start and once a minute. It joins the agents that answer. (Serf: `mdns.go`; its packets come from
+//! Every agent responds to queries for the service `_serf_CLUSTER._tcp.local.` with its own address. It sends such a
+//! query at startup and once a minute, and joins the agents that respond. (Serf: `mdns.go`; its packets come from
 //! hashicorp/mdns.)
 //!
-//! Differs from Serf, in ways that a Serf agent on the same network does not notice. Names with spaces, backslashes
-//! and the like work, since labels are compared as bytes. An address that could not be joined is tried again, at
-//! growing intervals. The agent does not join itself. Every interface is used, not only the one of the default route,
-//! and also those that come up later. Addresses that only make sense on the sender's machine are not accepted from
-//! another one.
+//! Differs from Serf, in ways that a Serf agent on the same network does not notice. Names may contain spaces,
+//! backslashes and the like, since labels are compared as bytes. A failed join is retried with backoff. The agent does
+//! not join itself. It uses every interface, including those that come up later, rather than only the one with the
+//! default route. It ignores addresses from other machines that are only meaningful on the sender's machine.
 //!
-//! Everything that a stranger can make grow is bounded: the bytes of a packet, the entries of one round, the
-//! remembered addresses, and those that are joined at once.
+//! Everything that an untrusted peer can grow is bounded: the packet size, the entries in one round, the remembered
+//! addresses, and the addresses joined in one batch.
 
 mod candidates;
 mod collect;
@@ -36,44 +35,44 @@ use watcher::Watcher;
 
 use crate::interface;
 
-/// Where multicast DNS takes place. (RFC 6762, section 3.)
+/// The multicast DNS port. (RFC 6762, section 3.)
 const PORT: u16 = 5353;
 
-/// Time between two rounds of questions. (Serf: `mdns.go`, `mdnsPollInterval`.)
+/// The interval between rounds of queries. (Serf: `mdns.go`, `mdnsPollInterval`.)
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long answers are gathered after a question. (hashicorp/mdns: `client.go`, `DefaultParams`.)
+/// How long responses are collected after a query. (hashicorp/mdns: `client.go`, `DefaultParams`.)
 const POLL_WINDOW: Duration = Duration::from_secs(1);
 
-/// Time between two looks at the machine's interfaces.
+/// How often to check the machine's interfaces for changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Addresses that wait to be joined. Those beyond are found again in the next round.
+/// Maximum number of addresses waiting to be joined. Any others are found again in the next round.
 const OFFERS_MAX: usize = 64;
 
 /// The settings of discovery by multicast DNS.
 #[derive(Debug, Clone)]
 pub(crate) struct MdnsConfig {
-    /// The name behind `-discover`: who names the same cluster finds each other.
+    /// The value of `-discover`. Agents with the same cluster name find each other.
     pub(crate) cluster: String,
     /// The node's name.
     pub(crate) node: String,
     /// The machine's host name.
     pub(crate) host: String,
-    /// Where others are to join: the address that the node advertises.
+    /// The node's advertised address, which other agents join.
     pub(crate) advertise: SocketAddr,
-    /// The only interface to use; otherwise all that are up, and loopback only if there is no other.
+    /// The only interface to use. By default, all that are up are used, except loopback unless there is no other.
     pub(crate) interface: Option<String>,
-    /// Not to ask over IPv4. As with Serf, questions that come over IPv4 are answered all the same.
+    /// Whether to skip sending queries over IPv4. As in Serf, queries received over IPv4 still get a response.
     pub(crate) disable_ipv4: bool,
-    /// Not to ask over IPv6. As with Serf, questions that come over IPv6 are answered all the same.
+    /// Whether to skip sending queries over IPv6. As in Serf, queries received over IPv6 still get a response.
     pub(crate) disable_ipv6: bool,
 }
 
 /// Why discovery cannot start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MdnsError {
-    /// The name does not fit into DNS.
+    /// The cluster name is not valid in DNS.
     #[error("cluster name \"{name}\" cannot be used with mDNS: {reason}; choose a shorter one")]
     Cluster {
         /// The cluster's name.
@@ -84,13 +83,13 @@ pub(crate) enum MdnsError {
     /// The interface does not exist.
     #[error("interface '{0}' does not exist; check mdns.interface and interface")]
     Interface(String),
-    /// Neither IPv4 nor IPv6 is to be used.
+    /// Both IPv4 and IPv6 are disabled.
     #[error("mDNS over IPv4 and over IPv6 are both turned off; turn one of them on, or leave out discover")]
     NothingToAsk,
-    /// The operating system does not list its interfaces.
+    /// The network interfaces cannot be listed.
     #[error("the network interfaces cannot be listed: {0}")]
     Interfaces(io::Error),
-    /// Nothing can listen for questions.
+    /// No socket could be opened to listen for queries.
     #[error("cannot listen for mDNS questions on port {port}: {error}")]
     Listen {
         /// The port.
@@ -100,13 +99,13 @@ pub(crate) enum MdnsError {
     },
 }
 
-/// Discovery under way. It ends when this is dropped.
+/// A handle to running discovery, which stops when this is dropped.
 #[derive(Debug)]
 pub(crate) struct MdnsHandle {
     _tasks: JoinSet<()>,
 }
 
-/// Parameters that tests change.
+/// Parameters that tests override.
 #[derive(Debug, Clone, Copy)]
 struct Pace {
     port: u16,
@@ -115,11 +114,11 @@ struct Pace {
     look_interval: Duration,
 }
 
-/// Starts answering and sending queries. `join` gets addresses with ports, and returns how many of them could be
-/// joined, or an error. It must be called within a tokio runtime.
+/// Starts sending and responding to queries. `join` receives addresses with ports, and returns how many of them it
+/// joined, or an error. Must be called within a tokio runtime.
 ///
-/// A node or host name that does not fit into DNS does not prevent the start: the node can then find others, but not
-/// be found, and the log says so.
+/// A node or host name that is not valid in DNS only causes a log message: the node can find others, but cannot be
+/// found.
 ///
 /// # Errors
 /// If discovery cannot work: see [`MdnsError`].
@@ -175,7 +174,7 @@ where
     Ok(MdnsHandle { _tasks: tasks })
 }
 
-/// The parsers of multicast DNS, for the fuzzer.
+/// The multicast DNS parsers, for the fuzzer.
 pub(crate) mod readers {
     use std::net::SocketAddr;
 
@@ -183,7 +182,7 @@ pub(crate) mod readers {
     use super::names::{self, Names};
     use super::records::Identity;
 
-    /// The addresses that these packets of one host offer.
+    /// Returns the addresses offered by these packets, which all come from one host.
     pub(crate) fn offers(packets: &[&[u8]]) -> Vec<SocketAddr> {
         let Ok(service) = names::service("c") else { return Vec::new() };
         let from = SocketAddr::from(([10, 0, 0, 2], 5353));
@@ -191,7 +190,7 @@ pub(crate) mod readers {
         let mut offers = Vec::new();
         for packet in packets {
             offers.extend(collector.take(from, packet));
-            // Whatever is still to be asked must be a question that can be written.
+            // Every follow-up query must be encodable.
             for (name, types) in collector.next_questions() {
                 drop(super::records::question(7, &name, types));
             }
@@ -199,7 +198,7 @@ pub(crate) mod readers {
         offers
     }
 
-    /// The packets that answer this one.
+    /// Returns the responses to a packet.
     pub(crate) fn answers(packet: &[u8]) -> Vec<Vec<u8>> {
         let Ok(names) = Names::new("c", "n", "h") else { return Vec::new() };
         Identity::new(names, "c", SocketAddr::from(([10, 0, 0, 1], 7946))).answers(packet)

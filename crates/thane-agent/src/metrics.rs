@@ -1,18 +1,18 @@
-//! Metrics, and their sinks.
+//! Metrics and their sinks.
 //!
-//! Names and formats are those of Serf's telemetry, so that existing dashboards work: statsd over UDP, statsite over
-//! TCP, and the last minute in memory, which SIGUSR1 prints on standard error. Thane also serves Prometheus' text at
-//! `/metrics` on an address of its own. (Serf: `command/agent/command.go`, `setupAgent`, and armon/go-metrics.)
+//! Names and formats match Serf's telemetry, so that existing dashboards work: statsd over UDP, statsite over TCP, and
+//! the last minute in memory, which SIGUSR1 prints on standard error. Thane also serves Prometheus metrics at
+//! `/metrics` on a separate address. (Serf: `command/agent/command.go`, `setupAgent`, and armon/go-metrics.)
 //!
-//! The library has counters, and never pushes them. [`Metrics::watch`] reads them once a second, and passes on the
-//! differences. So a counter arrives as one sum a second, not once for each packet. Durations and sizes, whose sum
-//! says little, are passed on one by one. The agent's own events arrive at once.
+//! The library keeps counters but never pushes them. [`Metrics::watch`] reads them once a second and forwards the
+//! differences, so a sink receives one sum per second rather than one update per packet. Durations and sizes are
+//! forwarded individually, because their sum says little. The agent's own events are forwarded immediately.
 //!
 //! The state of Raft, the replicas and the health checks, and the counts of HTTP and DNS requests, are only served to
 //! Prometheus. [`Metrics::scrape`] reads them on demand, so they cost nothing between scrapes.
 //!
-//! No sink can slow down or stop the agent. Each has a queue of [`QUEUE_MAX`] metrics, and drops and counts those
-//! that find it full. Names that others choose, those of user events and queries, are limited in number.
+//! A sink cannot slow down or block the agent. Each has a queue of [`QUEUE_MAX`] metrics, and overflow is dropped and
+//! counted. The number of distinct names that others choose, such as for user events and queries, is capped.
 
 mod http;
 mod interval;
@@ -52,36 +52,36 @@ use crate::events::hub::{News, Subscriber};
 use crate::hostport;
 use crate::listen::listen;
 
-/// Metrics that wait for a sink. (armon/go-metrics: `statsd.go`.)
+/// Maximum number of metrics queued for a sink. (armon/go-metrics: `statsd.go`.)
 const QUEUE_MAX: usize = 4096;
 
-/// Time between two readings of the library's counters.
+/// The interval between readings of the library's counters.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Measurements of the library passed on between two chances for the sinks to send them.
+/// Maximum number of the library's measurements forwarded before yielding to the sinks.
 const MEASUREMENTS_AT_ONCE: usize = QUEUE_MAX / 4;
 
-/// Where metrics go. Memory is always one of the places.
+/// The configuration of the sinks. Metrics are always kept in memory as well.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MetricsConfig {
-    /// The machine's host name, which goes into the names of gauges as soon as there is a sink.
+    /// The host name, which is included in gauge names if there is any sink.
     pub(crate) host: String,
     /// `statsd_addr`: `host:port`, over UDP.
     pub(crate) statsd_addr: Option<String>,
     /// `statsite_addr`: `host:port`, over TCP.
     pub(crate) statsite_addr: Option<String>,
-    /// `metrics_addr`: `host:port` on which to serve Prometheus' text; without a host on all addresses.
+    /// `metrics_addr`: the `host:port` on which to serve Prometheus metrics. An empty host means all addresses.
     pub(crate) metrics_addr: Option<String>,
 }
 
-/// All metrics. Clones are cheap.
+/// The agent's metrics. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    /// Put before the names of gauges: the host, with a dot, or nothing.
+    /// The prefix of gauge names: the host name and a dot, or empty.
     gauge_prefix: String,
     started: Instant,
     sinks: Vec<Sink>,
@@ -100,11 +100,11 @@ struct State {
     known: Known,
     totals: prometheus::Totals,
     reading: Reading,
-    /// Measurements that the library had no room for.
+    /// Measurements that the library dropped because its buffer was full.
     measurements_lost: u64,
 }
 
-/// How a metric is summed up.
+/// How a metric is aggregated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Gauge,
@@ -112,7 +112,7 @@ enum Kind {
     Timer,
 }
 
-/// A metric on its way to a sink.
+/// A metric queued for a sink.
 #[derive(Debug, Clone, PartialEq)]
 struct Sample {
     name: Name,
@@ -127,13 +127,13 @@ impl std::fmt::Debug for Metrics {
 }
 
 impl Metrics {
-    /// Starts the sinks, the Prometheus listener and the dump on SIGUSR1, all as tasks in `tasks`; they end when those
-    /// are dropped. Until this was called SIGUSR1 ends the process. It must be called within a tokio runtime.
+    /// Starts the sinks, the Prometheus listener and the SIGUSR1 dump, which run until `tasks` is dropped. Before this
+    /// is called, SIGUSR1 terminates the process. Must be called within a tokio runtime.
     ///
-    /// A sink that cannot be reached is no error; it is tried again every few seconds.
+    /// An unreachable sink is not an error, and is retried every few seconds.
     ///
     /// # Errors
-    /// What to show if `metrics_addr` cannot be listened on, or signals cannot be caught.
+    /// A message for display, if listening on `metrics_addr` or installing the signal handler fails.
     pub(crate) async fn start(config: &MetricsConfig, tasks: &mut JoinSet<()>) -> Result<Self, String> {
         let mut sinks = Vec::new();
         let configured = [("statsd", &config.statsd_addr), ("statsite", &config.statsite_addr)];
@@ -176,7 +176,7 @@ impl Metrics {
         Ok(metrics)
     }
 
-    /// Reads the library's counters from now on, in a task in `tasks`.
+    /// Starts a task in `tasks` that periodically reads the library's counters.
     pub(crate) fn watch(&self, node: &Node, tasks: &mut JoinSet<()>) {
         self.report_node(node);
         let (metrics, node) = (self.clone(), node.clone());
@@ -190,36 +190,36 @@ impl Metrics {
                 metrics.lock().measurements_lost += taken.missed;
                 for some in taken.kept.make_contiguous().chunks(MEASUREMENTS_AT_ONCE) {
                     metrics.measured(some);
-                    // The sinks get their turn before their queues overflow.
+                    // Let the sinks run before their queues overflow.
                     tokio::task::yield_now().await;
                 }
             }
         });
     }
 
-    /// Counts a client of the RPC server.
+    /// Counts an accepted RPC connection.
     pub(crate) fn ipc_accepted(&self) {
         self.incr("agent.ipc.accept");
     }
 
-    /// Counts a command that came over RPC.
+    /// Counts an RPC command.
     pub(crate) fn ipc_command(&self) {
         self.incr("agent.ipc.command");
     }
 
-    /// Notes how long a handler's script took.
+    /// Records the run time of a handler script.
     pub(crate) fn handler_ran(&self, script: &str, took: Duration) {
         let mut state = self.lock();
         let name = state.known.name(Family::Script, "agent.invoke", script);
         self.record(&mut state, &name, Kind::Timer, 1, took.as_secs_f64() * 1_000.0);
     }
 
-    /// Counts an event that found a handler's lane full.
+    /// Counts an event that was dropped because a handler's lane was full.
     pub(crate) fn handler_dropped(&self, script: &str) {
         self.count_for_script("agent.handler.dropped", script);
     }
 
-    /// Counts a script that was ended because it ran for too long.
+    /// Counts a script that was killed because it timed out.
     pub(crate) fn handler_killed(&self, script: &str) {
         self.count_for_script("agent.handler.killed", script);
     }
@@ -234,7 +234,7 @@ impl Metrics {
         self.record(&mut self.lock(), &Name::plain(name), Kind::Counter, 1, 1.0);
     }
 
-    /// Passes on what the library measured.
+    /// Forwards the library's measurements.
     fn measured(&self, measurements: &[Measurement]) {
         let mut state = self.lock();
         for (name, value) in measurements.iter().filter_map(library::sample) {
@@ -242,7 +242,7 @@ impl Metrics {
         }
     }
 
-    /// The completed intervals of the last minute, a line for each metric, as Serf writes them.
+    /// Formats the completed intervals of the last minute as Serf does, with one line per metric.
     pub(crate) fn dump(&self) -> String {
         let now = Timestamp::now();
         let mut state = self.lock();
@@ -250,7 +250,7 @@ impl Metrics {
         state.intervals.dump(&self.shared.gauge_prefix)
     }
 
-    /// The last completed interval, as Consul's agents answer it.
+    /// Returns the last completed interval in the form that Consul agents use.
     pub(crate) fn summary(&self) -> Value {
         let now = Timestamp::now();
         let mut state = self.lock();
@@ -258,7 +258,7 @@ impl Metrics {
         state.intervals.summary()
     }
 
-    /// The metrics that have been collected since the start, in Prometheus' format.
+    /// Formats the metrics collected since startup for Prometheus.
     fn prometheus(&self) -> String {
         let dropped: Vec<(&str, u64)> =
             self.shared.sinks.iter().map(|sink| (sink.kind, sink.dropped.load(Ordering::Relaxed))).collect();
@@ -280,7 +280,7 @@ impl Metrics {
         }
     }
 
-    /// Passes on `count` observations that come to `value` together.
+    /// Records `count` observations whose sum is `value`.
     fn record(&self, state: &mut State, name: &Name, kind: Kind, count: u64, value: f64) {
         let now = Timestamp::now();
         state.intervals.advance(now);
@@ -300,7 +300,8 @@ impl Metrics {
         }
     }
 
-    /// Standard error may be a pipe without a reader, so a thread of its own writes to it, and only one at a time.
+    /// Writes the dump from a separate thread, since standard error may be an unread pipe. Only one dump runs at a
+    /// time.
     fn dump_to_stderr(&self) {
         static WRITING: AtomicBool = AtomicBool::new(false);
         if WRITING.swap(true, Ordering::AcqRel) {
@@ -309,7 +310,7 @@ impl Metrics {
         }
         let text = self.dump();
         let writing = std::thread::Builder::new().name("metrics".to_owned()).spawn(move || {
-            // If standard error is closed, the dump is not wanted.
+            // There is nothing to do if standard error is closed.
             _ = std::io::stderr().write_all(text.as_bytes());
             WRITING.store(false, Ordering::Release);
         });
@@ -324,7 +325,7 @@ impl Metrics {
     }
 }
 
-/// Counts what happens to members, user events and queries, with the names of the latter.
+/// Counts member events, and user events and queries by name.
 impl Subscriber for Metrics {
     fn take(&self, news: &News) {
         match &*news.event {

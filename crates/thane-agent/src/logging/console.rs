@@ -1,4 +1,4 @@
-//! Standard output of the agent, in the three styles of Serf's agent.
+//! The agent's standard output, in the three styles that Serf's agent uses.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -7,19 +7,19 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-/// Lines waiting to be written. Beyond that further lines are dropped and counted.
+/// Maximum number of lines waiting to be written. Any more are dropped and counted.
 const QUEUE_LINES_MAX: usize = 1024;
 
-/// The writer's stack, in bytes. It formats nothing and calls `write`.
+/// The writer's stack size in bytes. It can be small, since the thread does little more than call `write`.
 const STACK_BYTES: usize = 64 * 1024;
 
-/// Writes lines to standard output from a thread of its own.
+/// Writes lines to standard output from a dedicated thread.
 ///
-/// A paused terminal, or a pipe without a reader, blocks the writer. The agent must not stop answering probes for
-/// that, so only this thread waits. Lines that do not fit the queue meanwhile are dropped and counted.
+/// A paused terminal or an unread pipe blocks writes. The agent must keep responding to probes, so only this thread
+/// blocks. Lines that overflow the queue in the meantime are dropped and counted.
 ///
-/// Differs from Serf: when the reader of standard output is gone, Serf dies of SIGPIPE at its next line, without
-/// leaving. Here the agent goes on without an output.
+/// Differs from Serf, which dies of SIGPIPE without leaving the cluster if the reader of standard output goes away. We
+/// keep running without output.
 #[derive(Clone, Debug)]
 pub(crate) struct Console {
     /// Bounded by [`Lines::queued`]. A bounded channel would initialize all its slots up front, although the queue is
@@ -43,7 +43,7 @@ enum Job {
 }
 
 impl Console {
-    /// A console that writes to standard output.
+    /// Creates a console that writes to standard output.
     ///
     /// # Errors
     /// If the thread cannot be started.
@@ -51,7 +51,7 @@ impl Console {
         Self::start(io::stdout())
     }
 
-    /// A console that writes to `out`.
+    /// Creates a console that writes to `out`.
     pub(super) fn start(mut out: impl Write + Send + 'static) -> io::Result<Self> {
         let (queue, jobs) = channel();
         let lines = Arc::new(Lines::default());
@@ -63,22 +63,22 @@ impl Console {
         Ok(Self { queue, lines })
     }
 
-    /// A line of the program itself, after `==> `.
+    /// Prints a status line, prefixed with `==> `.
     pub(crate) fn output(&self, text: &str) {
         self.send("==> ", text.into());
     }
 
-    /// A line of information, indented.
+    /// Prints an indented line of information.
     pub(crate) fn info(&self, text: &str) {
         self.send("    ", text.into());
     }
 
-    /// An empty line.
+    /// Prints an empty line.
     pub(crate) fn blank(&self) {
         self.send("", "".into());
     }
 
-    /// A line of the log, indented.
+    /// Prints an indented log line.
     pub(super) fn log_line(&self, line: &Arc<str>) {
         self.send("    ", Arc::clone(line));
     }
@@ -91,11 +91,11 @@ impl Console {
         }
     }
 
-    /// Waits until all lines so far are written, but not longer than `limit`.
+    /// Waits up to `limit` for all queued lines to be written.
     pub(crate) fn flush(&self, limit: Duration) {
         let (done, is_done) = sync_channel(1);
         if self.queue.send(Job::Flush { done }).is_ok() {
-            // Whether it was written in time or not, there is nothing more to do.
+            // There is nothing more to do if this times out.
             _ = is_done.recv_timeout(limit);
         }
     }
@@ -109,7 +109,7 @@ fn run(jobs: &Receiver<Job>, lines: &Lines, out: &mut impl Write) {
             Job::Line { prefix, text } => {
                 lines.queued.fetch_sub(1, Ordering::Relaxed);
                 buffer.clear();
-                // Only the first of several lines in one message carries the prefix, as with Serf.
+                // Only the first line of a multi-line message gets the prefix, as in Serf.
                 for part in [prefix, &text, "\n"] {
                     buffer.extend_from_slice(part.as_bytes());
                 }
@@ -127,7 +127,7 @@ fn run(jobs: &Receiver<Job>, lines: &Lines, out: &mut impl Write) {
     }
 }
 
-/// A larger line is written, but its buffer is not kept.
+/// Maximum buffer capacity kept between lines. Longer lines are still written.
 const LARGEST_BUFFER_KEPT_BYTES: usize = 4096;
 
 #[cfg(test)]
@@ -136,7 +136,7 @@ mod tests {
 
     use super::*;
 
-    /// Writes to a shared buffer, after waiting for the test's permission once.
+    /// A writer that blocks until the test releases it, and then writes to a shared buffer.
     struct Paused {
         go: Option<Receiver<()>>,
         written: Arc<Mutex<Vec<u8>>>,

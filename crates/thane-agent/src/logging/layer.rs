@@ -1,4 +1,4 @@
-//! From `tracing` events to lines.
+//! Converts `tracing` events to log lines.
 
 use std::fmt::{self, Write as _};
 
@@ -21,7 +21,7 @@ impl LogSubscriber {
     }
 }
 
-/// A library that logs each of its steps. The voters log the important ones in Thane's words.
+/// A library that logs every step, and is therefore muted. The voters log the important steps themselves.
 const TALKATIVE: &str = "openraft";
 
 impl Subscriber for LogSubscriber {
@@ -53,17 +53,17 @@ impl Subscriber for LogSubscriber {
     fn exit(&self, _span: &Id) {}
 }
 
-/// The name by which a line's source goes in Serf's log.
+/// Returns the component name that Serf's log uses for a target.
 fn component(target: &str) -> &str {
     target.strip_prefix("thane::").unwrap_or(target)
 }
 
-/// The message of an event and, where the library left out others of its kind, how many.
+/// An event's message, and the number of similar events that the library suppressed.
 #[derive(Default)]
 struct Sentence {
     text: String,
     suppressed: u64,
-    /// News about a file.
+    /// Set if the event reports on the state of a file.
     of_file: Option<FileNews>,
 }
 

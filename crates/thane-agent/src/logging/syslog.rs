@@ -1,8 +1,8 @@
-//! The agent's log lines for the system's log, in Serf's form (RFC 3164, local socket).
+//! Sends the agent's log to syslog in Serf's format (RFC 3164, over a local socket).
 //!
-//! A line is sent at once where it is written, and the socket never blocks. What it does not take waits in a bounded
-//! queue, from which a task tries again until it is empty: a system log that is slow, restarted or gone costs the agent
-//! that queue, and some lines, which are counted and reported once it is back. (Serf: `syslog.go`, and
+//! Each line is sent immediately on a non-blocking socket. Lines that the socket does not accept go into a bounded
+//! queue, which a task retries until it is empty. A slow, restarting or missing syslog daemon therefore costs only that
+//! queue and some lost lines, which are counted and reported once it is back. (Serf: `syslog.go`, and
 //! hashicorp/go-syslog, which blocks.)
 
 use std::collections::VecDeque;
@@ -21,22 +21,23 @@ use tokio::time::sleep;
 use super::LogLevel;
 use crate::local_time;
 
-/// Where a system's log listens; the first one that answers is used. (Go: `log/syslog`, `syslog_unix.go`.)
+/// The sockets on which syslog may listen. The first that accepts a connection is used. (Go: `log/syslog`,
+/// `syslog_unix.go`.)
 const PATHS: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
 
-/// The program's name in each message. It is Serf's, which is what the filters of those who come from Serf look for.
+/// The program name in each message. We use Serf's, so that existing filters keep working.
 const TAG: &str = "serf";
 
-/// Messages that wait for the socket. The oldest ones make room, and are counted.
+/// Maximum number of messages waiting for the socket. Beyond this, the oldest are dropped and counted.
 const QUEUE_MAX: usize = 256;
 
-/// Pause between two attempts to empty the queue.
+/// The delay between attempts to drain the queue.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The same while there is no receiver at all.
+/// The delay between attempts while nothing is listening.
 const RETRY_ALONE: Duration = Duration::from_secs(2);
 
-/// Facilities by name; the position is the number. (RFC 3164, section 4.1.1; Serf takes these.)
+/// The facilities that Serf accepts, with their numbers. (RFC 3164, section 4.1.1.)
 const FACILITIES: [(&str, u8); 20] = [
     ("KERN", 0),
     ("USER", 1),
@@ -60,7 +61,7 @@ const FACILITIES: [(&str, u8); 20] = [
     ("LOCAL7", 23),
 ];
 
-/// Severities as syslog numbers them, one step below what the words suggest, as Serf maps them.
+/// Maps a level to a syslog severity as Serf does, which shifts the levels below warnings by one step.
 fn severity(level: LogLevel) -> u8 {
     match level {
         LogLevel::Trace => 7,
@@ -71,7 +72,7 @@ fn severity(level: LogLevel) -> u8 {
     }
 }
 
-/// An open system log. Cheap to clone.
+/// A connection to syslog. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct SyslogSink {
     shared: Arc<Shared>,
@@ -101,10 +102,11 @@ enum Link {
 }
 
 impl SyslogSink {
-    /// Opens the system's log. Called within a tokio runtime, it empties its queue from a task there; otherwise only
-    /// when the next line is written.
+    /// Opens syslog. Within a tokio runtime, a task drains the queue. Otherwise it is drained only when the next line
+    /// is written.
     ///
-    /// Differs from Serf, which ends if there is no system log, as in most containers: here one that comes later gets the lines that wait.
+    /// Differs from Serf, which exits if there is no syslog daemon, as in most containers. Here a daemon that starts
+    /// later receives the queued lines.
     ///
     /// # Errors
     /// If the facility is unknown.
@@ -112,7 +114,7 @@ impl SyslogSink {
         Self::open_at(facility, PATHS.iter().map(PathBuf::from).collect())
     }
 
-    /// As [`open`](Self::open), with other sockets.
+    /// Like [`open`](Self::open), but with custom socket paths.
     fn open_at(facility: &str, paths: Vec<PathBuf>) -> Result<Self, String> {
         let upper = facility.to_uppercase();
         let Some((_name, facility)) = FACILITIES.iter().find(|(name, _)| *name == upper) else {
@@ -133,7 +135,7 @@ impl SyslogSink {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// The warning if no system log listens.
+    /// Returns a warning if no syslog daemon is listening.
     pub(crate) fn warning(&self) -> Option<String> {
         let shared = &self.shared;
         let first = shared.paths.first().map(|path| path.display().to_string()).unwrap_or_default();
@@ -145,14 +147,14 @@ impl SyslogSink {
         })
     }
 
-    /// Sends a line of the log; never waits. What comes before its `[LEVEL]` is left out, for the system's log has a
-    /// time and a severity of its own. It must not be called for lines about this sink.
+    /// Sends a log line without blocking. The time and `[LEVEL]` are omitted, because syslog has its own. Must not be
+    /// called for lines about this sink.
     pub(crate) fn write(&self, level: LogLevel, line: &str) {
         let shared = &self.shared;
         let message = shared.message(severity(level), text_of(line));
         let mut state = shared.lock();
         if state.queue.len() >= QUEUE_MAX {
-            // Of the very first one a part may have been written already.
+            // Keep the first message, since it may be partly written.
             state.queue.remove(1);
             state.dropped += 1;
         }
@@ -191,8 +193,8 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends what waits, as far as the socket takes it; whether nothing waits any more. A connection that is broken is
-    /// made anew, once in each call.
+    /// Sends as many queued messages as the socket accepts, and returns whether the queue is empty. Reconnects at most
+    /// once per call.
     fn flush(&self, state: &mut State) -> bool {
         let mut reconnected = false;
         while let Some(message) = state.queue.front() {
@@ -215,7 +217,7 @@ impl Shared {
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return false,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // Larger than the system takes (EMSGSIZE): no later attempt helps.
+                // The message is too large for the system (EMSGSIZE), so retrying would not help.
                 Err(error) if error.raw_os_error() == Some(MESSAGE_TOO_LONG) => {
                     state.queue.pop_front();
                     state.dropped += 1;
@@ -231,15 +233,15 @@ impl Shared {
     }
 }
 
-/// `EMSGSIZE`, which the standard library has no kind for.
+/// `EMSGSIZE`, which has no `ErrorKind`.
 const MESSAGE_TOO_LONG: i32 = if cfg!(target_os = "linux") { 90 } else { 40 };
 
-/// The text behind the level in a line of the log.
+/// Returns the text that follows the level in a log line.
 fn text_of(line: &str) -> &str {
     line.split_once("] ").map_or(line, |(_time_and_level, text)| text)
 }
 
-/// The first of these that listens: for datagrams, or else for a stream.
+/// Connects to the first path that listens, preferring datagram sockets to stream sockets.
 fn connect(paths: &[PathBuf]) -> Option<Link> {
     let datagram = |path: &PathBuf| connect_as(Type::DGRAM, path).map(|socket| Link::Datagram(socket.into()));
     let stream = |path: &PathBuf| connect_as(Type::STREAM, path).map(|socket| Link::Stream(socket.into()));
@@ -282,7 +284,7 @@ mod tests {
         include_str!("../../tests/vectors/syslog/syslog-0.10.1.json"),
     ];
 
-    /// A folder that goes away with its sockets.
+    /// A temporary directory for sockets, removed on drop.
     struct Place(PathBuf);
 
     impl Place {
@@ -318,7 +320,7 @@ mod tests {
         let mut buffer = [0; 4096];
         let length = loop {
             match listener.recv(&mut buffer) {
-                // A machine that was suspended interrupts what has a time limit.
+                // Suspending the machine interrupts a call that has a timeout.
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 outcome => break outcome.unwrap(),
             }
@@ -326,7 +328,7 @@ mod tests {
         String::from_utf8(buffer[..length].to_vec()).unwrap()
     }
 
-    /// `<PRI>`, the time, and the rest without the process's number.
+    /// Splits a message into `<PRI>`, the time, and the rest without the PID.
     fn parts(message: &str) -> (String, String, String) {
         let (priority, rest) = message.split_once('>').unwrap();
         let (time, rest) = rest.split_at(15);

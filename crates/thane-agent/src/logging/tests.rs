@@ -15,7 +15,7 @@ impl Kept {
     }
 
     fn texts(&self) -> Vec<String> {
-        // Without the time, which is 20 characters with its space.
+        // Strip the time, which takes 20 characters including the space after it.
         self.lines.lock().unwrap().iter().map(|line| line[20..].to_owned()).collect()
     }
 }

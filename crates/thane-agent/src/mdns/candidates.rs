@@ -1,4 +1,4 @@
-//! Which addresses were joined, and when to try those again that could not be.
+//! Tracks which addresses have been joined, and when to retry the ones that failed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The most remembered addresses. A new one replaces the one that was seen least recently.
+/// Maximum number of remembered addresses. A new address evicts the least recently seen one.
 const KNOWN_MAX: usize = 1024;
 
-/// Pause after the first failure. It is a little shorter than the time between two rounds of questions, so that the
-/// next round finds the address due.
+/// The backoff after the first failure. It is slightly shorter than the query interval, so that the address is due in
+/// the next round.
 const RETRY_FIRST: Duration = Duration::from_secs(55);
 
-/// Longest pause; each failure doubles it until then.
+/// Maximum backoff. Each failure doubles the backoff up to this limit.
 const RETRY_MAX: Duration = Duration::from_secs(16 * 60);
 
 /// The state of the addresses that were found.
@@ -38,21 +38,21 @@ enum State {
 /// How to proceed with an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It is new: join it together with others.
+    /// The address is new: join it in a batch with others.
     New,
-    /// It has failed before: join it alone, so that the result is its own.
+    /// The address has failed before: join it alone, so that the result can be attributed to it.
     Again,
-    /// Leave it alone.
+    /// Ignore the address.
     Skip,
 }
 
 impl Candidates {
-    /// `own` is never a candidate.
+    /// Creates an empty set. `own` is never a candidate.
     pub(super) fn new(own: SocketAddr) -> Self {
         Self { own, known: BTreeMap::new() }
     }
 
-    /// Judges an address that was just found.
+    /// Decides what to do with an address that was just found.
     pub(super) fn judge(&mut self, address: SocketAddr, now: Instant) -> Verdict {
         if address == self.own {
             return Verdict::Skip;
@@ -65,12 +65,12 @@ impl Candidates {
         }
     }
 
-    /// The address was joined. From now on the cluster takes care of it.
+    /// Records a successful join. From now on, the cluster tracks the member.
     pub(super) fn joined(&mut self, address: SocketAddr, now: Instant) {
         self.remember(address, Known { heard: now, state: State::Joined });
     }
 
-    /// The address could not be joined.
+    /// Records a failed join.
     pub(super) fn failed(&mut self, address: SocketAddr, now: Instant) {
         let failures = match self.known.get(&address) {
             Some(Known { state: State::Failed { failures, .. }, .. }) => failures.saturating_add(1),

@@ -1,4 +1,4 @@
-//! Answers to addresses.
+//! Extracts addresses from responses.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -8,17 +8,17 @@ use domain::base::iana::Rtype;
 use super::names::{Name, is_instance_of, same};
 use super::records::{self, Data, Record};
 
-/// Instances and hosts kept in one round that are not complete. Answers beyond count only if they are complete by
-/// themselves, as those of Serf and Thane always are.
+/// Maximum number of incomplete instances and hosts kept per round. Beyond this, only self-contained responses count,
+/// which Serf's and Thane's always are.
 const LOOSE_ENDS_MAX: usize = 64;
 
-/// Addresses given in one round.
+/// Maximum number of addresses returned per round.
 const ADDRESSES_MAX: usize = 512;
 
-/// The answers of one round of queries.
+/// Collects the responses in one round of queries.
 ///
-/// An agent sends everything in one packet. Other programs can announce an agent too, and may need further queries
-/// for the rest. So incomplete answers are kept until the end of the round.
+/// An agent sends all its records in one packet. Other responders can announce an agent too, and may need follow-up
+/// queries, so incomplete responses are kept until the end of the round.
 #[derive(Debug)]
 pub(super) struct Collector {
     service: Name,
@@ -36,7 +36,7 @@ struct Place {
     asked_address: bool,
 }
 
-/// The next query: a name and the types.
+/// A follow-up query: a name and the record types.
 pub(super) type NextQuestion = (Name, &'static [Rtype]);
 
 const WHERE: &[Rtype] = &[Rtype::SRV];
@@ -48,7 +48,7 @@ impl Collector {
         Self { service, is_ours, places: Vec::new(), hosts: Vec::new(), told: BTreeSet::new() }
     }
 
-    /// Takes a packet that came from `from`; gives the addresses that are new in this round.
+    /// Processes a packet from `from`, and returns the addresses that are new in this round.
     pub(super) fn take(&mut self, from: SocketAddr, packet: &[u8]) -> Vec<SocketAddr> {
         let Some(packet) = records::parse(packet) else { return Vec::new() };
         if !packet.header.qr() {
@@ -59,7 +59,7 @@ impl Collector {
         for record in records {
             match &record.data {
                 Data::Place { port, host } if is_instance_of(&record.name, &self.service) => {
-                    // The packet's own record first: two machines may well have the same host name.
+                    // Prefer the address record in the same packet, since two machines may have the same host name.
                     match records.iter().find_map(|other| address_of(other, host)) {
                         Some(ip) => found.push(SocketAddr::new(ip, *port)),
                         None => self.keep_place(&record.name, Some((*port, host))),
@@ -85,7 +85,7 @@ impl Collector {
         found
     }
 
-    /// Queries for missing records that were not sent yet.
+    /// Returns queries for the missing records that have not been requested yet.
     pub(super) fn next_questions(&mut self) -> Vec<NextQuestion> {
         let mut questions = Vec::new();
         let hosts = &self.hosts;
@@ -153,7 +153,7 @@ fn lookup(hosts: &[(Name, IpAddr)], wanted: &Name) -> Option<IpAddr> {
     hosts.iter().find(|(host, _ip)| same(host, wanted)).map(|(_host, ip)| *ip)
 }
 
-/// The address that a record gives for a host.
+/// Returns the address in a record, if it is an address record for `host`.
 fn address_of(record: &Record, host: &Name) -> Option<IpAddr> {
     if !same(&record.name, host) {
         return None;

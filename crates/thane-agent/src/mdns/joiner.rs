@@ -1,4 +1,4 @@
-//! Joins what was found.
+//! Joins the discovered addresses.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use tracing::{error, info};
 
 use super::candidates::{Candidates, Verdict};
 
-/// Addresses are joined together once none has come for this long. (Serf: `mdns.go`, mdnsQuietInterval.)
+/// A batch is joined once no new address has arrived for this long. (Serf: `mdns.go`, mdnsQuietInterval.)
 const QUIET: Duration = Duration::from_millis(100);
 
-/// Addresses joined together.
+/// Maximum number of addresses in a batch.
 const BATCH_MAX: usize = 64;
 
-/// Joins addresses until the channel is closed. `own` is left out.
+/// Joins addresses other than `own` until the channel is closed.
 pub(super) async fn run<J, F>(own: SocketAddr, mut offers: Receiver<SocketAddr>, join: J)
 where
     J: Fn(Vec<String>) -> F,
@@ -33,7 +33,7 @@ where
     }
 }
 
-/// Collects addresses until no more arrive: new ones, and those to try again.
+/// Collects addresses until there is a pause. Returns the new ones, and those that are due for a retry.
 async fn gather(
     first: SocketAddr,
     offers: &mut Receiver<SocketAddr>,
@@ -60,8 +60,8 @@ async fn gather(
     (new, again)
 }
 
-/// The result does not show which of several addresses has failed. So unless all were joined, all are tried again one
-/// by one: joining a member twice changes nothing.
+/// Joins a batch. The result does not say which address failed, so unless all succeeded, each is later retried
+/// individually. Joining a member twice is harmless.
 async fn attempt<J, F>(addresses: &[SocketAddr], join: &J, candidates: &mut Candidates)
 where
     J: Fn(Vec<String>) -> F,

@@ -1,23 +1,23 @@
-//! The names of an agent in DNS.
+//! An agent's DNS names.
 //!
-//! They are put together from the labels themselves, never from text with escapes: a cluster called `my cl` is the
-//! label `_serf_my cl`, and compares as such.
+//! Names are built from raw labels, never from escaped text: a cluster called `my cl` has the label `_serf_my cl`, and
+//! is compared as such.
 
 use domain::base::name::NameBuilder;
 
-/// A domain name with its own bytes.
+/// An owned domain name.
 pub(super) type Name = domain::base::Name<Vec<u8>>;
 
-/// Longest label, in bytes. (RFC 1035, section 2.3.4.)
+/// Maximum length of a label in bytes. (RFC 1035, section 2.3.4.)
 const LABEL_BYTES_MAX: usize = 63;
 
-/// Longest name on the wire, in bytes: each label with its length, and the end.
+/// Maximum length of a name on the wire in bytes, including the length prefixes and the terminator.
 const NAME_BYTES_MAX: usize = 255;
 
-/// Why a name does not fit into DNS.
+/// Why a name is not valid in DNS.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NameProblem {
-    /// A part between two dots is empty or too long.
+    /// A label is empty or too long.
     #[error("\"{label}\" has {} bytes between two dots, DNS takes 1 to {LABEL_BYTES_MAX}", label.len())]
     Label {
         /// The label, with its prefix.
@@ -28,21 +28,21 @@ pub(crate) enum NameProblem {
     Name {
         /// The name.
         name: String,
-        /// Its size.
+        /// The name's size in bytes.
         bytes: usize,
     },
 }
 
-/// The names that an agent answers for. (hashicorp/mdns: `zone.go`.)
+/// The names that an agent responds for. (hashicorp/mdns: `zone.go`.)
 #[derive(Debug, Clone)]
 pub(super) struct Names {
     /// `_serf_CLUSTER._tcp.local.`
     pub(super) service: Name,
     /// `NODE._serf_CLUSTER._tcp.local.`
     pub(super) instance: Name,
-    /// The machine's name. As in Serf it is not under `local.`, since it only links two records.
+    /// The host name. As in Serf, it is not under `local.`, since it only links two records.
     pub(super) host: Name,
-    /// `_services._dns-sd._udp.local.`, by which the services themselves are listed.
+    /// `_services._dns-sd._udp.local.`, which enumerates the services.
     pub(super) enumeration: Name,
 }
 
@@ -58,7 +58,7 @@ impl Names {
     }
 }
 
-/// The name of a cluster's service.
+/// Returns the name of a cluster's service.
 pub(super) fn service(cluster: &str) -> Result<Name, NameProblem> {
     name(&service_text(cluster))
 }
@@ -67,13 +67,13 @@ fn service_text(cluster: &str) -> String {
     format!("_serf_{}._tcp.local", cluster.trim_end_matches('.'))
 }
 
-/// A name whose labels are the parts between dots, as Serf splits it, and nothing is escaped.
+/// Builds a name by splitting `text` at dots, as Serf does, without any escaping.
 fn name(text: &str) -> Result<Name, NameProblem> {
     let text = text.trim_matches('.');
     if let Some(label) = text.split('.').find(|label| !(1..=LABEL_BYTES_MAX).contains(&label.len())) {
         return Err(NameProblem::Label { label: label.to_owned() });
     }
-    // Each label has its length before it, and the name an empty one at its end.
+    // The wire form adds the first label's length and the empty label at the end.
     let too_long = || NameProblem::Name { name: text.to_owned(), bytes: text.len() + 2 };
     let mut name = NameBuilder::new_vec();
     for label in text.split('.') {
@@ -82,12 +82,12 @@ fn name(text: &str) -> Result<Name, NameProblem> {
     name.into_name().map_err(|_full| too_long())
 }
 
-/// Whether two names are the same byte for byte, as Serf compares them. (DNS itself takes `A` for `a`.)
+/// Whether two names are equal byte for byte, as Serf compares them. (DNS itself is case-insensitive.)
 pub(super) fn same(left: &Name, right: &Name) -> bool {
     left.as_slice() == right.as_slice()
 }
 
-/// Whether `instance` has at least one label before those of `service`.
+/// Whether `instance` is `service` with at least one more label in front.
 pub(super) fn is_instance_of(instance: &Name, service: &Name) -> bool {
     instance.iter_suffixes().skip(1).any(|suffix| suffix.as_slice() == service.as_slice())
 }

@@ -1,4 +1,4 @@
-//! Asks for other agents, round by round.
+//! Queries for other agents in rounds.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use super::sockets::{self, Asker, Interface};
 use super::{MdnsConfig, Pace};
 use crate::losses::NoticeLimit;
 
-/// Asks at once, then at every interval, and when there are other interfaces, until it is aborted.
+/// Queries immediately, at every interval, and whenever the interfaces change, until the task is aborted.
 pub(super) async fn run(
     pace: Pace,
     config: MdnsConfig,
@@ -48,8 +48,8 @@ pub(super) async fn run(
     }
 }
 
-/// Sends one query, and collects the answers in time. The sockets live no longer than that, so that a forged answer
-/// has to guess a new port every time.
+/// Sends one query, and collects responses until the window closes. Each round uses new sockets, so that a forged
+/// response has to guess a new port every time.
 async fn round(
     pace: Pace,
     config: &MdnsConfig,
@@ -66,7 +66,7 @@ async fn round(
     while let Ok(received) = timeout_at(until, receive(&asker, buffer)).await {
         let (length, from) = received?;
         for address in collector.take(from, &buffer[..length]) {
-            // Full means that many wait to be joined already; the next round finds this one again.
+            // The queue of addresses to join is full. The next round will find this address again.
             if offers.try_send(address).is_err() {
                 break;
             }
@@ -81,7 +81,7 @@ async fn round(
 }
 
 async fn receive(asker: &Asker, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-    // Which socket has something is waited for first, so that both can share the buffer.
+    // Wait for readiness before receiving, so that both sockets can share the buffer.
     let ready = async |socket: Option<&UdpSocket>| match socket {
         Some(socket) => socket.readable().await,
         None => std::future::pending().await,

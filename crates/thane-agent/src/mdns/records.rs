@@ -1,4 +1,4 @@
-//! Packets: encoding queries and answers.
+//! Encoding and parsing of queries and responses.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -9,28 +9,28 @@ use domain::rdata::{A, Aaaa, Ptr, Srv, Txt, ZoneRecordData};
 
 use super::names::{Name, Names, same};
 
-/// Largest packet that is read, in bytes. An answer of an agent has some 150.
+/// Maximum size in bytes of a received packet. An agent's response is about 150 bytes.
 pub(super) const PACKET_BYTES_MAX: usize = 4096;
 
-/// How long others may remember an answer, in seconds. (hashicorp/mdns: `zone.go`, defaultTTL.)
+/// How long others may cache a response, in seconds. (hashicorp/mdns: `zone.go`, defaultTTL.)
 const TTL_SECONDS: u32 = 120;
 
-/// Priority and weight of a service that has no other. (hashicorp/mdns: `zone.go`.)
+/// The priority and weight in our SRV record. (hashicorp/mdns: `zone.go`.)
 const PRIORITY: u16 = 10;
 const WEIGHT: u16 = 1;
 
-/// Least size of a question and of a record on the wire, in bytes. A header that promises more than there is room for
-/// is not believed.
+/// Minimum sizes in bytes of a question and a record on the wire. A header that claims more entries than could fit is
+/// rejected.
 const QUESTION_BYTES_MIN: usize = 5;
 const RECORD_BYTES_MIN: usize = 11;
 
-/// Bytes of the header.
+/// The size of the header.
 const HEADER_BYTES: usize = 12;
 
-/// The highest bit of a class has a meaning of its own. In a question it asks for an answer to the sender alone. (RFC 6762, section 5.4.)
+/// The top bit of the class is a flag. In a question, it requests a unicast response. (RFC 6762, section 5.4.)
 const HIGHEST_BIT: u16 = 1 << 15;
 
-/// A packet that was read.
+/// A parsed packet.
 #[derive(Debug)]
 pub(super) struct Packet {
     pub(super) header: Header,
@@ -47,14 +47,14 @@ struct Question {
     is_for_sender: bool,
 }
 
-/// A record of somebody else.
+/// A received record.
 #[derive(Debug)]
 pub(super) struct Record {
     pub(super) name: Name,
     pub(super) data: Data,
 }
 
-/// What a record says, as far as it matters here.
+/// The parts of a record's data that we use.
 #[derive(Debug)]
 pub(super) enum Data {
     Instance(Name),
@@ -63,18 +63,18 @@ pub(super) enum Data {
     Other,
 }
 
-/// A record that an agent can answer with.
+/// A record that an agent can include in a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Say {
-    /// The existence of the service.
+    /// The PTR record that lists the service.
     Service,
-    /// Which instance the service has.
+    /// The PTR record from the service to the instance.
     Instance,
-    /// Port and host of the instance.
+    /// The SRV record with the instance's port and host.
     Where,
-    /// Address of the host.
+    /// The host's address record.
     Address,
-    /// The sentence about the instance.
+    /// The TXT record that describes the instance.
     Text,
 }
 
@@ -91,9 +91,9 @@ impl Identity {
         Self { names, address, text: format!("Serf '{cluster}' cluster") }
     }
 
-    /// The packets that answer a packet, all for its sender: none, one, or one for the questions that ask for an answer
-    /// to them alone and one for the others. Only the former has the question's ID. (hashicorp/mdns: `server.go`,
-    /// handleQuery.)
+    /// Returns the responses to a packet, all of which go to its sender. There are at most two: one for the questions
+    /// that request a unicast response, and one for the others. Only the former carries the query's ID.
+    /// (hashicorp/mdns: `server.go`, handleQuery.)
     pub(super) fn answers(&self, packet: &[u8]) -> Vec<Vec<u8>> {
         let Some(packet) = parse(packet) else { return Vec::new() };
         let header = packet.header;
@@ -104,8 +104,8 @@ impl Identity {
         for question in &packet.questions {
             let answer = if question.is_for_sender { &mut to_sender } else { &mut to_all };
             for say in self.answer(question) {
-                // A record is sent once even if it is requested twice, so that a small query never gets a large
-                // answer.
+                // Send each record once even if it is requested twice, so that a small query never gets a large
+                // response.
                 if !answer.contains(say) {
                     answer.push(*say);
                 }
@@ -149,7 +149,7 @@ impl Identity {
         }
     }
 
-    /// `None` if a record cannot be written, which the checks on names and cluster rule out.
+    /// Encodes a response. Returns `None` if a record cannot be encoded, which the checks on the names rule out.
     fn packet(&self, id: u16, said: &[Say]) -> Option<Vec<u8>> {
         let mut packet = MessageBuilder::from_target(StaticCompressor::new(Vec::new())).ok()?;
         packet.header_mut().set_id(id);
@@ -184,7 +184,7 @@ impl Identity {
     }
 }
 
-/// A packet that asks for records of these types.
+/// Encodes a query for records of these types.
 pub(super) fn question(id: u16, name: &Name, types: &[Rtype]) -> Option<Vec<u8>> {
     let mut packet = MessageBuilder::new_vec();
     packet.header_mut().set_id(id);
@@ -193,7 +193,7 @@ pub(super) fn question(id: u16, name: &Name, types: &[Rtype]) -> Option<Vec<u8>>
     pushed.ok().map(|()| packet.finish())
 }
 
-/// Parses a packet if its header promises no more than its size allows. `None` for any malformed packet.
+/// Parses a packet. Returns `None` if it is malformed, or its header claims more entries than could fit.
 pub(super) fn parse(bytes: &[u8]) -> Option<Packet> {
     let message = Message::from_slice(bytes).ok()?;
     let counts = message.header_counts();
@@ -226,7 +226,7 @@ pub(super) fn parse(bytes: &[u8]) -> Option<Packet> {
 }
 
 fn read(record: &ParsedRecord<'_, [u8]>) -> Option<Record> {
-    // The highest bit has others forget what they have cached. (RFC 6762, section 10.2.)
+    // Ignore the top bit, which is the cache-flush flag. (RFC 6762, section 10.2.)
     let class = Class::from_int(record.class().to_int() & !HIGHEST_BIT);
     let data = match record.rtype() {
         _ if class != Class::IN => Data::Other,

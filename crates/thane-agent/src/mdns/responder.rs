@@ -1,4 +1,4 @@
-//! Answers questions on one socket.
+//! Responds to queries on one socket.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use tracing::debug;
 
 use super::records::{Identity, PACKET_BYTES_MAX};
 
-/// Pause after the socket failed, so that a failure that lasts costs nothing.
+/// The delay after a socket error, so that a persistent error does not cause a busy loop.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Answers until it is aborted.
+/// Responds to queries until the task is aborted.
 pub(super) async fn run(socket: UdpSocket, identity: Identity) {
     let mut buffer = vec![0; PACKET_BYTES_MAX];
     loop {

@@ -9,14 +9,14 @@ use tracing::debug;
 
 use crate::interface;
 
-/// The groups of multicast DNS. (RFC 6762, section 3.)
+/// The multicast DNS groups. (RFC 6762, section 3.)
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
 
-/// Interfaces used. A machine that runs containers can have hundreds, which would be asked one by one.
+/// Maximum number of interfaces used. A container host can have hundreds, and each needs its own query.
 const INTERFACES_MAX: usize = 16;
 
-/// Questions do not leave the link.
+/// The hop limit, which keeps queries on the local link.
 const HOPS: u32 = 1;
 
 /// An interface that is up.
@@ -35,12 +35,12 @@ impl Interface {
     }
 }
 
-/// The interface of this name, or all that are up without loopback; loopback if there is nothing else. Those without an address
-/// are left out.
+/// Returns the named interface, or else all that are up. Loopback is included only if there is no other. Interfaces
+/// without an address are omitted.
 pub(super) fn interfaces(wanted: Option<&str>) -> io::Result<Vec<Interface>> {
     let mut all: Vec<Interface> = Vec::new();
     for address in interface::addresses()? {
-        // Several addresses of an interface may have labels of their own.
+        // The addresses of one interface may have different labels.
         let name = interface::device(&address.name);
         if wanted.is_some_and(|wanted| interface::device(wanted) != name) {
             continue;
@@ -67,18 +67,18 @@ pub(super) fn interfaces(wanted: Option<&str>) -> io::Result<Vec<Interface>> {
     Ok(all)
 }
 
-/// Whether an address is one of this machine: a socket can be bound to no other. (The list of interfaces leaves out
-/// link-local addresses, which is where answers over IPv6 come from.)
+/// Whether an address belongs to this machine, which we test by binding to it. (The interface list omits link-local
+/// addresses, which is where IPv6 responses come from.)
 pub(super) fn is_ours(address: SocketAddr) -> bool {
     let mut any_port = address;
     any_port.set_port(0);
     std::net::UdpSocket::bind(any_port).is_ok()
 }
 
-/// Listens for queries on all interfaces. One socket is enough.
+/// Listens for queries on all interfaces. Succeeds if at least one socket can be opened.
 ///
-/// The sockets are bound to the groups, not to all addresses. So a host outside of the link can neither send a query
-/// nor have the answer sent to another host.
+/// The sockets are bound to the multicast groups rather than the wildcard address, so that an off-link host can neither
+/// send a query nor direct the response at another host.
 pub(super) fn listen(interfaces: &[Interface], port: u16) -> io::Result<Vec<UdpSocket>> {
     let mut sockets = Vec::new();
     let mut failure = None;
@@ -103,8 +103,8 @@ pub(super) fn listen(interfaces: &[Interface], port: u16) -> io::Result<Vec<UdpS
     Ok(sockets)
 }
 
-/// One socket for all interfaces: the system passes a packet for the group to each socket that is bound to it,
-/// whichever interface that has joined on. Several sockets would each answer everything.
+/// Opens one socket for all interfaces. The system delivers a group's packets to every socket bound to it, whichever
+/// interface that socket joined on, so several sockets would each respond to every query.
 fn listen_v4(interfaces: &[Interface], port: u16) -> io::Result<UdpSocket> {
     let socket = shared_socket(Domain::IPV4)?;
     socket.bind(&SocketAddr::from((GROUP_V4, port)).into())?;
@@ -127,18 +127,18 @@ fn listen_v6(interface: u32, port: u16) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket.into())
 }
 
-/// A socket that shares its port with other programs for multicast DNS.
+/// Creates a socket that shares its port with other multicast DNS programs.
 fn shared_socket(domain: Domain) -> io::Result<Socket> {
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_address(true)?;
-    // The BSDs share a port only if both ask for this; Linux takes the other option for it.
+    // The BSDs share a port only if both sockets set `SO_REUSEPORT`. On Linux, `SO_REUSEADDR` is enough.
     #[cfg(all(unix, not(any(target_os = "linux", target_os = "solaris", target_os = "illumos"))))]
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
 
-/// The sockets of one round of questions, each on a port of its own.
+/// The sockets for one round of queries, each on an ephemeral port.
 #[derive(Debug)]
 pub(super) struct Asker {
     v4: Option<UdpSocket>,
@@ -192,10 +192,10 @@ impl Asker {
         self.v6.as_ref()
     }
 
-    /// Sends a question on every interface.
+    /// Sends a query on every interface.
     ///
     /// # Errors
-    /// If it could not be sent on any: the first failure.
+    /// The first failure, if sending failed on every interface.
     pub(super) async fn ask(&self, question: &[u8]) -> io::Result<()> {
         let mut outcome = Err(io::Error::other("there is no interface to ask on"));
         let mut failure = None;

@@ -1,4 +1,4 @@
-//! Against packets of Serf, malformed packets, and agents on loopback.
+//! Tests against recorded Serf packets, malformed packets, and agents on loopback.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -63,15 +63,15 @@ fn is_here(address: SocketAddr) -> bool {
     address.ip().is_loopback()
 }
 
-/// A packet without its compression, to compare what it says.
+/// Re-encodes a packet without compression, so that contents can be compared.
 fn said(bytes: &[u8]) -> Vec<u8> {
     only(bytes, 0..usize::MAX)
 }
 
-/// Any record of a packet.
+/// A record of any type.
 type Any<'a> = AllRecordData<&'a [u8], ParsedName<&'a [u8]>>;
 
-/// The packet with these of its answers, and without compression.
+/// Re-encodes a packet with only the `kept` answers, and without compression.
 fn only(bytes: &[u8], kept: Range<usize>) -> Vec<u8> {
     let message = Message::from_slice(bytes).unwrap();
     let (questions, answers, authority, additional) = message.sections().unwrap();
@@ -89,11 +89,11 @@ fn only(bytes: &[u8], kept: Range<usize>) -> Vec<u8> {
     copy.finish()
 }
 
-/// Answers to one question, in any order.
+/// The responses to one query, in any order.
 type Answers = BTreeSet<Vec<u8>>;
 
-/// The questions of a recording, with what Serf's agents answered and what Thane's would. At the first question of a recording
-/// only alpha was up.
+/// Returns Serf's recorded responses and Thane's responses for each query in a recording. Only alpha was up for the
+/// first query.
 fn questions_and_answers(json: &str, cluster: &str) -> Vec<(Answers, Answers)> {
     let packets = recorded(json);
     let both = [identity(cluster, "alpha", 7946), identity(cluster, "beta", 7947)];
@@ -114,12 +114,12 @@ fn each_recorded_question_is_answered_as_serf_answers_it() {
     let mut same = 0;
     for json in RECORDED {
         for (at, (serfs, ours)) in questions_and_answers(json, "cl").into_iter().enumerate() {
-            // "ANY of the instance" and the like name alpha only; Serf answers what it answers.
+            // Queries such as "ANY of the instance" name only alpha. Whatever Serf responded is the reference.
             assert_eq!(ours, serfs, "to question {at}");
             same += 1;
         }
     }
-    // Papercut 34: Serf answers none of the questions that name a cluster with a space.
+    // Papercut 34: Serf responds to no query that names a cluster with a space.
     let mut listed = 0;
     for json in WITH_SPACE {
         for (at, (serfs, ours)) in questions_and_answers(json, "my cl").into_iter().enumerate() {
@@ -139,11 +139,11 @@ fn each_recorded_question_is_answered_as_serf_answers_it() {
 fn answers_are_hardly_larger_than_serfs() {
     let packets = recorded(RECORDED[1]);
     let ours = identity("cl", "alpha", 7946).answers(&packets[0].bytes);
-    // The host's name comes twice: ours does not point into the data of another record.
+    // The host name appears twice, because our encoder does not compress into another record's data.
     assert_eq!(ours[0].len(), packets[1].bytes.len() + "serfhost".len());
 }
 
-/// Papercut 34: Serf never answers the questions for such a name.
+/// Papercut 34: Serf never responds to queries for such a name.
 #[test]
 fn names_with_a_space_are_answered() {
     let agent = identity("my cl", "alpha", 7946);
@@ -157,7 +157,7 @@ fn names_with_a_space_are_answered() {
         ["127.0.0.1:7946".parse().unwrap()]
     );
     let answered = packets.iter().filter(|packet| !agent.answers(&packet.bytes).is_empty()).count();
-    // Two of the agents, PTR, ANY, ANY, SRV, TXT, A, A of the host, enumeration, and one for unicast.
+    // The agents' own two queries, then PTR, ANY, ANY, SRV, TXT, A, A of the host, enumeration, and one unicast query.
     assert_eq!(answered, 11);
 }
 
@@ -180,7 +180,7 @@ fn an_answer_for_another_cluster_gives_nothing() {
     assert_eq!(found.take(SocketAddr::from(([127, 0, 0, 1], PORT)), &other[0]), []);
 }
 
-/// As Avahi may tell it: pointer, place and address in packets of their own.
+/// Avahi may send the PTR, SRV and address records in separate packets.
 #[test]
 fn what_is_missing_is_asked_for() {
     let here = SocketAddr::from(([127, 0, 0, 1], PORT));
@@ -226,7 +226,7 @@ fn malformed_packets_are_ignored() {
             }
         }
     }
-    // Counts that promise 65,535 of everything.
+    // A header that claims 65,535 entries in every section.
     let mut lies = recorded(RECORDED[1])[1].bytes.clone();
     lies[4..12].fill(0xff);
     assert!(records::parse(&lies).is_none());
@@ -261,7 +261,7 @@ fn a_round_keeps_a_bounded_number_of_addresses_and_loose_ends() {
     assert_eq!(found.next_questions().len(), 64);
 }
 
-/// What was joined so far.
+/// Records the joins so far.
 #[derive(Clone, Default)]
 struct Joins {
     calls: Arc<Mutex<Vec<Vec<String>>>>,
@@ -354,7 +354,7 @@ async fn agents_find_each_other_over_ipv6_alone() {
         Err(error) => Err(error),
     };
     if let Err(error) = sent {
-        // Loopback alone has no route for groups of IPv6 unless somebody sets one.
+        // With only loopback, there is no route for IPv6 multicast unless one is configured.
         println!("skipped: this machine sends nothing to groups of IPv6: {error}");
         return;
     }
@@ -369,7 +369,8 @@ async fn agents_find_each_other_over_ipv6_alone() {
     two.wait_for(&["[::1]:7001"]).await;
 }
 
-/// The agent starts before the network: at first there is no interface but loopback, then one comes, goes, and comes again.
+/// The agent starts before the network is up: at first there is only loopback, and then an interface appears,
+/// disappears and appears again.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn interfaces_that_come_later_are_listened_and_asked_on() {
@@ -378,7 +379,7 @@ async fn interfaces_that_come_later_are_listened_and_asked_on() {
     }
     let config =
         |node: &str, advertise: &str| MdnsConfig { interface: None, ..on_loopback("late", node, advertise) };
-    // One that can be found from the beginning, on loopback, and one that asks only when its interfaces change.
+    // This agent starts on loopback, and queries only when its interfaces change.
     let port = free_port();
     let rarely = Pace {
         port,
@@ -398,7 +399,7 @@ async fn interfaces_that_come_later_are_listened_and_asked_on() {
             "ip link add {name}0 type veth peer name {name}1 && ip link set {name}1 up && ip link set {name}0 up && \
              ip address add 10.1.{number}.1/24 dev {name}0 label {name}0:1 && ip route add default dev {name}0"
         ));
-        // Whoever comes now asks on the new interface alone, and is asked there.
+        // An agent that starts now uses only the new interface, both to query and to respond.
         let advertise = format!("10.1.1.2:700{number}");
         let (_late, late) = begin(port, config(&format!("late-{number}"), &advertise));
         late.wait_for(&["10.1.1.1:7001"]).await;
@@ -473,20 +474,20 @@ impl Drop for Killed {
     }
 }
 
-/// The real Serf on the same machine: it is found, and finds us. Both use the interface of the default route, for Serf
-/// does not use loopback for groups unless somebody allows it.
+/// Thane and a real Serf agent on the same machine find each other. Both use the interface with the default route,
+/// because Serf does not use loopback for multicast unless that is enabled.
 ///
-/// Serf asks once at its start and then once a minute. So we listen first, and wait for more than two of its rounds: on a
-/// busy machine either side may miss the second in which the other answers.
+/// Serf queries at startup and then once a minute, so we listen first and wait for more than two of its rounds. On a
+/// busy machine, either side may miss the one-second response window.
 #[tokio::test]
 async fn serf_and_thane_find_each_other() {
     const ROUNDS: Duration = Duration::from_secs(150);
     if env::var_os("THANE_WITHOUT_PEERS").is_some() {
         return;
     }
-    // An address that nobody else has: a port that was free a moment ago may be taken by the time Serf wants it.
+    // Use a unique address, because a port that was free a moment ago may be taken by the time Serf binds it.
     let address = Ipv4Addr::from((0x7f50_0000 | (std::process::id() & 0xf_ffff)) + 1);
-    // Serf joins what it finds: a listener takes note of it.
+    // Serf joins what it finds, and this listener detects that.
     let ours = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let cluster = format!("peers-{address}");
     let advertise = ours.local_addr().unwrap().to_string();

@@ -1,5 +1,4 @@
-//! Listens for questions on the interfaces that are there, as they come and go: many machines start their agent before their
-//! network.
+//! Listens for queries on interfaces as they come and go, since many machines start the agent before the network.
 
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -23,12 +22,12 @@ pub(super) struct Watcher {
     responders: JoinSet<()>,
     /// Publishes the interfaces for queries.
     interfaces: watch::Sender<Vec<Interface>>,
-    /// Whether listening failed, and is to be tried again though nothing has changed.
+    /// Whether listening failed, and must be retried even if the interfaces have not changed.
     failed: bool,
 }
 
 impl Watcher {
-    /// Starts with these sockets of these interfaces.
+    /// Starts responding on `listeners`, which belong to `interfaces`.
     pub(super) fn new(
         pace: Pace,
         wanted: Option<String>,
@@ -42,18 +41,18 @@ impl Watcher {
         watcher
     }
 
-    /// The interfaces as they are, and as they change.
+    /// Subscribes to the current interfaces and their changes.
     pub(super) fn interfaces(&self) -> watch::Receiver<Vec<Interface>> {
         self.interfaces.subscribe()
     }
 
-    /// Looks at the interfaces again and again, until it is aborted.
+    /// Polls the interfaces until the task is aborted.
     pub(super) async fn run(mut self) {
         let mut looks = interval(self.pace.look_interval);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             looks.tick().await;
-            // If the interfaces cannot be listed now, they may be the next time.
+            // If the interfaces cannot be listed, try again on the next tick.
             let Ok(found) = sockets::interfaces(self.wanted.as_deref()) else { continue };
             if self.failed || *self.interfaces.borrow() != found {
                 self.listen_anew(&found);
@@ -62,7 +61,8 @@ impl Watcher {
         }
     }
 
-    /// New sockets for all, since a socket keeps its place in the group of an interface that is gone, and has few.
+    /// Replaces all sockets. A socket keeps its group membership on an interface that has gone, and the number of
+    /// memberships per socket is limited.
     fn listen_anew(&mut self, found: &[Interface]) {
         self.responders.abort_all();
         if self.identity.is_none() {

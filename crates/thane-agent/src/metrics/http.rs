@@ -1,7 +1,7 @@
-//! The page `/metrics`, and a server for it alone.
+//! The `/metrics` route, and a standalone server for it.
 //!
-//! The server reads one request from a connection, answers, and closes it: that is all that Prometheus needs. A proxy in
-//! front of it can add TLS and passwords.
+//! The server handles one request per connection, which is all that Prometheus needs. A proxy in front of it can add
+//! TLS and authentication.
 
 use std::future::ready;
 use std::time::Duration;
@@ -23,20 +23,20 @@ use tracing::{debug, warn};
 use super::Metrics;
 use crate::seats::{Seats, Spoken};
 
-/// The most connections at one time. A further one replaces the one that has been silent for longest, or else the
-/// slowest: a scraper that sends a request is served at once, even with many silent connections.
+/// Maximum number of concurrent connections. A new connection evicts the one that has been idle longest, or else the
+/// slowest, so that idle connections cannot lock out a scraper.
 const CLIENTS_MAX: usize = 64;
 
-/// Largest request with its headers, in bytes.
+/// Maximum size of a request in bytes, including headers.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
 
-/// Longest time for a request and its response together.
+/// Maximum total time for a request and its response.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Pause after a connection could not be accepted, for example because file descriptors have run out.
+/// The delay after `accept` fails, for example because file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
-/// The page, for any server.
+/// Returns the `/metrics` route, which any server can mount.
 pub(crate) fn page(metrics: &Metrics) -> Router {
     let metrics = metrics.clone();
     let text = move || async move {
@@ -45,7 +45,7 @@ pub(crate) fn page(metrics: &Metrics) -> Router {
     Router::new().route("/metrics", get(text))
 }
 
-/// Serves the page until it is aborted.
+/// Serves metrics until the task is aborted.
 pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
     let page = page(&metrics)
         .fallback(|| ready((StatusCode::NOT_FOUND, "Metrics are at /metrics.\n")))

@@ -1,4 +1,5 @@
-//! The last minute in memory, in intervals of ten seconds. (armon/go-metrics: `inmem.go` and `inmem_signal.go`.)
+//! The last minute of metrics, kept in memory in ten-second intervals. (armon/go-metrics: `inmem.go` and
+//! `inmem_signal.go`.)
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
@@ -11,20 +12,20 @@ use super::Kind;
 use super::names::Name;
 use crate::local_time;
 
-/// Length of an interval, in seconds.
+/// The length of an interval.
 const INTERVAL_SECONDS: i64 = 10;
 
-/// Intervals kept, the running one included.
+/// Maximum number of intervals kept, including the current one.
 const INTERVALS_MAX: usize = 6;
 
-/// When something was observed.
+/// The time of an observation.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Moment {
     pub(super) now: Timestamp,
     pub(super) since_start: Duration,
 }
 
-/// The values that were observed in one interval.
+/// The values observed in the most recent intervals.
 #[derive(Debug)]
 pub(super) struct Intervals {
     kept: VecDeque<Interval>,
@@ -54,7 +55,7 @@ impl Intervals {
         Self { kept: VecDeque::from([first]) }
     }
 
-    /// Begins a new interval if it is time. An interval without any metric is not kept.
+    /// Starts a new interval if one is due. Periods in which nothing was recorded get no interval.
     pub(super) fn advance(&mut self, now: Timestamp) {
         let start = start_of(now);
         if self.kept.back().is_some_and(|running| running.start == start) {
@@ -66,7 +67,7 @@ impl Intervals {
         }
     }
 
-    /// Adds `count` observations that come to `value` together; a gauge has this value from now on.
+    /// Adds `count` observations whose sum is `value`. For a gauge, `value` becomes the current value.
     pub(super) fn add(&mut self, name: &Name, kind: Kind, count: u64, value: f64, updated: Moment) {
         let Some(running) = self.kept.back_mut() else { return };
         let each = value / count.max(1) as f64;
@@ -89,7 +90,7 @@ impl Intervals {
         aggregate.updated = updated;
     }
 
-    /// All intervals except the present one.
+    /// Formats all intervals except the current one.
     pub(super) fn dump(&self, gauge_prefix: &str) -> String {
         let mut text = String::new();
         for interval in self.kept.iter().take(self.kept.len().saturating_sub(1)) {
@@ -111,7 +112,8 @@ impl Intervals {
         text
     }
 
-    /// The last completed interval, or the running one if there is no other. (armon/go-metrics: `inmem_endpoint.go`.)
+    /// Summarizes the last completed interval, or the current one if there is no other. (armon/go-metrics:
+    /// `inmem_endpoint.go`.)
     pub(super) fn summary(&self) -> Value {
         let Some(interval) = self.kept.iter().rev().nth(1).or(self.kept.back()) else { return Value::Null };
         let of = |wanted: Kind| {
@@ -148,7 +150,7 @@ impl Aggregate {
         let count = self.count as f64;
         let divisor = count * (count - 1.0);
         let variance = (count * self.sum_of_squares - self.sum * self.sum) / divisor;
-        // Rounding errors of equal values are no deviation.
+        // Do not report rounding errors among equal values as a deviation.
         if divisor <= 0.0 || variance <= f64::EPSILON * self.sum_of_squares { 0.0 } else { variance.sqrt() }
     }
 
@@ -177,7 +179,7 @@ fn start_of(now: Timestamp) -> Timestamp {
     Timestamp::from_second(seconds).unwrap_or(now)
 }
 
-/// A time as Go prints it: `2026-11-21 19:49:24.5 +0000 UTC`.
+/// Formats a time as Go does: `2026-11-21 19:49:24.5 +0000 UTC`.
 fn go_time(time: Timestamp) -> String {
     let local = time.to_zoned(local_time::zone());
     let fraction = format!("{:09}", local.subsec_nanosecond());

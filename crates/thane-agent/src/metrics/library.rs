@@ -1,25 +1,26 @@
-//! From the library's counters to Serf's metrics.
+//! Maps the library's counters to Serf's metrics.
 
 use thane::kv::Status;
 use thane::{Counters, IoCounters, Measure, Measurement, Measurements, Node, Stats};
 
 use super::Kind;
 
-/// Readings between two samples of the queues. (Serf: `config.go`, `QueueCheckInterval`, 30 s.)
+/// The number of readings between samples of the queue depths. (Serf: `config.go`, `QueueCheckInterval`, 30 s.)
 const READINGS_PER_QUEUE_SAMPLE: u64 = 30;
 
-/// After this many readings a gauge is passed on even if it did not change, so that each interval in memory has it.
+/// A gauge is forwarded at least once in this many readings even if it is unchanged, so that every interval in memory
+/// has it.
 const READINGS_PER_GAUGE: u64 = 10;
 
-/// Numbers of the library at one moment.
+/// The library's counters and statistics at one moment.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Numbers {
     pub(super) counters: Counters,
     pub(super) io: IoCounters,
     pub(super) stats: Stats,
-    /// How the store of keys and values is.
+    /// The status of the key-value store.
     pub(super) kv: Status,
-    /// Tasks of the runtime.
+    /// The number of tasks in the runtime.
     pub(super) tasks: usize,
 }
 
@@ -45,7 +46,7 @@ impl Numbers {
 /// A metric to record: the name, the number of observations, and their sum.
 type Observation = (&'static str, Kind, u64, f64);
 
-/// The last numbers read.
+/// The previous reading.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     pub(super) last: Numbers,
@@ -53,7 +54,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// The differences since the last reading.
+    /// Returns the differences from the previous reading.
     pub(super) fn take(&mut self, numbers: &Numbers) -> Vec<Observation> {
         let first = self.readings == 0;
         let (before, now) = (&self.last, numbers);
@@ -92,7 +93,7 @@ type Count = fn(&Counters) -> u64;
 type Gauge = (&'static str, fn(&Numbers) -> u64);
 type Queue = (&'static str, fn(&Stats) -> usize);
 
-/// Serf's counters: the name, what counts the observations if that is not the value itself, and the value.
+/// Serf's counters: the name, the number of observations if it differs from the value, and the value.
 const COUNTERS: &[(&str, Option<Count>, Count)] = &[
     ("memberlist.udp.sent", Some(|c| c.packets_sent), |c| c.packet_bytes_sent),
     ("memberlist.udp.received", Some(|c| c.packets_received), |c| c.packet_bytes_received),
@@ -112,7 +113,6 @@ const COUNTERS: &[(&str, Option<Count>, Count)] = &[
     ("serf.coordinate.zero-rtt", None, |c| c.coordinate_zero_rtt),
 ];
 
-/// Gauges.
 const GAUGES: &[Gauge] = &[
     ("memberlist.health.score", |n| n.stats.health_score.into()),
     // Differs from Serf, which reads this number two bytes too early, in the middle of the message.
@@ -126,11 +126,11 @@ const GAUGES: &[Gauge] = &[
     ("thane.kv.conflicts", |n| n.kv.conflicts),
     ("thane.kv.writers", |n| n.kv.writers),
     ("thane.kv.watches", |n| n.kv.watches),
-    // Tasks are to this program what goroutines are to Serf.
+    // Tasks are our equivalent of goroutines.
     ("runtime.num_goroutines", |n| n.tasks as u64),
 ];
 
-/// Serf's name and unit for a measurement of the library.
+/// Converts one of the library's measurements to Serf's name and unit.
 pub(super) fn sample(measurement: &Measurement) -> Option<(&'static str, f64)> {
     let (value, milliseconds) = (measurement.value, measurement.value * 1_000.0);
     Some(match measurement.measure {

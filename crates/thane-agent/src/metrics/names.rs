@@ -1,4 +1,4 @@
-//! Names of metrics, and the cap on those that others choose.
+//! Metric names, and the cap on names that others choose.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,23 +6,23 @@ use std::sync::Arc;
 /// The prefix of all names. (Serf: `command.go`, the service name it gives to go-metrics.)
 pub(super) const PREFIX: &str = "serf-agent.";
 
-/// The most names of user events and queries with metrics of their own. Serf has no limit, and stores every name that
-/// a member of the network invents.
+/// Maximum number of user event and query names that get separate metrics. Serf has no limit, and stores every name
+/// that any member sends.
 const EVENT_NAMES_MAX: usize = 64;
 
-/// The most scripts with metrics of their own.
+/// Maximum number of scripts that get separate metrics.
 const SCRIPTS_MAX: usize = 64;
 
-/// Longest such name, in bytes.
+/// Maximum length in bytes of a user-chosen name.
 const PART_BYTES_MAX: usize = 128;
 
-/// The common name of the rest.
+/// The name shared by everything that exceeds these limits.
 const OTHER: &str = "other";
 
-/// A name without the common prefix: a fixed part, and possibly one that a user chose.
+/// A name without the common prefix: a fixed part, optionally followed by a user-chosen part.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
-    /// Put before everything: a host name with its dot.
+    /// The host name and a dot, which precede the other parts.
     host: Option<Arc<str>>,
     pub(super) fixed: &'static str,
     pub(super) chosen: Option<Arc<str>>,
@@ -33,12 +33,12 @@ impl Name {
         Self { host: None, fixed, chosen: None }
     }
 
-    /// The name of a gauge, under its host.
+    /// Returns this name prefixed with a host, as gauges are.
     pub(super) fn under(&self, host: &str) -> Self {
         Self { host: Some(host.into()), ..self.clone() }
     }
 
-    /// The whole name, as memory keeps it. (armon/go-metrics: `inmem.go`, flattenKey: no spaces.)
+    /// Returns the full name as it is kept in memory. (armon/go-metrics: `inmem.go`, flattenKey: no spaces.)
     pub(super) fn text(&self) -> String {
         let host = self.host.as_deref().unwrap_or_default();
         let chosen = self.chosen.as_deref();
@@ -46,14 +46,14 @@ impl Name {
         format!("{PREFIX}{host}{}{dot}{chosen}", self.fixed).replace(' ', "_")
     }
 
-    /// The whole name on the wire of statsd. (armon/go-metrics: `statsd.go`, flattenKey: neither colons nor spaces.)
-    /// What would end the line or the value is replaced too.
+    /// Returns the full name as it is sent to statsd. (armon/go-metrics: `statsd.go`, flattenKey: neither colons nor
+    /// spaces.) We also replace characters that would end the line or the value.
     pub(super) fn wire_text(&self) -> String {
         self.text().replace([':', '|', '@', '\n', '\r'], "_")
     }
 }
 
-/// Which names have a cap of their own.
+/// A group of names with a separate cap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Family {
     Event,
@@ -68,7 +68,7 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// The name of a metric with a part that a user chose; `other` once there are too many.
+    /// Returns the name of a metric with a user-chosen part, which becomes `other` once the cap is reached.
     pub(super) fn name(&mut self, family: Family, fixed: &'static str, chosen: &str) -> Name {
         let (known, limit) = match family {
             Family::Event => (&mut self.events, EVENT_NAMES_MAX),

@@ -1,4 +1,4 @@
-//! Metrics in Prometheus' format, under Thane's names. (Prometheus: exposition formats, text format 0.0.4.)
+//! Metrics in the Prometheus format, under Thane's names. (Prometheus: exposition formats, text format 0.0.4.)
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::library::Reading;
 use super::names::Name;
 use super::text::{Histogram, Text};
 
-/// Totals since the start, except for the library's counters, which come from their last reading.
+/// Totals since startup, except for the library's counters, which come from the latest reading.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     metrics: BTreeMap<Name, Total>,
@@ -24,7 +24,7 @@ struct Total {
 
 impl Totals {
     pub(super) fn add(&mut self, name: &Name, kind: Kind, count: u64, value: f64) {
-        // A gauge has no total, and what the library counts is served from there.
+        // Gauges have no total, and the library's counters are served from the latest reading.
         if kind == Kind::Gauge {
             return;
         }
@@ -37,7 +37,7 @@ impl Totals {
     }
 }
 
-/// Metrics of one name.
+/// The description of a metric family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Shape {
     name: &'static str,
@@ -54,21 +54,21 @@ enum Form {
 /// The unit of a histogram, which determines its buckets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Scale {
-    /// Work on this machine: from a tenth of a millisecond, where all should be, to a second, where something is wrong.
+    /// Local work: from 0.1 ms, which is normal, to 1 s, which indicates a problem.
     Local,
-    /// Round trips and what consists of them: finest between the millisecond of a data centre and the second of a probe's
-    /// usual interval, with a bucket for each step by which Lifeguard may stretch it.
+    /// Round trips, and operations made of them. The buckets are finest between 1 ms (a data center) and 1 s (the usual
+    /// probe interval), with one for each step by which Lifeguard may stretch that interval.
     Network,
-    /// Scripts: most take less than the second after which the log calls them slow; some take minutes.
+    /// Scripts. Most take less than the 1 s after which they are logged as slow, but some take minutes.
     Script,
-    /// A message, which shares a packet of 1,400 bytes with others.
+    /// The size of a message, which shares a 1,400-byte packet with others.
     Message,
-    /// A state, some hundred bytes a member.
+    /// The size of the full state, at a few hundred bytes per member.
     State,
 }
 
 impl Scale {
-    /// By what to multiply Serf's unit, milliseconds or bytes, to get Prometheus' base unit, seconds or bytes.
+    /// Returns the factor from Serf's unit (milliseconds or bytes) to the Prometheus base unit (seconds or bytes).
     fn unit(self) -> f64 {
         match self {
             Self::Local | Self::Network | Self::Script => 0.001,
@@ -76,7 +76,7 @@ impl Scale {
         }
     }
 
-    /// The upper ends of the buckets, in seconds or bytes.
+    /// Returns the buckets' upper bounds, in seconds or bytes.
     fn bounds(self) -> &'static [f64] {
         match self {
             Self::Local => &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.05, 0.25, 1.0],
@@ -90,7 +90,7 @@ impl Scale {
     }
 }
 
-/// The family and the label under which a metric appears; `None` for those that the library's counters have already.
+/// Returns a metric's family and label, or `None` if the library's counters already cover it.
 fn family(name: &Name) -> Option<(Shape, Option<(&'static str, &str)>)> {
     let counter = |name, help| Shape { name, help, form: Form::Counter };
     let histogram = |name, scale, help| Shape { name, help, form: Form::Histogram(scale) };
@@ -188,8 +188,8 @@ fn unlabelled(fixed: &str) -> Option<Shape> {
     Some(Shape { name, help, form })
 }
 
-/// The whole text. `missed`: measurements that the library had no room for. `dropped`: the number of metrics that
-/// each sink has lost.
+/// Renders all metrics. `missed` is the number of measurements that the library dropped, and `dropped` is the number of
+/// metrics that each sink lost.
 pub(super) fn text(totals: &Totals, reading: &Reading, missed: u64, dropped: &[(&str, u64)]) -> String {
     let mut text = Text::default();
     let version = [("version", env!("CARGO_PKG_VERSION"))];
@@ -282,7 +282,7 @@ fn stats(text: &mut Text, reading: &Reading) {
 /// A metric of a family, with its labels.
 type Labelled<'a> = (Vec<(&'a str, &'a str)>, &'a Total);
 
-/// Sorts the metrics by family, since the order of names is another one.
+/// Writes the agent's metrics grouped by family, which differs from the order of their names.
 fn agent(text: &mut Text, totals: &Totals) {
     let mut families: BTreeMap<Shape, Vec<Labelled<'_>>> = BTreeMap::new();
     for (name, total) in &totals.metrics {

@@ -32,13 +32,13 @@ pub(super) struct Group {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// It leads, and is in contact with a quorum.
+    /// The voter is the leader, and is in contact with a quorum.
     Leader,
-    /// It is in contact with a leader.
+    /// The voter is in contact with a leader.
     Follower,
-    /// It has no leader, or is a leader that has lost its quorum.
+    /// The voter has no leader, or is a leader that has lost its quorum.
     Leaderless,
-    /// It does not take part, for example because its disk is full.
+    /// The voter is not participating, for example because its disk is full.
     Stopped,
 }
 

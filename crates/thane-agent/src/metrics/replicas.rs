@@ -11,7 +11,7 @@ use crate::replicas::{ConsistentUsage, Replicas, StoreReplica};
 const STATES: [Freshness; 3] =
     [Freshness::Loading, Freshness::Current, Freshness::Stale { age: Duration::ZERO }];
 
-/// A replica that is loading has no size metrics, because its numbers would look like a loss of data.
+/// Writes the metrics. A replica that is loading has no size metrics, because they would look like data loss.
 pub(super) fn write(text: &mut Text, replicas: &Replicas) {
     let states = replicas.freshness().flat_map(|(view, freshness)| {
         STATES.map(|state| {

@@ -70,7 +70,7 @@ struct InFlight {
     requests: HttpRequests,
     route: &'static str,
     method: &'static str,
-    /// `None` for a request that waits on purpose.
+    /// `None` for a blocking request, which is not timed.
     started: Option<Instant>,
     status: u16,
 }

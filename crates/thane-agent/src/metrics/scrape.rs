@@ -1,6 +1,7 @@
-//! The metrics that are read when Prometheus asks for them.
+//! The metrics that are read at scrape time.
 //!
-//! A scrape only reads this agent's own state. It must work best when the cluster works worst, so it never contacts another member.
+//! A scrape reads only this agent's own state. It matters most when the cluster is in trouble, so it never contacts
+//! another member.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,4 +1,4 @@
-//! statsd over UDP and statsite over TCP: the same lines, packed differently.
+//! statsd over UDP and statsite over TCP, which use the same lines with different framing.
 
 use std::fmt::Write as _;
 use std::io;
@@ -16,25 +16,25 @@ use tracing::{debug, warn};
 use super::{Kind, Sample};
 use crate::hostport;
 
-/// Largest datagram, in bytes. (armon/go-metrics: `statsd.go`, statsdMaxLen.)
+/// Maximum size of a datagram in bytes. (armon/go-metrics: `statsd.go`, statsdMaxLen.)
 const DATAGRAM_BYTES_MAX: usize = 1400;
 
-/// Most that is written to a stream at once, in bytes.
+/// Maximum number of bytes in one write to a stream.
 const STREAM_BYTES_MAX: usize = 4096;
 
-/// Longest that a line waits for company. (armon/go-metrics: `statsd.go` and `statsite.go`, flushInterval.)
+/// Maximum time that a line is buffered. (armon/go-metrics: `statsd.go` and `statsite.go`, flushInterval.)
 const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long metrics are thrown away after a failure, before the next attempt. (armon/go-metrics: the same files, WAIT.)
+/// How long metrics are discarded after a failure, before the next attempt. (armon/go-metrics: the same files, WAIT.)
 const DISCARD_TIME: Duration = Duration::from_secs(5);
 
-/// Longest that connecting, or one write, may take.
+/// Maximum time to connect, or to complete one write.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a name is looked up when it has led somewhere before.
+/// Maximum time to resolve a name whose previous addresses are known.
 const PATIENCE_WITH_A_KNOWN_NAME: Duration = Duration::from_secs(1);
 
-/// Time between two log lines about a sink that fails.
+/// Minimum interval between log lines about a failing sink.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Sends metrics until the channel is closed. Failures are logged once a minute, and lost metrics are counted.
@@ -63,7 +63,7 @@ pub(super) async fn run(
     }
 }
 
-/// Throws metrics away for a while; whether more can come.
+/// Discards metrics for a while. Returns false if the channel has closed.
 async fn discard(samples: &mut Receiver<Sample>, dropped: &AtomicU64) -> bool {
     let until = Instant::now() + DISCARD_TIME;
     while let Ok(sample) = timeout_at(until, samples.recv()).await {
@@ -75,7 +75,7 @@ async fn discard(samples: &mut Receiver<Sample>, dropped: &AtomicU64) -> bool {
     true
 }
 
-/// Connects and sends until something fails. `known` are the addresses that the name led to last.
+/// Connects and sends until an error occurs. `known` holds the addresses that the name last resolved to.
 async fn send_all(
     kind: &'static str,
     address: &str,
@@ -113,8 +113,8 @@ async fn send_all(
     }
 }
 
-/// Looks up where to send. While no DNS server answers, what a name led to before is still good; and the look-up that goes on
-/// meanwhile is the one that the next attempt waits for.
+/// Resolves the sink's address. If DNS does not respond, the previous addresses stay in use. The lookup continues in
+/// the background, and the next attempt waits for that same lookup.
 async fn look_up(address: &str, known: &mut Vec<SocketAddr>) -> io::Result<()> {
     let (host, port) = hostport::split_target(address).map_err(io::Error::other)?;
     let patience = if known.is_empty() { PATIENCE } else { PATIENCE_WITH_A_KNOWN_NAME };
@@ -133,7 +133,7 @@ async fn look_up(address: &str, known: &mut Vec<SocketAddr>) -> io::Result<()> {
     Ok(())
 }
 
-/// Lines that wait to be sent together.
+/// Lines that are buffered to be sent together.
 #[derive(Debug, Default)]
 struct Buffer {
     text: String,
@@ -155,7 +155,7 @@ impl Buffer {
     }
 }
 
-/// `NAME:VALUE|TYPE` with its newline.
+/// Formats a sample as `NAME:VALUE|TYPE` and a newline.
 pub(super) fn line(sample: &Sample) -> String {
     let kind = match sample.kind {
         Kind::Gauge => "g",

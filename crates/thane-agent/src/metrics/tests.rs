@@ -1,4 +1,4 @@
-//! Against what Serf's sinks were recorded to send, with real sockets.
+//! Tests against recordings of Serf's sinks, using real sockets.
 
 mod reference;
 
@@ -31,7 +31,7 @@ const DUMPS: [&str; 4] = [
 ];
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Starts with this configuration; the tasks end with the set.
+/// Starts metrics with this configuration. The tasks stop when the returned set is dropped.
 async fn start(config: MetricsConfig) -> (Metrics, JoinSet<()>) {
     let mut tasks = JoinSet::new();
     let metrics = Metrics::start(&config, &mut tasks).await.unwrap();
@@ -59,7 +59,7 @@ fn numbers() -> Numbers {
     Numbers { counters, io: thane::IoCounters::default(), stats, kv: thane::kv::Status::default(), tasks: 9 }
 }
 
-/// Everything that the recorded run of Serf had reason to tell, and that Thane knows.
+/// Records every metric that the recorded Serf run reported and that Thane supports.
 fn tell_all(metrics: &Metrics) {
     metrics.read(&numbers());
     metrics.ipc_accepted();
@@ -73,7 +73,7 @@ fn tell_all(metrics: &Metrics) {
     metrics.measured(&measurements());
 }
 
-/// One of each kind.
+/// Returns one measurement of each kind.
 fn measurements() -> Vec<Measurement> {
     let mut measured = Measurements::default();
     measured.add_time(Measure::GossipRound, Duration::from_micros(300));
@@ -99,7 +99,7 @@ fn receive(socket: &UdpSocket) -> String {
     let mut buffer = [0; 4_096];
     let length = loop {
         match socket.recv(&mut buffer) {
-            // A machine that was suspended interrupts what has a time limit.
+            // Suspending the machine interrupts a call that has a timeout.
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
             outcome => break outcome.unwrap(),
         }
@@ -132,14 +132,14 @@ async fn statsd_gets_serfs_names_in_serfs_lines() {
         document["statsd_metric_names"].as_object().unwrap().keys().cloned().collect()
     };
     let serfs: BTreeSet<String> = RECORDED.iter().flat_map(|json| names(json)).collect();
-    // The recorded agents had no reason to compact their snapshot, and did not begin a state exchange themselves. Serf has no store.
+    // The recorded agents never compacted their snapshot or initiated a state exchange, and Serf has no store.
     let beyond = ["serf.the.last", "serf.snapshot.compact", "memberlist.pushPullNode", ".thane.kv."];
     let unknown: Vec<_> =
         ours.difference(&serfs).filter(|name| !beyond.iter().any(|known| name.contains(known))).collect();
     assert!(unknown.is_empty(), "Serf has no such metrics: {unknown:?}");
     let (missing, same): (Vec<String>, Vec<String>) =
         RECORDED.iter().flat_map(|json| names(json)).partition(|name| !ours.contains(name));
-    // Of Go's runtime Thane has only a counterpart of the number of goroutines.
+    // Of Go's runtime metrics, Thane has an equivalent only for the number of goroutines.
     assert!(missing.iter().all(|name| name.contains(".runtime.")), "Serf has these as well: {missing:?}");
     let cases = same.len() + missing.len();
     eprintln!(
@@ -194,7 +194,7 @@ async fn statsite_gets_the_same_over_a_stream_and_again_after_it_was_gone() {
         assert_eq!(timeout(DEADLINE, lines.next_line()).await.unwrap().unwrap().unwrap(), expected);
     }
     drop(lines);
-    // The agent learns it from a write; then it comes back by itself.
+    // The agent notices on its next write, and then reconnects by itself.
     let again = async {
         loop {
             metrics.ipc_command();
@@ -229,7 +229,7 @@ async fn a_sink_that_takes_nothing_costs_a_bounded_queue() {
     assert!(metrics.prometheus().contains("thane_metrics_lost_total{sink=\"statsite\"} 500\n"));
 }
 
-/// Papercut 44: names of events become names of metrics, but not without end.
+/// Papercut 44: event names become metric names, but their number is capped.
 #[tokio::test]
 async fn names_that_others_choose_are_capped() {
     let (metrics, _tasks) = start(MetricsConfig::default()).await;
@@ -268,7 +268,7 @@ async fn the_dump_has_serfs_lines_and_gauges_name_the_host_only_beside_a_sink() 
                 state.intervals.advance(later);
                 state.intervals.dump(&metrics.shared.gauge_prefix)
             };
-            // Otherwise what was told is in two intervals.
+            // Retry if the metrics were split across two intervals.
             if interval() == begun {
                 assert_eq!(running, "", "the running interval is not shown");
                 break (text, tasks);
@@ -288,7 +288,7 @@ async fn the_dump_has_serfs_lines_and_gauges_name_the_host_only_beside_a_sink() 
         );
         assert!(text.contains("[C] 'serf-agent.serf.events.deploy:x_y': Count: 1 Sum: 1.000 LastUpdated: "));
     }
-    // A dump without a sink told of an event of another name.
+    // The dump that was recorded without a sink used a different event name.
     let same = |line: &&str| ours.contains(&kind_and_name(line)) || line.contains("serf.events.deploy'");
     let (same, missing): (Vec<&str>, Vec<&str>) = recorded().partition(same);
     assert!(missing.iter().all(|line| line.contains(".runtime.")), "Serf has these as well: {missing:#?}");
@@ -300,14 +300,14 @@ async fn the_dump_has_serfs_lines_and_gauges_name_the_host_only_beside_a_sink() 
     );
 }
 
-/// `[C] 'serf-agent.agent.ipc.accept'` of a line.
+/// Extracts a line's kind and name, such as `[C] 'serf-agent.agent.ipc.accept'`.
 fn kind_and_name(line: &str) -> String {
     let (_time, rest) = line.split_once(" UTC]").unwrap_or(("", line));
     let kind = rest.find("[G]").or_else(|| rest.find("[C]")).or_else(|| rest.find("[S]")).unwrap();
     rest[kind..].split_once("':").unwrap().0.to_owned()
 }
 
-/// A line with its name and numbers left out.
+/// Returns the shape of a line, without its name and numbers.
 fn form(line: &str) -> String {
     let (start, rest) = line.split_once(" '").unwrap();
     let (_name, rest) = rest.split_once("': ").unwrap();
@@ -348,7 +348,7 @@ async fn prometheus_text_is_served_at_metrics() {
     let (metrics, _tasks) = start(config).await;
     tell_all(&metrics);
     metrics.handler_ran("odd \"\\\n", Duration::from_secs(2));
-    // Connections that say nothing take places, but not all.
+    // An idle connection takes up a slot, but does not block others.
     let _silent = TcpStream::connect(&address).await.unwrap();
     let response = ask(&address, "GET /metrics?x=y HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
@@ -377,7 +377,7 @@ async fn prometheus_text_is_served_at_metrics() {
     assert!(head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"));
 }
 
-/// More than there is room for, and all of them silent: who speaks is served at once.
+/// Even with more idle connections than the limit, a client that sends a request is served immediately.
 #[tokio::test]
 async fn silent_connections_keep_no_scraper_out() {
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
@@ -391,11 +391,11 @@ async fn silent_connections_keep_no_scraper_out() {
     let begun = Instant::now();
     assert!(ask(&address, "GET /metrics HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 200 "));
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
-    // The first made room for the last.
+    // The oldest connection was evicted.
     assert_eq!(timeout(Duration::from_secs(5), silent[0].read(&mut [0])).await.unwrap().unwrap(), 0);
 }
 
-/// A statsd that is restarted while no DNS server answers: its name is known, and the look-up disturbs nobody.
+/// statsd restarts while DNS is not responding. The cached address is used, and the pending lookup blocks nothing else.
 #[cfg(target_os = "linux")]
 #[test]
 fn metrics_go_where_a_name_led_while_dns_is_silent() {
@@ -425,7 +425,7 @@ fn metrics_go_where_a_name_led_while_dns_is_silent() {
         dns.behave(Manner::Silent);
         drop(dns.take_asked());
         drop(socket);
-        // Until the refusal was noticed, and the name is asked for again.
+        // Wait until the sink notices the refusal and resolves the name again.
         while dns.take_asked().is_empty() {
             metrics.incr("serf.member.join");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -437,10 +437,10 @@ fn metrics_go_where_a_name_led_while_dns_is_silent() {
     runtime.shutdown_background();
 }
 
-/// A sample as a scraper reads it: the name, the labels in their order, the value.
+/// A sample as a scraper reads it: the name, the labels in order, and the value.
 type Sampled = (String, Vec<(String, String)>, f64);
 
-/// Reads one line of the format, strictly. (Prometheus: exposition formats, text format.)
+/// Parses one sample line strictly. (Prometheus: exposition formats, text format.)
 fn read_sample(line: &str) -> Sampled {
     let end = line.find(['{', ' ']).unwrap_or_else(|| panic!("{line}"));
     let (name, mut rest) = line.split_at(end);
@@ -470,7 +470,7 @@ fn is_name(name: &str, colons: bool) -> bool {
     !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit()) && name.chars().all(good)
 }
 
-/// A label's value without its escapes, and what follows its closing quote.
+/// Returns a label's unescaped value, and the text after its closing quote.
 fn read_quoted(text: &str) -> (String, &str) {
     let (mut value, mut letters) = (String::new(), text.char_indices());
     while let Some((at, letter)) = letters.next() {
@@ -488,8 +488,8 @@ fn read_quoted(text: &str) -> (String, &str) {
     panic!("no closing quote in {text}")
 }
 
-/// Each family once, its headings before its samples, its name fit for its type; no sample twice; histograms whose buckets
-/// grow up to their count.
+/// Checks that each family appears once, with its headings before its samples and a name that suits its type. Also
+/// checks that no sample is duplicated, and that histogram buckets are cumulative up to the count.
 fn check_format(body: &str) {
     assert!(body.ends_with('\n'));
     let (mut families, mut seen) = (BTreeSet::new(), BTreeSet::new());
