@@ -1,4 +1,4 @@
-// The value of a key. It is asked for only now: a store may hold secrets, and lists are seen by whoever passes.
+// The value of a key. It is fetched only on request, because the store may hold secrets that a passerby should not see.
 
 import { h } from './dom.js';
 import { ago, shell } from './words.js';

@@ -1,4 +1,4 @@
-// Why a member is as it is: what `thane explain` says, its services, and what it tells of itself.
+// Details of a member: the output of `thane explain`, its services, and what it advertises.
 
 import { check } from './about_service.js';
 import { h } from './dom.js';
@@ -66,7 +66,7 @@ export function aboutMember(app, name) {
     );
   }
 
-  /** From where it was looked at: many places rule out that only one way is cut. */
+  /** Lists the locations that tried to reach it. Several locations rule out a single broken link. */
   function witnessed() {
     const witnesses = found.evidence
       .flatMap((piece) => [...piece.by, ...(piece.probe?.relays ?? [])])
@@ -80,13 +80,13 @@ export function aboutMember(app, name) {
   }
 }
 
-/** When and how it last answered a probe of the agent. */
+/** Describes when and how it last responded to a probe from the agent. */
 function answered({ agent, last_answer: { at, rtt_ms: ms, way } }) {
   const how = ms != null ? `with a round trip of ${trip(ms)}` : way === 'tcp-only' ? 'over TCP only' : 'in a roundabout way';
   return `Its last answer to ${agent} came at ${clock(Date.parse(at))}, ${how}.`;
 }
 
-/** A change of its state, and how long after the one before. */
+/** Renders a state change, with the time since the previous one. */
 function step(piece, before) {
   const level = /** @type {import('./marks.js').Level} */ (
     { alive: 'ok', suspect: 'warn', dead: 'bad' }[piece.state] ?? 'gone'

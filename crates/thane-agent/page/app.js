@@ -1,50 +1,50 @@
-// What is looked at. All of it but the time is in the address, so that it can be sent to others.
+// The navigation state. Everything except the selected time is in the URL, so that a view can be shared.
 
 import { Model } from './model.js';
 import { ask } from './stream.js';
 
-/** What the address can say, and what holds if it does not. */
+/** The URL's parameters, with their defaults. */
 const USUAL = { view: 'map', show: '', find: '', prefix: '', cell: '' };
 
-/** The route that has the detail of each kind of `show`. */
+/** The API route that provides the details for each kind of `show`. */
 const DETAILS = { member: 'explain', key: 'key', consistent: 'consistent' };
 
-/** As `URLSearchParams` writes it, but for what people can read as it is. */
+/** Like `URLSearchParams`, but leaves `/` and `=` unescaped for readability. */
 const query = (pairs) => new URLSearchParams(pairs).toString().replaceAll('%2F', '/').replaceAll('%3D', '=');
 
 export class App {
-  /** @param {() => void} changed is called when something else is to be seen */
+  /** @param {() => void} changed called when the page needs to be redrawn */
   constructor(changed) {
     this.changed = changed;
     this.model = new Model();
     /** @type {import('./stream.js').Link} */
     this.link = 'loading';
-    /** When the agent was last heard. */
+    /** When we last received data from the agent. */
     this.heard = 0;
     this.view = USUAL.view;
-    /** `member/web-3`, `service/checkout`, `key/config/color`, `consistent/locks/backup` or nothing */
+    /** `member/web-3`, `service/checkout`, `key/config/color`, `consistent/locks/backup` or empty. */
     this.show = USUAL.show;
-    /** Words by which members are filtered. */
+    /** The words that filter the members. */
     this.find = USUAL.find;
-    /** The beginning of the keys that are listed. */
+    /** The prefix of the listed keys. */
     this.prefix = USUAL.prefix;
-    /** The other cell whose members are listed. */
+    /** The remote cell whose members are listed. */
     this.cell = USUAL.cell;
-    /** @type {number|null} an earlier time that is looked at */
+    /** @type {number|null} the past time being viewed */
     this.at = null;
-    /** @type {any} what the agent says of the member or key that is shown, beyond the stream: a result of `ask` */
+    /** @type {any} details of the selected member or key that the stream does not carry: a result of `ask` */
     this.detail = undefined;
     /** The value of `show` that the detail belongs to. */
     this.inquired = '';
     addEventListener('hashchange', () => this.read());
   }
 
-  /** The name of what is shown, if it is of this kind. @param {string} kind */
+  /** Returns the name of the selected item, if it is of this kind. @param {string} kind */
   chosen(kind) {
     return this.show.startsWith(`${kind}/`) ? this.show.slice(kind.length + 1) : '';
   }
 
-  /** A link that changes only what it names: `#show=member/web-3`. @param {Partial<typeof USUAL>} changes */
+  /** Builds a link that changes only these parameters: `#show=member/web-3`. @param {Partial<typeof USUAL>} changes */
   href(changes) {
     return `#${query(changes)}`;
   }
@@ -54,7 +54,7 @@ export class App {
     location.hash = this.href(changes);
   }
 
-  /** Takes what the address says. A whole one begins with a slash: `#/members?show=member/web-3`. */
+  /** Applies the URL fragment. A complete one starts with a slash: `#/members?show=member/web-3`. */
   read() {
     const [, view, changes] = location.hash.match(/^#(?:\/(\w*)\??)?(.*)$/) ?? [];
     Object.assign(
@@ -69,19 +69,19 @@ export class App {
     this.changed();
   }
 
-  /** Adds a word to the filter, or takes it away. */
+  /** Adds a word to the filter, or removes it. */
   toggle(word) {
     const words = this.find.split(/\s+/).filter(Boolean);
     this.go({ find: (words.includes(word) ? words.filter((it) => it !== word) : [...words, word]).join(' ') });
   }
 
-  /** Goes to an earlier time, or back to now. @param {number|null} time */
+  /** Shows a past time, or the present if `time` is null. @param {number|null} time */
   look(time) {
     this.at = time;
     this.changed();
   }
 
-  /** Asks the agent for what the stream does not bring. Null if it does not exist, and false if the request failed. */
+  /** Fetches data that the stream does not carry. Returns null if it does not exist, and false if the request failed. */
   async ask(path) {
     try {
       const response = await ask(path);
@@ -91,7 +91,7 @@ export class App {
     }
   }
 
-  /** Asks for the detail of what is shown. */
+  /** Fetches the details of the selected item. */
   async inquire() {
     const { show } = this;
     const kind = Object.keys(DETAILS).find((it) => this.chosen(it));

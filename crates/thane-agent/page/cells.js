@@ -1,15 +1,15 @@
-// A map of all cells, the nearest first, and the members of the one that is chosen.
+// A map of all cells, nearest first, and the members of the selected cell.
 
 import { each, h, row, say } from './dom.js';
 import { LEVELS, mark } from './marks.js';
 import { ago, byName, count, many, trip } from './words.js';
 
-/** Each look asks every cell, so it happens only while this view is open, and no more often. */
+/** The polling interval. Each poll contacts every cell, so we poll only while this view is open. */
 const ASK_EVERY_MS = 9000;
 const ROWS = 500;
 
 const isThere = (cell) => cell.status === 'own' || cell.status === 'alive';
-/** In steps, so that tiles do not change places with each measurement. */
+/** Quantized, so that tiles do not swap places with each measurement. */
 const distance = (cell) => (isThere(cell) ? Math.round((cell.rtt_ms ?? -20) / 20) : -2);
 
 /** @param {import('./app.js').App} app */
@@ -19,7 +19,7 @@ export function cells(app) {
   const tiles = h('ul.services.cells');
   const rows = h('div.table.remote', { role: 'table', 'aria-label': 'Members of the cell' });
   const element = h('section.list', { 'aria-label': 'Cells' }, back, title, tiles, rows);
-  /** @type {{cell?: string, at: number, answer?: any}} the answer is null if there was none */
+  /** @type {{cell?: string, at: number, answer?: any}} `answer` is null if there was no result */
   let last = { at: 0 };
 
   async function load() {

@@ -5,7 +5,7 @@ import { ago, many, size } from './words.js';
 
 /**
  * @param {import('./app.js').App} app
- * @param {string} kind how `show` names a key of this list
+ * @param {string} kind the `show` prefix for a key in this list
  * @param {string} command the command that lists all keys
  */
 export function directory(app, kind, command) {

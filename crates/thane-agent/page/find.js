@@ -1,10 +1,10 @@
-// The one filter of the page: `web`, `tokyo failed`, `role=db`, `checkout`.
+// The page's single filter: `web`, `tokyo failed`, `role=db`, `checkout`.
 
 /**
- * Who is meant. Several words must all fit; a word fits a part of a name, an address, a place, a state, a service or a tag.
+ * Builds a member filter. Every word must match part of a name, address, location, state, service or tag.
  * @param {import('./model.js').Model} model
  * @param {string} text
- * @returns {((member: import('./model.js').Member|undefined) => boolean)|null} null if everybody is meant
+ * @returns {((member: import('./model.js').Member|undefined) => boolean)|null} null if the filter is empty
  */
 export function finder(model, text) {
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);

@@ -1,9 +1,9 @@
-// The lower layer of the map: places, the ways between them, and the members in them.
+// The lower layer of the map: locations, the links between them, and their members.
 
 import { reach } from './layout.js';
 import { count, many, trip } from './words.js';
 
-/** Where members stand that were not measured yet. @param {import('./model.js').Model} model */
+/** Names the group of members that have no location yet. @param {import('./model.js').Model} model */
 export const elsewhere = (model) => (model.places.length ? 'not measured yet' : 'all members');
 
 /**
@@ -30,7 +30,7 @@ export function drawGround(pen, scene) {
   pen.fade(1);
 }
 
-/** A line with its round trip, if that was measured; broken if nobody answers there. */
+/** Draws a link, with its round-trip time if known. It is dashed if one end does not respond. */
 function way(pen, block, other, ms, lost) {
   const [start, end] = [edge(block, other), edge(other, block)];
   pen.line(start, end, lost ? 'bad' : 'line-strong', 1, lost ? [4, 4] : []);
@@ -41,7 +41,7 @@ function way(pen, block, other, ms, lost) {
     pen.tag(words, { x: (start.x + end.x - width) / 2, y: (start.y + end.y) / 2 }, lost ? 'bad-text' : 'quiet');
 }
 
-/** Where the line from one block to another one leaves it. */
+/** Returns the point at which the link to `other` leaves `block`. */
 function edge(block, other) {
   const centre = ({ x, y, width, height }) => ({ x: x + width / 2, y: y + height / 2 });
   const [from, to] = [centre(block), centre(other)];
@@ -51,7 +51,7 @@ function edge(block, other) {
   return { x: from.x + direction.x * far, y: from.y + direction.y * far };
 }
 
-/** A place with its name, and how many are there or have failed. Where there are no lines it says how far it is. */
+/** Draws a location with its name and member counts. If the map has no links, it also shows the distance. */
 function place(pen, { app: { model }, plan }, block, failed) {
   const index = model.places.findIndex(({ name }) => name === block.name);
   const here = model.places[model.members.get(model.agent.name)?.place ?? -1];
@@ -71,7 +71,7 @@ function place(pen, { app: { model }, plan }, block, failed) {
   pen.text(words, { x: block.x + 13, y: block.y + 30 }, failed ? 'bad-text' : 'quiet', 400, 12);
 }
 
-/** A member; one that is a place of its own has a card with its services. */
+/** Draws a member. A member that is a location by itself gets a card with its services. */
 function member(pen, { app: { model }, plan }, { member: { name }, level, dim }, card) {
   const spot = plan.spots.get(name);
   if (!spot) return;

@@ -1,4 +1,4 @@
-// What has just happened, and why: the last hour as a strip, and as a story.
+// Recent events and their causes: the last hour as a histogram and as a list.
 
 import { each, h, say } from './dom.js';
 import { finder } from './find.js';
@@ -9,7 +9,7 @@ import { clock } from './words.js';
 const HOUR_MS = 3_600_000;
 const MINUTE_MS = 60_000;
 const COLUMNS = 60;
-/** Seconds that the slider moves at a time. */
+/** The slider's step, in seconds. */
 const STEP = 5;
 const SHOWN = 100;
 const NAMES_SHOWN = 60;
@@ -40,7 +40,7 @@ export function happened(app) {
     list,
   );
 
-  /** The strip reaches back an hour, or as far as the agent remembers. */
+  /** The histogram covers an hour, or as much as the agent remembers. */
   const reach = () =>
     Math.max(MINUTE_MS, Math.min(model.agent.played ? Infinity : HOUR_MS, model.now() - model.known));
 
@@ -68,7 +68,7 @@ export function happened(app) {
     );
     now.hidden = app.at == null;
     say(begin, reach() === HOUR_MS ? 'an hour ago' : clock(model.now() - reach()));
-    // Whole steps, or the last one would not be now.
+    // Round to whole steps, so that the last step is exactly now.
     slider.min = -STEP * Math.ceil(reach() / 1000 / STEP);
     slider.value = app.at == null ? 0 : Math.round((app.at - model.now()) / 1000);
     slider.setAttribute('aria-valuetext', app.at == null ? 'now' : clock(app.at));
@@ -86,7 +86,7 @@ export function happened(app) {
     );
   }
 
-  /** Leads to what the item is about. Of many members it shows the names. */
+  /** Links to the item's subject, or lists the names if it is about several members. */
   function headline({ kind, about, change }, what) {
     const names = [...about];
     const member = (name) => h('a', { href: app.href({ show: `member/${name}` }) }, name);
@@ -103,7 +103,7 @@ export function happened(app) {
     );
   }
 
-  /** Up came, down went: red by a failure, grey by itself. A mark stands for an event that somebody sent. */
+  /** Arrivals point up and departures down: red for failures, gray for leaves. A mark shows a user event. */
   function strip() {
     const start = model.now() - reach();
     const columns = Array.from({ length: COLUMNS }, () => ({ good: 0, bad: 0, left: 0, sent: false }));

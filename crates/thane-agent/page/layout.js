@@ -1,27 +1,28 @@
-// Where places and members stand on the map. Pure: the same members in the same room give the same map.
-// A tree of lines joins all places. Each line has the direction that the coordinates say, and the length of the round trip.
+// Lays out locations and members on the map. It is pure: the same members in the same space give the same map. A tree
+// of links joins all locations. Each link's direction comes from the coordinates, and its length from the round-trip
+// time.
 
-/** Sizes of names in pixels: the largest with which all fits is taken. The height of a row follows. */
+/** Font sizes for names, in pixels. The largest that fits is used, and determines the row height. */
 const NAME_SIZES = [15.5, 12.5, 11];
 const ROW = 1.76;
 const HEAD = 40;
 const PADDING = 12;
-/** Room around all, for the frames of those at the edge. */
+/** The outer margin, which leaves room for the frames of items at the edge. */
 const EDGE = 2;
-/** Narrower places have no room for their titles. */
+/** Minimum width of a location, so that its title fits. */
 const PLACE_MIN = 148;
-/** A member that is a place of its own has room for its services. */
+/** The size of a single-member location, which has room for the member's services. */
 const CARD = { width: 160, height: 52 };
-/** Shortest and longest line: the number has to fit, and nobody likes long ways. */
+/** Minimum and maximum length of a link: the label must fit, and very long links waste space. */
 const LINE_MIN = 58;
 const LINE_MAX = 260;
-/** A way that was not measured comes after all others. */
+/** The distance assumed for an unmeasured link, so that it is chosen last. */
 const UNKNOWN = 1e6;
-/** Room between places that no line joins. */
+/** The gap between locations that are not linked. */
 const APART = 16;
-/** If none does: the distance of members without names. */
+/** Spacings for unlabeled dots, used if no font size fits. */
 const PITCHES = [20, 16, 14, 12, 11, 10, 9, 8, 7, 6, 5, 4, 3];
-/** How much wider than high places are, and how much the map may be pressed flat: what leaves the longest lines is taken. */
+/** Aspect ratios for locations, and factors for flattening the map. The pair that allows the longest links wins. */
 const SHAPES = [1.4, 2.2, 0.9, 3.2, 0.6, 0.4];
 const FLAT = [1, 0.4, 0.1];
 
@@ -29,16 +30,16 @@ const FLAT = [1, 0.4, 0.1];
  * @typedef {{x: number, y: number}} Point
  * @typedef {{name: string, x: number, y: number, trips: (number|null)[], members: string[]}} Place in milliseconds
  * @typedef {{name: string, members: string[], alone: boolean, columns: number, x: number, y: number, width: number, height: number}} Block
- * @typedef {{from: number, to: number, ms: number|null}} Line between two places; null if it was not measured yet
- * @typedef {{text: number, width: number, height: number}} Cell the room of a member; `text` is 0 if its name has none
- * @typedef {{cell: Cell, blocks: Block[], lines: Line[], spots: Map<string, Point>}} Layout without lines if there is no room for them
+ * @typedef {{from: number, to: number, ms: number|null}} Line a link between two locations; `ms` is null if unmeasured
+ * @typedef {{text: number, width: number, height: number}} Cell a member's space; `text` is 0 if its name does not fit
+ * @typedef {{cell: Cell, blocks: Block[], lines: Line[], spots: Map<string, Point>}} Layout no lines if they do not fit
  */
 
 /**
  * @param {Place[]} places
  * @param {number} width
  * @param {number} height
- * @param {(size: number) => number} nameWidth of the longest name
+ * @param {(size: number) => number} nameWidth the width of the longest name at a font size
  * @returns {Layout}
  */
 export function layout(places, width, height, nameWidth) {
@@ -67,7 +68,7 @@ export function layout(places, width, height, nameWidth) {
   throw new Error('there is always a smallest cell');
 }
 
-/** The shortest lines that join all places, each from one that is joined already. @returns {Line[]} */
+/** Builds a minimum spanning tree. Each link starts at a location that is already connected. @returns {Line[]} */
 function tree(places) {
   const lines = [];
   const left = new Set(places.keys());
@@ -88,7 +89,7 @@ function tree(places) {
   return lines;
 }
 
-/** Where places are from the middle; in a high room the map stands upright. @returns {Point[]} */
+/** Returns the locations' offsets from the center, rotated upright in a tall viewport. @returns {Point[]} */
 const directions = (places, flat, tall) =>
   places.map(({ x, y }) => (tall ? { x: y * flat, y: x } : { x, y: y * flat }));
 
@@ -109,7 +110,7 @@ function block(place, cell, shape) {
   };
 }
 
-/** Gives each member its spot in its block. */
+/** Positions each member within its block. */
 function seat(blocks, cell) {
   const spots = new Map();
   for (const { members, columns, alone, x, y } of blocks) {
@@ -123,7 +124,10 @@ function seat(blocks, cell) {
   return spots;
 }
 
-/** Finds the largest scale that fits, in pixels for each millisecond. It is 0 if lines had to be shortened, and below if nothing helps. */
+/**
+ * Finds the largest scale that fits, in pixels per millisecond. It is 0 if links had to be shortened, and negative if
+ * nothing fits.
+ */
 function settle(lines, spots, blocks, width, height) {
   const taken = blocks.reduce((sum, block) => sum + (block.width + APART) * (block.height + APART), 0);
   if (taken > (width + APART) * (height + APART)) return { scale: -1, blocks: put(spots, blocks, width, height) };
@@ -143,7 +147,7 @@ function settle(lines, spots, blocks, width, height) {
   return { scale: low, blocks: put(at(low), blocks, width, height) };
 }
 
-/** Sets one place after the other at the end of its line. @returns {Point[]} */
+/** Places each location in turn at the end of its link. @returns {Point[]} */
 function grow(lines, spots, blocks, scale) {
   const centres = spots.map(() => ({ x: 0, y: 0 }));
   for (const { from, to, ms } of lines) {
@@ -157,7 +161,7 @@ function grow(lines, spots, blocks, scale) {
   return centres;
 }
 
-/** Presses blocks into a room that is too small for all lines. False if they lie on each other then. */
+/** Squeezes blocks into a space that is too small for all links. Returns false if they still overlap. */
 function press(centres, blocks, width, height) {
   if (blocks.some((block) => block.width > width || block.height > height)) return false;
   const { x, y } = extent(centres, blocks);
@@ -176,7 +180,7 @@ function press(centres, blocks, width, height) {
   return false;
 }
 
-/** Pushes blocks apart that lie on each other, along the shorter way. False if there were none. */
+/** Pushes overlapping blocks apart along the axis of least overlap. Returns false if none overlapped. */
 function separate(centres, blocks) {
   let some = false;
   centres.forEach((one, i) =>
@@ -196,11 +200,11 @@ function separate(centres, blocks) {
   return some;
 }
 
-/** How far it is from a block's centre to its edge. @param {Block} block @param {Point} way of length one */
+/** Returns the distance from a block's center to its edge. @param {Block} block @param {Point} way a unit vector */
 export const reach = (block, way) =>
   Math.min(block.width / 2 / Math.abs(way.x || 1e-9), block.height / 2 / Math.abs(way.y || 1e-9));
 
-/** What the blocks take, from edge to edge. */
+/** Returns the bounding box of the blocks. */
 function extent(centres, blocks) {
   const along = (axis, size) => ({
     low: Math.min(...centres.map((centre, index) => centre[axis] - blocks[index][size] / 2)),
@@ -209,7 +213,7 @@ function extent(centres, blocks) {
   return { x: along('x', 'width'), y: along('y', 'height') };
 }
 
-/** The blocks at their places, in the middle of the room. */
+/** Returns the blocks at their final positions, centered in the available space. */
 function put(centres, blocks, width, height) {
   const { x, y } = extent(centres, blocks);
   return blocks.map((block, index) => ({

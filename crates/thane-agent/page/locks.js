@@ -26,7 +26,7 @@ export function locks(app) {
   const lists = h('div', { hidden: true }, table, note, h('h2', {}, 'Consistent keys'), usage, keys.element);
   const replica = h('div', {}, h('h2', {}, 'Locks'), status, lists);
   const element = h('section.list', { 'aria-label': 'Locks' }, h('h2', {}, 'Voters'), group.element, replica);
-  /** @type {{prefix: string, timer: number}|null} the request in progress, or the pause after it */
+  /** @type {{prefix: string, timer: number}|null} the request in progress, or the delay after it */
   let polling = null;
 
   function draw() {
@@ -37,7 +37,7 @@ export function locks(app) {
 
   async function poll() {
     clearTimeout(polling?.timer);
-    // After a pause, the old lists are of unknown age.
+    // If polling was suspended, the old lists may be arbitrarily stale.
     if (!polling) show('', undefined);
     polling = null;
     if (!element.isConnected || !app.model.order || document.hidden) return;

@@ -1,4 +1,4 @@
-// Puts the page together, and draws it when there is something new.
+// Assembles the page, and redraws it when something changes.
 
 import { App } from './app.js';
 import { cells } from './cells.js';
@@ -19,9 +19,9 @@ import { wrong } from './wrong.js';
 
 /** Changes that come in a burst are drawn together. */
 const DRAW_EVERY_MS = 150;
-/** For so long after the pointer has moved over the words at the side, news do not push them away. */
+/** For this long after the pointer moves over the side panel, updates do not shift its contents. */
 const STILL_MS = 4000;
-/** Words such as "2 min ago" are brought up to date so often. */
+/** How often relative times such as "2 min ago" are refreshed. */
 const CLOCK_MS = 10_000;
 
 const root = document.documentElement;
@@ -56,7 +56,7 @@ const [main, side] = ['main', 'side'].map((id) => /** @type {HTMLElement} */ (do
 document.getElementById('top')?.append(h('b.brand', {}, 'thane'), nav, find, theme);
 if (localStorage.theme) root.dataset.theme = localStorage.theme;
 
-/** Two views, one below the other. */
+/** Stacks two views vertically. */
 function both(one, other) {
   return {
     element: h('div.both', {}, one.element, other.element),
@@ -68,10 +68,10 @@ function isDark() {
   return getComputedStyle(root).colorScheme === 'dark';
 }
 
-/** Timers of the next drawing, and when the pointer has moved over the side. */
+/** The timers for the next redraw, and when the pointer last moved over the side panel. */
 let [soon, later, moved] = [0, 0, -Infinity];
 
-/** @param {boolean} [asked] by the reader; otherwise there are news */
+/** @param {boolean} [asked] true if the user caused the redraw, false for an update from the agent */
 function draw(asked = true) {
   Object.assign(root.dataset, { link: app.link, view: app.view, shows: app.show ? 'something' : 'nothing' });
   say(theme, isDark() ? 'Light' : 'Dark');
@@ -143,7 +143,7 @@ setInterval(drawSoon, CLOCK_MS);
 
 follow(
   (kind, body) => {
-    // An agent of another version brings another page.
+    // A different agent version serves a different page, so reload.
     const { version } = app.model.agent;
     if (kind === 'all' && version && version !== body.agent.version) location.reload();
     app.model.take(kind, body);

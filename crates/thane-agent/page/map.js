@@ -1,4 +1,5 @@
-// The map: places as far apart as their round trips. It answers to the pointer; the list of members has the same for the keyboard.
+// The map, on which distance represents round-trip time. It needs a pointer; the member list is the keyboard
+// equivalent.
 
 import { each, h } from './dom.js';
 import { finder } from './find.js';
@@ -10,14 +11,14 @@ import { Pen } from './pen.js';
 import { count, many, trip } from './words.js';
 
 const STATES = ['alive', 'suspect', 'failed', 'left'];
-/** The title of a place, which can be clicked, in pixels. */
+/** The height of a location's clickable title, in pixels. */
 const TITLE_HEIGHT = 40;
-/** Longer names are cut, in pixels. */
+/** Maximum width of a name in pixels. Longer names are truncated. */
 const NAME_MAX = 170;
-/** So near is at the pointer, where members are dots. */
+/** The pointer's hit radius when members are shown as dots. */
 const NEAR = 12;
 
-/** The worst instance on each member. */
+/** Returns the worst instance on each member. */
 function byMember(instances) {
   if (!instances) return null;
   const found = new Map();
@@ -69,7 +70,7 @@ export function map(app) {
     drawTop();
   }
 
-  /** The layer of what changes often. It is drawn anew as long as something moves. */
+  /** Draws the layer that changes often, and repeats for as long as an animation is running. */
   function drawTop() {
     top.clear();
     if (!drawHighlights(top, scene, pointed) || moving) return;
@@ -82,7 +83,7 @@ export function map(app) {
     else requestAnimationFrame(again);
   }
 
-  /** Members keep their spots as long as nobody comes or goes. */
+  /** Computes the layout. Members keep their positions until one is added or removed. */
   function arrange() {
     const sign = `${stage.clientWidth} ${stage.clientHeight} ${model.roster}`;
     if (sign === planned) return;
@@ -95,7 +96,7 @@ export function map(app) {
     const names = [...model.members.keys()].slice(0, 300);
     const longest = (size) => Math.min(NAME_MAX, Math.max(...names.map((name) => ground.width(name, 400, size))));
     scene.width = stage.clientWidth;
-    // Places whose members have gone have no room here, and the ways to them are left out too.
+    // Omit empty locations and the links to them.
     const shown = [...places.keys()].filter((index) => places[index].members.length);
     scene.plan = layout(
       shown.map((index) => ({ ...places[index], trips: shown.map((other) => places[index].trips[other] ?? null) })),
@@ -105,7 +106,7 @@ export function map(app) {
     );
   }
 
-  /** How everybody is shown: by the state now or then, or by the health of the chosen service. Who is not meant is dim. */
+  /** Styles members by their state at the viewed time, or by the selected service's health. Non-matches are dimmed. */
   function look() {
     const then = app.at == null ? null : model.statesAt(app.at);
     const meant = finder(model, app.find);
@@ -129,7 +130,7 @@ export function map(app) {
       .filter(({ level }) => level);
   }
 
-  /** The numbers below the map, which filter too, and what a screen reader says of it. */
+  /** Updates the counts below the map, which also act as filters, and the description for screen readers. */
   function tell() {
     const numbers = Object.fromEntries(
       STATES.map((state) => [state, scene.seen.filter((it) => it.state === state).length]),
@@ -160,7 +161,7 @@ export function map(app) {
     text.textContent = `A map of ${many(places.length, 'place')}: ${places.join('; ')}. The list of members has the same.`;
   }
 
-  /** The member at the pointer. */
+  /** Returns the member under the pointer. */
   function under({ offsetX, offsetY }) {
     const { text, width, height } = scene.plan.cell;
     let [best, least] = [/** @type {string|null} */ (null), NEAR ** 2];
@@ -195,7 +196,7 @@ export function map(app) {
     drawTop();
   }
 
-  /** A member is explained; the title of a place filters by it. */
+  /** Handles a click: a member opens its details, and a location's title filters by that location. */
   function choose(event) {
     const name = under(event);
     const [x, y] = [event.offsetX, event.offsetY];

@@ -1,8 +1,8 @@
-// One shape for each level, on the map as in lists. Shapes differ, so nobody needs to tell colours apart.
+// One shape per level, for both the map and lists. The shapes differ so that users need not distinguish colors.
 
 /** @typedef {'ok'|'warn'|'bad'|'gone'|'note'} Level */
 
-/** @type {Record<Level, string>} SVG paths in a box of ten by ten */
+/** @type {Record<Level, string>} SVG paths in a 10 by 10 box */
 export const SHAPES = {
   ok: 'M5 1a4 4 0 1 0 0 8a4 4 0 1 0 0-8Z',
   warn: 'M5 0L10 5L5 10L0 5Z',
@@ -11,7 +11,7 @@ export const SHAPES = {
   gone: 'M5 1a4 4 0 1 0 0 8a4 4 0 1 0 0-8ZM5 2.6a2.4 2.4 0 1 1 0 4.8a2.4 2.4 0 1 1 0-4.8Z',
 };
 
-/** @type {Record<string, Level>} the states of members and of checks */
+/** @type {Record<string, Level>} the level of each state of a member, check or voter */
 export const LEVELS = {
   alive: 'ok',
   suspect: 'warn',
@@ -30,7 +30,7 @@ export const LEVELS = {
 const SVG = 'http://www.w3.org/2000/svg';
 
 /**
- * A small picture of a level. The words beside it say the same, so it has no text of its own.
+ * Creates the icon for a level. The adjacent text conveys the same information, so the icon has no label.
  * @param {Level} level
  */
 export function mark(level) {

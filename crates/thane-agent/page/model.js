@@ -1,8 +1,8 @@
-// What the agent has told: the cluster now, and what happened to it.
+// The state that the agent has reported: the current cluster, and its history.
 
 import { byName } from './words.js';
 
-/** So many changes stay in memory. */
+/** Maximum number of changes kept in memory. */
 const HISTORY_MAX = 5000;
 
 /**
@@ -16,7 +16,7 @@ const HISTORY_MAX = 5000;
  * @typedef {{severity: string, kind: string, subject: string, what: string, remedy: string, since?: number}} Finding
  */
 
-/** What a change makes of a member. */
+/** A member's state after each kind of change. */
 const BECOMES = {
   joined: 'alive',
   back: 'alive',
@@ -26,7 +26,7 @@ const BECOMES = {
   left: 'left',
   forgotten: 'forgotten',
 };
-/** What a member was before, for times of which no older change is known. */
+/** A member's state before each kind of change, for times with no older change on record. */
 const WAS = {
   joined: 'unknown',
   back: 'failed',
@@ -37,10 +37,10 @@ const WAS = {
   forgotten: 'failed',
 };
 
-/** A change of a member's tags alone is none of its state. */
+/** A change of tags leaves the member's state as it was. */
 const SAME_STATE = 'updated';
 
-/** What is left out of a member is so. */
+/** Defaults for the fields that the agent omits from a member. */
 const UNKNOWN = { addr: '', state: 'alive', since: 0, place: null, ms: null, tags: {} };
 
 export class Model {
@@ -52,13 +52,13 @@ export class Model {
     this.services = new Map();
     /** @type {Place[]} */
     this.places = [];
-    /** @type {Change[]} the oldest first */
+    /** @type {Change[]} oldest first */
     this.history = [];
-    /** All that happened since then is in the history. */
+    /** The history is complete from this time on. */
     this.known = 0;
     /** @type {Finding[]} */
     this.findings = [];
-    /** @type {{works: boolean, may_fail: number, voters: Voter[]}|null} null if nobody gives messages one order */
+    /** @type {{works: boolean, may_fail: number, voters: Voter[]}|null} null if there are no voters */
     this.order = null;
     /** @type {Map<string, Topic>} */
     this.topics = new Map();
@@ -69,20 +69,20 @@ export class Model {
     /** @type {{with: string, at: number, same: boolean}|null} whom the agent has compared its list with */
     this.compared = null;
     this.ready = false;
-    /** @type {number|null} when a simulation or a recording ended: time stands still then */
+    /** @type {number|null} when a simulation or recording ended; the clock stops there */
     this.until = null;
-    /** The agent's clock is so far ahead of the reader's. */
+    /** How far the agent's clock is ahead of the browser's. */
     this.ahead = 0;
-    /** Another number as soon as somebody comes or goes. */
+    /** Incremented whenever the layout must change, as when a member is added or removed. */
     this.roster = 0;
   }
 
-  /** The agent's clock, which all times are from. */
+  /** Returns the time on the agent's clock, which all timestamps use. */
   now() {
     return this.until ?? Date.now() + this.ahead;
   }
 
-  /** Takes one event of the stream. */
+  /** Applies one event from the stream. */
   take(kind, body) {
     if (body.now) this.ahead = body.now - Date.now();
     if (kind === 'all') this.begin(body);
@@ -109,7 +109,7 @@ export class Model {
     this.ready = true;
   }
 
-  /** Takes what has no history: the parts that have changed, and of topics those that have. */
+  /** Applies a summary update, which contains only the parts and topics that have changed. */
   pulse(parts) {
     for (const topic of parts.topics ?? []) {
       if (topic.gone) this.topics.delete(topic.name);
@@ -129,7 +129,7 @@ export class Model {
     if (change.service) this.served(change);
   }
 
-  /** Members have another state. Who is new comes last, so that the others keep their places. @param {Change} change */
+  /** Applies a state change. New members go last, so that the others keep their positions. @param {Change} change */
   moved({ kind, at, members = [], new: strangers = [] }) {
     const state = BECOMES[kind];
     const known = this.members.size;
@@ -143,7 +143,7 @@ export class Model {
     if (this.members.size !== known) this.roster++;
   }
 
-  /** Members have been measured. @param {Change} change */
+  /** Applies new locations and round-trip times. @param {Change} change */
   located({ located, places }) {
     let moved = !!places;
     if (places) this.places = places;
@@ -156,7 +156,7 @@ export class Model {
     if (moved) this.roster++;
   }
 
-  /** An instance of a service came, went, or has another health. @param {Change} change */
+  /** Applies the registration, removal or health change of a service instance. @param {Change} change */
   served({ kind, at, service, member, id, port, state = 'passing', check, output }) {
     const instances = this.services.get(service) ?? new Map();
     const key = keyOf({ member, id });
@@ -166,7 +166,7 @@ export class Model {
     else this.services.delete(service);
   }
 
-  /** How each member was at an earlier time, as far as the history reaches. @returns {Map<string, string>} */
+  /** Returns each member's state at a past time, as far back as the history goes. @returns {Map<string, string>} */
   statesAt(time) {
     const states = new Map([...this.members.values()].map((member) => [member.name, member.state]));
     for (let index = this.history.length - 1; index >= 0 && this.history[index].at > time; index--) {
@@ -177,7 +177,7 @@ export class Model {
   }
 
   /**
-   * A service with how many of its instances can be used. It is bad if none can.
+   * Counts a service's usable instances. Its level is bad if there are none.
    * @returns {{name: string, well: number, all: number, level: import('./marks.js').Level}}
    */
   health(name) {
@@ -188,7 +188,7 @@ export class Model {
     return { name, well, all: instances.length, level: well === instances.length ? 'ok' : well ? 'warn' : 'bad' };
   }
 
-  /** The services of a member. @returns {{service: string, instance: Instance}[]} */
+  /** Returns a member's services. @returns {{service: string, instance: Instance}[]} */
   servicesOf(name) {
     const found = [];
     for (const [service, instances] of this.services) {
@@ -198,7 +198,7 @@ export class Model {
   }
 }
 
-/** What is left out of a check: that it passes. @param {Change} change @returns {Change} */
+/** Fills in the state of a passing check, which the agent omits. @param {Change} change @returns {Change} */
 const complete = (change) => (change.kind === 'check' ? { state: 'passing', ...change } : change);
 
 /** A member may have several instances of a service. */

@@ -1,10 +1,10 @@
-// Below the map: how services are, and what all members share.
+// The section below the map: service health, and cluster-wide state.
 
 import { each, h, say } from './dom.js';
 import { mark } from './marks.js';
 import { byName, count, many, names } from './words.js';
 
-/** So many services are shown, the worst first. */
+/** Maximum number of services shown, worst first. */
 const SHOWN = 16;
 const RANK = { bad: 0, warn: 1, ok: 2, gone: 3 };
 
@@ -16,7 +16,7 @@ export function overview(app) {
   const shared = h('ul.chips', { 'aria-label': 'What all members share' });
   const element = h('section.overview', {}, services, more, shared);
 
-  /** It knows nothing of earlier times. */
+  /** Shows only the present, so it is disabled while a past time is viewed. */
   function draw() {
     element.inert = app.at != null;
     const all = (model.catalog?.freshness === 'loading' ? [] : [...model.services.keys()])

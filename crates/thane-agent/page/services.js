@@ -1,4 +1,4 @@
-// All services with their health, and the reason if that is not good.
+// All services with their health, and the reason for any that are unhealthy.
 
 import { each, h, say } from './dom.js';
 import { finder } from './find.js';
@@ -45,7 +45,7 @@ export function services(app) {
     );
   }
 
-  /** What the worst check says, or whose machine is gone. */
+  /** Returns the output of the worst check, or names the members that are down. */
   function reason(name) {
     const instances = [...(model.services.get(name)?.values() ?? [])];
     const failing = instances

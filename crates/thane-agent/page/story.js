@@ -1,12 +1,12 @@
-// Makes a story of many changes: what belongs together is one item, and what was soon mended says so.
+// Condenses changes into a history. Related changes form one item, which also notes a quick recovery.
 
 import { names as listed, many, span } from './words.js';
 
-/** Changes of one kind and for one reason are one item, if they follow so closely. */
+/** Changes with the same kind and reason form one item if they are at most this far apart. */
 const TOGETHER_MS = 10_000;
-/** These change the map, but tell no story. */
+/** These kinds affect the map, but do not appear in the history. */
 const SILENT = ['suspect', 'cleared', 'located'];
-/** Who is back within this time makes no item of its own. */
+/** A recovery within this time is merged into the failure's item. */
 const SOON_MS = 120_000;
 
 /**
@@ -14,11 +14,11 @@ const SOON_MS = 120_000;
  * @typedef {{
  *   key: string, kind: string, at: number, until: number, about: Set<string>, why: string, change: Change,
  *   away: Map<string, number>, longest: number,
- * }} Item `away` says since when a member or an instance is away, and `longest` for how long one was
+ * }} Item `away` has the time at which each member or instance went down, and `longest` the longest outage
  */
 
 /**
- * The newest item first.
+ * Builds the history, newest item first.
  * @param {Change[]} history
  * @returns {Item[]}
  */
@@ -58,7 +58,7 @@ export function story(history) {
 /** A member may run several instances of a service. */
 const who = (change, name) => (change.service ? `${name}/${change.id}` : name);
 
-/** Notes in the item that told of a loss that somebody is back. False if that is too long ago. */
+/** Records a recovery in the item that reported the loss. Returns false if that item is too old. */
 function close(items, change, name) {
   const returned = who(change, name);
   for (let index = items.length - 1; index >= 0 && change.at - items[index].until < SOON_MS; index--) {
@@ -78,7 +78,7 @@ function belongs(item, change) {
 }
 
 /**
- * What an item says: a level, a headline and its reason.
+ * Describes an item with a level, a headline and a reason.
  * @param {Item} item
  * @param {import('./model.js').Model} model
  * @returns {{level: import('./marks.js').Level, what: string, why: string}}
@@ -141,10 +141,10 @@ export function tell(item, model) {
   }
 }
 
-/** What a check says. */
+/** Formats a check's name and output. */
 const said = ({ check = '', output = '' }) => [check, output].filter(Boolean).join(': ');
 
-/** Names, or where they all are if there are many. */
+/** Lists a few names, or else gives the count and any location that they all share. */
 function group(about, model) {
   if (about.length <= 3) return listed(about);
   const places = new Set(about.map((name) => model.members.get(name)?.place));

@@ -1,13 +1,13 @@
-// Reads the agent's stream of events, and goes on where it stopped.
+// Reads the agent's event stream, and resumes it after a disconnect.
 
-/** The agent says something at least every five seconds. Who is silent for longer is gone. */
+/** The agent sends something at least every five seconds. After this much silence, we consider it gone. */
 const SILENCE_MS = 12_000;
 const RETRY_MS = [500, 1000, 2000, 4000, 8000];
-/** A page that nobody sees gives its connection back, since a browser has six for each agent. It looks in so often. */
+/** A hidden page releases its connection, since browsers allow only six per host, and polls occasionally instead. */
 const HIDDEN_AFTER_MS = 10_000;
 const HIDDEN_EVERY_MS = 30_000;
 
-/** The token that the address has brought. It stays with this tab, and leaves the address, which people show to others. */
+/** The token from the URL is kept for this tab and removed from the URL, which people share with others. */
 const TOKEN = 'thane-token';
 const brought = location.hash.match(/^#token=(.+)$/);
 if (brought) {
@@ -15,18 +15,18 @@ if (brought) {
   history.replaceState(null, '', location.pathname);
 }
 
-/** Asks the agent. @param {string} path @param {RequestInit} [init] */
+/** Sends a request to the agent. @param {string} path @param {RequestInit} [init] */
 export function ask(path, init = {}) {
   const token = sessionStorage.getItem(TOKEN);
   return fetch(`/v1/thane/ui/${path}`, { ...init, headers: token ? { 'X-Consul-Token': token } : {} });
 }
 
-/** @typedef {'loading'|'live'|'gone'|'refused'} Link how the page stands with the agent */
+/** @typedef {'loading'|'live'|'gone'|'refused'} Link the state of the connection to the agent */
 
 /**
  * Follows the stream of events.
- * @param {(kind: string, body: any) => void} tell gets each event
- * @param {(link: Link, heard: number) => void} linked gets each change of the connection, and when the agent was last heard
+ * @param {(kind: string, body: any) => void} tell receives each event
+ * @param {(link: Link, heard: number) => void} linked receives each new connection state, and the time of last contact
  */
 export function follow(tell, linked) {
   let cursor = '';
@@ -41,12 +41,12 @@ export function follow(tell, linked) {
     if (link !== now) linked((link = now), heard);
   }
 
-  /** Reads until the stream ends: at once if nobody looks, else never. */
+  /** Reads until the stream ends, which it does after catching up unless `stay` is set. */
   async function read(stay) {
     stop = new AbortController();
     heard = Date.now();
     const watch = setInterval(() => {
-      // Someone may set the clock back.
+      // The clock may have been set back.
       heard = Math.min(heard, Date.now());
       if (Date.now() - heard < SILENCE_MS) return;
       become('gone');
@@ -58,7 +58,7 @@ export function follow(tell, linked) {
       if (!response.ok || !response.body) throw new Error(`HTTP ${response.status}`);
       for await (const event of events(response.body, () => (heard = Date.now()))) {
         tell(event.kind, event.body);
-        // Only with the last one of a batch the page has them all.
+        // Only the last event of a batch has an ID, since only then do we have all of them.
         if (event.id) cursor = event.id;
         failures = 0;
         become('live');
@@ -91,9 +91,9 @@ export function follow(tell, linked) {
 }
 
 /**
- * Server-sent events. `EventSource` reads them too, but hides why it fails, and cannot tell an agent that hangs from a quiet one.
+ * Parses server-sent events. `EventSource` hides why it failed, and cannot tell a hung agent from a quiet one.
  * @param {ReadableStream<Uint8Array>} body
- * @param {() => void} sign is called for every sign of life
+ * @param {() => void} sign called whenever data arrives
  */
 async function* events(body, sign) {
   const reader = body.getReader();

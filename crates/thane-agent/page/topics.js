@@ -1,4 +1,4 @@
-// Topics, and the voters who put some of them into one order.
+// Topics, and the voters that order some of them.
 
 import { each, h, row } from './dom.js';
 import { mark } from './marks.js';

@@ -1,4 +1,4 @@
-// The first question: is all well? The answer has one size, so that nothing moves when it changes.
+// The overall status. It has a fixed size, so that the layout does not shift when it changes.
 
 import { each, h, say } from './dom.js';
 import { mark } from './marks.js';
@@ -78,7 +78,7 @@ function sentence({ model, link, heard, at }) {
   return [errors ? 'bad' : 'warn', headline, seen];
 }
 
-/** The tab has the same shape, so that a look at the tabs is enough. */
+/** Builds a favicon with the same shape, so that the status is visible from the tab bar. */
 function icon(level) {
   const svg = mark(level);
   svg.setAttribute('xmlns', 'http://www.w3.org/2000/svg');

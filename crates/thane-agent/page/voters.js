@@ -1,4 +1,4 @@
-// The Raft voters: who leads, and how many more may fail.
+// The Raft voters: the leader, and how many more may fail.
 
 import { each, h, row, say } from './dom.js';
 import { LEVELS, mark } from './marks.js';

@@ -1,10 +1,10 @@
-// What is wrong now, and what to do about it: what `thane doctor` finds.
+// Current problems and their fixes, as `thane doctor` finds them.
 
 import { each, h, say } from './dom.js';
 import { mark } from './marks.js';
 import { ago } from './words.js';
 
-/** So many findings are shown before somebody asks for all. */
+/** The number of findings shown until the user asks for all. */
 const SHOWN = 4;
 
 /** @param {import('./app.js').App} app */
@@ -50,7 +50,7 @@ export function wrong(app) {
   return { element, draw };
 }
 
-/** Where a finding is explained. */
+/** Returns the view that explains a finding. */
 function target({ kind, subject }) {
   if (kind === 'members') return { view: 'map', find: subject };
   if (kind.startsWith('member-')) return { show: `member/${subject}` };

@@ -1,7 +1,7 @@
-//! The live page: a cluster as one member sees it, in a browser. `docs/how-to/web-ui.md` is its manual.
+//! The web UI, which shows a cluster as one member sees it. See `docs/how-to/web-ui.md` for its manual.
 //!
-//! A [`Source`] says what the page shows: an [agent](agent::AgentSource), or a simulated member. [`Page`] serves the files and a stream of
-//! events. While nobody looks, a change costs an entry in a [`ChangeLog`] and nothing more.
+//! A [`Source`] provides the data: an [agent](agent::AgentSource) or a simulated member. [`Page`] serves the files and
+//! an event stream. With no viewers, a change costs only an entry in a [`ChangeLog`].
 
 pub(crate) mod agent;
 mod changes;
@@ -42,53 +42,53 @@ use crate::http::Reply;
 use crate::places::Places;
 use summary::Summaries;
 
-/// Pages that may be open at the same time.
+/// Maximum number of concurrent viewers.
 const STREAMS_MAX: usize = 256;
 
 /// A member whose view the page shows.
 pub(crate) trait Source: fmt::Debug + Send + Sync {
-    /// What has happened lately.
+    /// Returns the log of recent changes.
     fn log(&self) -> &ChangeLog;
 
-    /// What it knows now.
+    /// Returns the member's current view.
     fn snapshot(&self) -> BoxFuture<'_, Snapshot>;
 
-    /// All services.
+    /// Lists all services.
     fn services(&self) -> Vec<ServiceEntry> {
         Vec::new()
     }
 
-    /// What has no history, such as findings.
+    /// Returns the state that has no history, such as findings.
     fn summary(&self) -> BoxFuture<'_, Summary>;
 
-    /// Why a member is in its state.
+    /// Explains a member's state.
     ///
     /// # Errors
     /// If there is no such member.
     fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>>;
 
-    /// The keys of the store that begin so.
+    /// Lists the store's keys with this prefix.
     fn keys(&self, _prefix: String) -> BoxFuture<'_, Result<KeyList, Error>> {
         Box::pin(async { Ok(KeyList::default()) })
     }
 
-    /// A key with its value.
+    /// Reads a key and its value.
     fn key(&self, _key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
         Box::pin(async { Ok(None) })
     }
 
-    /// The locks, and the consistent keys with this prefix.
+    /// Lists the locks, and the consistent keys with this prefix.
     fn consistent(&self, _prefix: String) -> BoxFuture<'_, Result<ConsistentView, Error>> {
         Box::pin(async { Err(Error::disabled("Simulations and recordings have no consistent keys.")) })
     }
 
-    /// A consistent key with its value.
+    /// Reads a consistent key and its value.
     fn consistent_key(&self, _key: String) -> BoxFuture<'_, Result<Option<ConsistentValue>, Error>> {
         Box::pin(async { Ok(None) })
     }
 }
 
-/// A page, for all who look at it. Clones are cheap.
+/// The web UI's server state, shared by all viewers. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Page(Arc<Shared>);
 
@@ -102,7 +102,7 @@ struct Shared {
 }
 
 impl Page {
-    /// `places`: where the source's members are.
+    /// Creates the page. `places` holds the locations of the source's members.
     pub(crate) fn new(source: Arc<dyn Source>, places: Arc<Mutex<Places>>) -> Self {
         let streams = Arc::new(Semaphore::new(STREAMS_MAX));
         Self(Arc::new(Shared { source, places, summaries: Summaries::default(), streams }))
@@ -116,7 +116,7 @@ impl Page {
         self.0.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The files, and what they ask for.
+    /// Returns the routes for the static files and for the API that they call.
     pub(crate) fn routes(&self) -> Router {
         Router::new()
             .merge(files::routes())
@@ -130,7 +130,7 @@ impl Page {
     }
 }
 
-/// A document, which no cache may keep.
+/// Responds with a JSON document.
 fn document(value: &impl serde::Serialize) -> Reply {
     let text =
         json_line(value).map_err(|error| Error::internal(format!("Cannot encode the response: {error}.")))?;
@@ -158,13 +158,13 @@ async fn consistent_key(State(page): State<Page>, Path(key): Path<String>) -> Re
     document(&found.ok_or_else(|| Error::not_found("There is no such key."))?)
 }
 
-/// Milliseconds since 1970.
+/// Returns the Unix time in milliseconds.
 fn now() -> u64 {
     let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Tags that several members have, each once.
+/// Deduplicates tag sets, since many members have the same tags.
 #[derive(Debug, Default)]
 struct SharedTags {
     numbers: BTreeMap<bytes::Bytes, usize>,

@@ -1,6 +1,8 @@
-//! Places: members that lie near each other. Tags name them, or else they are found from network coordinates.
+//! Locations ("places" in the code): groups of nearby members, defined by tags or else derived from network
+//! coordinates.
 //!
-//! The map of the [live page](crate::page) shows places, and `thane doctor` knows by them that a whole site fell silent.
+//! The map in the [web UI](crate::page) shows locations, and `thane doctor` uses them to detect that a whole site has
+//! failed.
 
 mod distance;
 mod group;
@@ -17,90 +19,92 @@ pub(crate) use self::distance::round_trip_ms;
 use group::{Group, groups};
 pub(crate) use silence::Silence;
 
-/// The greatest relative error of a coordinate that is used.
+/// Maximum relative error of a usable coordinate.
 const ERROR_MAX: f64 = 0.6;
-/// Round trips that differ by less are the same, in milliseconds and as a part of the former one. Coordinates never stand still.
+/// Round-trip times count as unchanged if they differ by at most this many milliseconds, or this fraction of the old
+/// value. Coordinates always drift a little.
 const SAME_MS: f64 = 2.0;
 const SAME_SHARE: f64 = 0.25;
 
-/// A place on the map.
+/// A location on the map.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Place {
     pub(crate) name: String,
-    /// Its point on a flat map, in milliseconds of round trip.
+    /// The position on a flat map, in milliseconds of round-trip time.
     x: f64,
     y: f64,
-    /// The round trip to each place, in milliseconds. `None`: it was not measured yet.
+    /// The round-trip time to each location in milliseconds, or `None` if it has not been measured yet.
     trips: Vec<Option<f64>>,
-    /// The usual round trip between its members.
+    /// The typical round-trip time between its members.
     inside_ms: Option<f64>,
 }
 
-/// Where a member is.
+/// A member's position.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
 pub(crate) struct Spot {
-    /// The number of its place, unless it has neither a tag for it nor a coordinate.
+    /// The index of its location, or `None` if it has neither a location tag nor a coordinate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) place: Option<usize>,
-    /// The round trip from this member.
+    /// The round-trip time from the local member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ms: Option<f64>,
 }
 
-/// The places of a cluster. They keep their numbers, and their points as long as round trips are about the same.
+/// The locations in a cluster. Their indexes are stable, and so are their positions as long as round-trip times stay
+/// about the same.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
     list: Vec<Place>,
     spots: BTreeMap<Arc<str>, Spot>,
-    /// The members around which places were found by coordinates.
+    /// The members around which locations were clustered by coordinates.
     centres: Vec<Arc<str>>,
-    /// What nobody has taken yet.
+    /// Changes that have not been collected yet.
     moved: Moved,
 }
 
-/// What a member knows of the ways to the others.
+/// A member's measurements of its distance to the others.
 #[derive(Debug, Default)]
 pub(crate) struct Measured {
     pub(crate) coordinates: BTreeMap<Arc<str>, Coordinate>,
-    /// Round trips of its own probes.
+    /// The round-trip times of its own probes.
     pub(crate) answers: BTreeMap<Arc<str>, LastAnswer>,
 }
 
 impl Measured {
-    /// The coordinates that say something. It takes a member some two minutes to find its own.
+    /// Returns the coordinates that have converged, which takes a member about two minutes.
     fn settled(&self) -> BTreeMap<Arc<str>, Coordinate> {
         let settled = self.coordinates.iter().filter(|(_, it)| it.error <= ERROR_MAX);
         settled.map(|(name, it)| (Arc::clone(name), it.clone())).collect()
     }
 
-    /// The last round trip that this member has measured itself, in milliseconds.
+    /// Returns the last round-trip time that this member measured directly, in milliseconds.
     fn answer_ms(&self, name: &str) -> Option<f64> {
         let rtt = self.answers.get(name)?.rtt?;
         Some(rtt.as_secs_f64() * 1e3)
     }
 }
 
-/// What updates have changed.
+/// The changes that updates have made.
 #[derive(Debug, Default)]
 pub(crate) struct Moved {
-    /// Members that are elsewhere now.
+    /// Members whose position has changed.
     pub(crate) members: BTreeSet<Arc<str>>,
-    /// Whether the list of places is another one.
+    /// Whether the list of locations has changed.
     pub(crate) has_new_places: bool,
 }
 
 impl Places {
-    /// All places. Some may have no members any more.
+    /// Returns all locations. Some may no longer have members.
     pub(crate) fn all(&self) -> &[Place] {
         &self.list
     }
 
-    /// Where a member is, as far as it is known.
+    /// Returns a member's position, as far as it is known.
     pub(crate) fn spot(&self, name: &str) -> Spot {
         self.spots.get(name).copied().unwrap_or_default()
     }
 
-    /// Places all members anew. `own`: the name of the member whose view this is.
+    /// Recomputes the position of every member. `own` is the member whose view this is.
     pub(crate) fn update(&mut self, own: &str, members: &[Member], measured: &Measured) {
         let coordinates = &measured.settled();
         let groups = groups(members, coordinates, &mut self.centres);
@@ -131,12 +135,12 @@ impl Places {
         self.moved.has_new_places |= self.measure(own, &groups, &numbers, coordinates);
     }
 
-    /// Takes what has changed since the last call.
+    /// Returns the changes since the last call.
     pub(crate) fn take_moved(&mut self) -> Moved {
         std::mem::take(&mut self.moved)
     }
 
-    /// A group has the number of the place with its name. A new one gets the first place without members.
+    /// Assigns each group the index of the location with its name. A new group gets the first unused index.
     fn number(&self, groups: &[Group]) -> Vec<usize> {
         let known = |group: &Group| self.list.iter().position(|place| place.name == group.name);
         let mut numbers: Vec<_> = groups.iter().map(known).collect();
@@ -150,7 +154,7 @@ impl Places {
         numbers.into_iter().flatten().collect()
     }
 
-    /// Measures the ways between places. Returns whether the map is another one.
+    /// Computes the distances between locations, and returns whether the map has changed.
     fn measure(
         &mut self,
         own: &str,
@@ -167,7 +171,7 @@ impl Places {
             middles[*number] = group.middle(coordinates);
             inside[*number] = group.inside_ms(coordinates).map(rounded);
         }
-        // From a member that is a place of its own, the way to another such one is measured.
+        // Between the local member and another single-member location, use the measured round-trip time.
         let alone = |number: usize| {
             let group = numbers.iter().position(|it| *it == number).map(|at| &groups[at]);
             group.filter(|group| group.members.len() == 1).map(|group| &group.members[0])
@@ -206,7 +210,7 @@ impl Places {
     }
 }
 
-/// Whether two round trips are the same for a reader.
+/// Whether two round-trip times are close enough to count as unchanged.
 fn is_same(before: Option<f64>, now: Option<f64>) -> bool {
     match (before, now) {
         (Some(before), Some(now)) => (before - now).abs() <= SAME_MS.max(SAME_SHARE * before),
@@ -214,7 +218,7 @@ fn is_same(before: Option<f64>, now: Option<f64>) -> bool {
     }
 }
 
-/// To a hundredth: more digits would only take room.
+/// Rounds to two decimals, since more would only waste space.
 fn rounded(ms: f64) -> f64 {
     (ms * 100.0).round() / 100.0
 }

@@ -1,4 +1,4 @@
-//! A running agent as the source of the live page.
+//! A running agent as the source for the web UI.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -27,14 +27,14 @@ use crate::api::{Backend, Caller, Operation};
 use crate::places::Measured;
 use crate::replicas::catalog_freshness;
 
-/// One change of a key in this time is told. The others are counted by the store's numbers.
+/// At most one key change is logged per interval. The others show only in the store's statistics.
 const KEY_INTERVAL: Duration = Duration::from_secs(1);
-/// Members are asked for their keys again after this time, while a page is open.
+/// While the page is open, the members are queried for their keys again after this long.
 const KEYS_MAX_AGE: Duration = Duration::from_secs(300);
-/// Characters of the payload of an event.
+/// Maximum number of characters shown of an event's payload.
 const PAYLOAD_MAX: usize = 200;
 
-/// What an agent knows.
+/// An agent's view of the cluster.
 ///
 /// A viewer's own requests go through the API layer. The snapshot and the log of changes are computed once for all
 /// viewers, so they observe the node directly.
@@ -46,7 +46,7 @@ pub(crate) struct AgentSource {
 }
 
 impl AgentSource {
-    /// Follows the agent from now on. The future does that until the agent stops.
+    /// Creates the source, and a future that records the agent's changes until it stops.
     pub(crate) fn new(backend: &Arc<Backend>, node: &Node) -> (Self, impl Future<Output = ()> + use<>) {
         let clock = Clock::now(node.now());
         let log = Arc::new(ChangeLog::new(millis(clock.unix_now_ns)));
@@ -66,7 +66,7 @@ impl AgentSource {
     }
 
     async fn call<O: Operation>(&self, operation: O) -> Result<O::Output, Error> {
-        // The guard of the server has already checked the token.
+        // The server's guard has already checked the token.
         Caller::new(&self.backend, Principal::Root).call(operation).await
     }
 }
@@ -150,7 +150,7 @@ impl Source for AgentSource {
     }
 }
 
-/// Adds to the log what happens.
+/// Records events in the change log.
 struct Recorder {
     events: Events,
     instances: Receiver<InstanceEvent>,
@@ -211,10 +211,10 @@ impl Recorder {
     }
 }
 
-/// Adds a changed key to the log, at most one in each interval.
+/// Records key changes in the log, at most one per interval.
 async fn record_keys(node: Node, log: Arc<ChangeLog>) {
     loop {
-        // A new watch each time: changes in between wait nowhere.
+        // Use a new watch each time, so that changes do not queue up while we sleep.
         let Ok(mut watch) = node.kv().watch_changes("") else { return };
         let (key, action) = match watch.next().await {
             None => return,

@@ -1,4 +1,4 @@
-//! The log of recent changes. Each has a sequence number, so that a page can go on where it stopped.
+//! The log of recent changes. Each has a sequence number, so that a page can resume where it left off.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,19 +9,19 @@ use tokio::sync::watch;
 
 use crate::places::{Place, Spot};
 
-/// Changes that are remembered.
+/// Maximum number of changes kept.
 const CHANGES_MAX: usize = 5000;
-/// Changes of the same kind are one for a reader, if they follow within this time. In milliseconds.
+/// Changes of the same kind within this many milliseconds are merged.
 const TOGETHER: u64 = 1000;
-/// Accusers that are named in one change.
+/// Maximum number of accusers named in one change.
 const ACCUSERS_MAX: usize = 12;
 
-/// Something that has happened.
+/// An entry in the change log.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Change {
-    /// Its sequence number. Of several changes that were merged, that of the first.
+    /// The sequence number. A merged change has the number of its first part.
     pub(super) number: u64,
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     pub(super) at: u64,
     pub(super) kind: Kind,
     #[serde(flatten)]
@@ -31,36 +31,36 @@ pub(crate) struct Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
-    // Of members.
+    // Members.
     Joined,
     Suspect,
     Cleared,
     Failed,
     Back,
     Left,
-    /// They have other tags.
+    /// The members' tags changed.
     Updated,
     Forgotten,
-    /// Their place or round trip was measured anew.
+    /// The members' location or round-trip time was measured again.
     Located,
-    // Of instances of services.
+    // Service instances.
     Registered,
     Deregistered,
     Check,
-    // Of what all share.
+    // Cluster-wide state.
     Leader,
     Event,
     Key,
 }
 
-/// What a change is about.
+/// The subject and details of a change.
 #[derive(Debug, Clone, Serialize)]
 #[serde(untagged)]
 pub(crate) enum What {
     Members(Batch),
     Located {
         located: Vec<Located>,
-        /// All places, if the list has changed.
+        /// All locations, if the list has changed.
         #[serde(skip_serializing_if = "Option::is_none")]
         places: Option<Vec<Place>>,
     },
@@ -69,7 +69,7 @@ pub(crate) enum What {
         member: Arc<str>,
         #[serde(flatten)]
         instance: Instance,
-        /// It came or went with its member, whose change tells the story already.
+        /// Whether the instance appeared or disappeared with its member, whose own change already reports that.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         quiet: bool,
     },
@@ -96,17 +96,18 @@ pub(crate) struct Batch {
     /// The accusers.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) by: BTreeSet<Arc<str>>,
-    /// The members themselves, where a page may not know them as they are now.
+    /// The members' full entries, if the page may not have their current state.
     #[serde(rename = "new", skip_serializing_if = "Vec::is_empty")]
     pub(super) present: Vec<MemberEntry<Tags>>,
 }
 
-/// A member for the page. `T`: its tags, or their number in a list, since many members have the same.
+/// A member as sent to the page. `T` is its tags, or their index in a shared list, since many members have the same
+/// tags.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct MemberEntry<T> {
     pub(super) name: Arc<str>,
     pub(super) addr: String,
-    /// Left out of a live member.
+    /// Omitted for a live member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) state: Option<&'static str>,
     pub(super) since: u64,
@@ -122,7 +123,7 @@ pub(crate) struct Located {
     pub(super) spot: Spot,
 }
 
-/// An instance of a service, with its worst check unless all pass.
+/// A service instance, with its worst check unless all are passing.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Instance {
     pub(super) id: String,
@@ -135,10 +136,10 @@ pub(crate) struct Instance {
     pub(super) output: String,
 }
 
-/// A place in the log.
+/// A position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// Identifies the log: one that begins anew has another one.
+    /// Identifies the log. It changes when the log is reset.
     life: u64,
     /// The sequence number of the last change that was read.
     number: u64,
@@ -157,7 +158,7 @@ impl std::fmt::Display for Cursor {
     }
 }
 
-/// The log. Whoever adds to it never waits.
+/// The change log. Adding to it never waits for readers.
 #[derive(Debug)]
 pub(crate) struct ChangeLog {
     log: Mutex<Log>,
@@ -170,12 +171,12 @@ struct Log {
     life: u64,
     last: u64,
     changes: VecDeque<Change>,
-    /// All changes since then are in the log.
+    /// The log is complete from this time on.
     known_since: u64,
 }
 
 impl ChangeLog {
-    /// A log that begins at this time, in milliseconds since 1970.
+    /// Creates a log that starts at `now`, a Unix time in milliseconds.
     pub(crate) fn new(now: u64) -> Self {
         let log = Log { life: draw(), last: 0, changes: VecDeque::new(), known_since: now };
         Self { log: Mutex::new(log), news: watch::Sender::new(0) }
@@ -199,7 +200,7 @@ impl ChangeLog {
         self.news.send_replace(number);
     }
 
-    /// Changes were missed: pages have to begin anew.
+    /// Resets the log after changes were missed, which makes pages start from a new snapshot.
     pub(super) fn begin_anew(&self, now: u64) {
         let mut log = self.lock();
         log.life = draw();
@@ -209,18 +210,18 @@ impl ChangeLog {
         self.news.send_modify(|_same| ());
     }
 
-    /// Notifies of each change.
+    /// Subscribes to notifications of changes.
     pub(super) fn subscribe(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
     }
 
-    /// The present end.
+    /// Returns the cursor at the current end of the log.
     pub(super) fn end(&self) -> Cursor {
         let log = self.lock();
         Cursor { life: log.life, number: log.last }
     }
 
-    /// The changes after this place, and the end. `None` if some of them are forgotten.
+    /// Returns the changes after `cursor`, and the new end. Returns `None` if some of them have been dropped.
     pub(super) fn after(&self, cursor: Cursor) -> Option<(Vec<Change>, Cursor)> {
         let log = self.lock();
         let missing = usize::try_from(log.last.checked_sub(cursor.number)?).ok()?;
@@ -229,7 +230,7 @@ impl ChangeLog {
         Some((merged(log.changes.range(first..)), end))
     }
 
-    /// The last changes as a story, at most so many, and since when it is whole.
+    /// Returns up to `most` recent changes for the history view, and the time from which that history is complete.
     pub(super) fn history(&self, most: usize) -> (Vec<Change>, u64) {
         let log = self.lock();
         let is_story = |change: &&Change| change.kind != Kind::Located;
@@ -242,12 +243,13 @@ impl ChangeLog {
 
 fn draw() -> u64 {
     let mut bytes = [0; 8];
-    // Without chance, pages that connect again after a restart may miss that. They are told all within a minute.
+    // Without randomness, a page that reconnects may not notice a restart. It gets the full state within a minute
+    // anyway.
     _ = getrandom::fill(&mut bytes);
     u64::from_le_bytes(bytes) >> 16
 }
 
-/// Members that have changed in the same way within a moment are one change. What happened to one member stays in its order.
+/// Merges changes of the same kind that are close in time, while preserving the order of each member's changes.
 fn merged<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Change> {
     let mut merged: Vec<Change> = Vec::new();
     for change in changes {
@@ -258,7 +260,7 @@ fn merged<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Change> {
     merged
 }
 
-/// Adds a change to an earlier one of its kind.
+/// Merges a change into an earlier one of the same kind, and returns whether it could.
 fn join(merged: &mut [Change], change: &Change) -> bool {
     let What::Members(new) = &change.what else { return false };
     for earlier in merged.iter_mut().rev().take_while(|it| it.at + TOGETHER >= change.at) {
@@ -337,7 +339,7 @@ mod tests {
             (30, Failed, "b"),
             (40, Suspect, "d"),
             (50, Failed, "c"),
-            // It was cleared and accused again, so this is no part of the first change.
+            // It was cleared and then accused again, so this is not merged into the first change.
             (60, Suspect, "b"),
             (5000, Failed, "d"),
         ] {

@@ -19,7 +19,7 @@ pub(crate) struct ConsistentView {
     freshness: &'static str,
     /// The time since a stale replica was last current.
     age_ms: u128,
-    /// Absent while the replica is loading, so that no client can mistake it for an empty one.
+    /// Absent while the replica is loading, so that a client cannot mistake it for an empty replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     contents: Option<Contents>,
 }
@@ -48,7 +48,7 @@ struct LockEntry {
 struct HolderEntry {
     #[serde(flatten)]
     session: SessionEntry,
-    /// When it acquired the lock, in milliseconds since 1970.
+    /// When the lock was acquired, as Unix time in milliseconds.
     since: u64,
     /// A string, because JavaScript rounds large integers.
     fence: String,

@@ -1,4 +1,4 @@
-//! The files of the page, which are part of the program.
+//! The web UI's static files, which are embedded in the binary.
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io::Write as _;
@@ -15,7 +15,7 @@ use flate2::write::GzEncoder;
 
 use super::Page;
 
-/// The page runs its own files alone, and talks to its own agent alone.
+/// The content security policy: the page may load only its own files, and connect only to its own agent.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; \
      form-action 'none'; frame-ancestors 'none'",
@@ -24,9 +24,9 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 struct File {
     name: &'static str,
     bytes: &'static [u8],
-    /// The compressed form, once somebody has asked for it.
+    /// The compressed form, computed on first use.
     compressed: OnceLock<Bytes>,
-    /// A hash of its bytes, for caches.
+    /// A hash of the contents, used as the `ETag`.
     tag: OnceLock<String>,
 }
 
@@ -110,7 +110,7 @@ fn answer(name: &str, asked: &HeaderMap) -> Response {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     headers.insert(header::CONTENT_SECURITY_POLICY, POLICY);
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    // The token of an address must not get to other sites.
+    // A token in the URL must not leak to other sites.
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     if let Ok(tag) = HeaderValue::from_str(tag) {
@@ -140,7 +140,7 @@ impl File {
     }
 }
 
-/// The text without indentation, and without lines that are only comments: a quarter of what would be sent.
+/// Strips indentation and whole-line comments, which make up a quarter of the size.
 fn slim(text: &str) -> String {
     let mut is_comment = false;
     let mut lines = Vec::new();

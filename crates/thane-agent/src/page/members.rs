@@ -1,4 +1,4 @@
-//! Events of members as changes of the page.
+//! Converts member events into changes for the web UI.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::changes::{Batch, ChangeLog, Kind, MemberEntry, What};
 use crate::api::explain::Clock;
 use crate::places::Spot;
 
-/// How the page shows a member.
+/// Returns the state that the page shows for a member.
 pub(super) fn state(member: &Member) -> &'static str {
     match (member.status, member.state) {
         (Status::Failed, _) => "failed",
@@ -21,7 +21,7 @@ pub(super) fn state(member: &Member) -> &'static str {
     }
 }
 
-/// Milliseconds since 1970.
+/// Converts Unix nanoseconds to milliseconds.
 pub(super) fn millis(unix_ns: i64) -> u64 {
     u64::try_from(unix_ns / 1_000_000).unwrap_or_default()
 }
@@ -37,7 +37,7 @@ pub(super) fn entry<T>(member: &Member, spot: Spot, tags: T, clock: &Clock) -> M
     }
 }
 
-/// Follows the members, to tell who is new from who is back.
+/// Tracks the members, to tell new members from returning ones.
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
     known: BTreeMap<Arc<str>, Known>,
@@ -47,7 +47,7 @@ pub(crate) struct Follower {
 #[derive(Debug)]
 struct Known {
     state: &'static str,
-    /// When it changed, if that was seen.
+    /// When the state changed, if we saw it change.
     changed: Option<Instant>,
 }
 
@@ -57,7 +57,7 @@ impl Known {
     }
 }
 
-/// An event about a member.
+/// Returns the kind and details of a member event, or `None` for other events.
 pub(super) fn member_change(event: &Event) -> Option<(MemberChange, &Change)> {
     Some(match event {
         Event::Joined(change) => (MemberChange::Joined, change),
@@ -71,18 +71,18 @@ pub(super) fn member_change(event: &Event) -> Option<(MemberChange, &Change)> {
     })
 }
 
-/// The services of a member follow it within this time.
+/// A member's services arrive within this time after it joins.
 const ARRIVAL: Duration = Duration::from_secs(5);
 
 impl Follower {
-    /// Takes the present members for known.
+    /// Records the current members as already known.
     pub(crate) fn catch_up(&mut self, members: &[Member]) {
         let known =
             |member: &Member| (Arc::clone(&member.name), Known { state: state(member), changed: None });
         self.known = members.iter().map(known).collect();
     }
 
-    /// Whether a member has just come, or is not there. Then its services come and go with it.
+    /// Whether a member has just arrived or is gone, in which case its services appear or disappear with it.
     pub(super) fn is_moving(&self, name: &str) -> bool {
         !self
             .known
@@ -90,7 +90,7 @@ impl Follower {
             .is_some_and(|it| it.is_there() && it.changed.is_none_or(|at| at.elapsed() > ARRIVAL))
     }
 
-    /// Adds a change to the log. `spot`: where the member is.
+    /// Adds a change to the log. `spot` looks up the member's location.
     pub(crate) fn take(
         &mut self,
         what: MemberChange,
@@ -100,7 +100,7 @@ impl Follower {
         spot: impl FnOnce(&str) -> Spot,
     ) {
         let kind = match (what, self.known.get(&member.name)) {
-            // An agent hears of its own start after it was asked for its members.
+            // The agent's own join event arrives after we have already listed its members.
             (MemberChange::Joined, Some(known)) if known.is_there() => return,
             (MemberChange::Joined, Some(_)) => Kind::Back,
             (MemberChange::Joined, None) => Kind::Joined,
@@ -138,7 +138,7 @@ fn accusers(cause: &Cause) -> &[Arc<str>] {
     }
 }
 
-/// The cause in a few words. `thane explain` has the sentence with everything.
+/// Describes the cause in a few words. `thane explain` has the full sentence.
 fn reason(kind: Kind, cause: &Cause) -> &'static str {
     match cause {
         Cause::Refused { .. } => "it refuses connections: its process has ended, its machine lives",

@@ -1,6 +1,6 @@
-//! A simulated or recorded member as the source of the live page.
+//! A simulated or recorded member as the source for the web UI.
 //!
-//! The node lives on the thread of its [`Player`]. What the page wants to know is a question that the player answers between two steps.
+//! The node lives on the thread of its [`Player`]. The page sends it requests, which the player serves between steps.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,26 +23,26 @@ use crate::doctor::{Report, View as DoctorView};
 use crate::events::event::rpc_member;
 use crate::places::{Measured, Places};
 
-/// What is known of the members at a moment.
+/// A view of the members at one moment.
 pub(crate) trait View {
-    /// The agent's own health score.
+    /// Returns the agent's own health score.
     fn health(&self) -> u32;
-    /// The last changes of a member.
+    /// Returns a member's recent changes.
     fn evidence(&self, name: &str) -> Vec<Evidence>;
-    /// All members.
+    /// Lists all members.
     fn members(&self) -> Vec<Member>;
 
-    /// A member's last answer to a probe.
+    /// Returns a member's last response to a probe.
     fn last_answer(&self, _name: &str) -> Option<LastAnswer> {
         None
     }
 
-    /// When a suspect is declared failed.
+    /// Returns when a suspect will be declared failed.
     fn suspicion_ends(&self, _name: &str) -> Option<Time> {
         None
     }
 
-    /// Where the members are.
+    /// Returns the members' coordinates and round-trip times.
     fn measured(&self) -> Measured {
         Measured::default()
     }
@@ -80,10 +80,10 @@ impl View for Node {
     }
 }
 
-/// The explanation of a member at a moment.
+/// Explains a member's state at one moment.
 ///
 /// # Errors
-/// If there is none. The error suggests a similar name.
+/// If there is no such member. The error suggests a similar name.
 pub(crate) fn explain(
     view: &dyn View,
     agent: &str,
@@ -102,10 +102,10 @@ pub(crate) fn explain(
     known.explain(name)
 }
 
-/// Something that the page wants to know.
+/// A request from the page, which runs on the player's thread.
 type Question = Box<dyn FnOnce(&dyn View, &About, Clock) + Send>;
 
-/// The page's side.
+/// The page's end of the connection to the player.
 pub(crate) struct Played {
     log: Arc<ChangeLog>,
     places: Arc<Mutex<Places>>,
@@ -118,7 +118,7 @@ impl fmt::Debug for Played {
     }
 }
 
-/// The side of the thread that plays.
+/// The playing thread's end of the connection to the page.
 pub(crate) struct Player {
     about: About,
     log: Arc<ChangeLog>,
@@ -128,7 +128,7 @@ pub(crate) struct Player {
 }
 
 impl Played {
-    /// A page for a member, and its player. `now`: the beginning, in milliseconds since 1970.
+    /// Creates a page for a member, and its player. `now` is the start, as Unix time in milliseconds.
     pub(crate) fn page(about: About, now: u64) -> (Page, Player) {
         let (sender, questions) = mpsc::channel();
         let (log, places) = (Arc::new(ChangeLog::new(now)), Arc::default());
@@ -148,7 +148,7 @@ impl Played {
         Box::pin(async move {
             match answer.await {
                 Ok(answer) if is_asked => answer,
-                // The player has ended, and the program is about to.
+                // The player has stopped, and the process is about to exit.
                 _ => std::future::pending().await,
             }
         })
@@ -200,7 +200,7 @@ impl Source for Played {
 }
 
 impl Player {
-    /// Whose view is shown. Another member means another history.
+    /// Selects the member whose view is shown. Switching members resets the history.
     pub(crate) fn watch(&mut self, name: &str, view: &dyn View, clock: Clock) {
         if self.about.name != name {
             name.clone_into(&mut self.about.name);
@@ -209,7 +209,7 @@ impl Player {
         }
     }
 
-    /// Takes the members that are there at the beginning for known.
+    /// Records the initial members as already known.
     pub(crate) fn begin(&mut self, view: &dyn View) {
         self.follower.catch_up(&view.members());
     }
@@ -227,13 +227,13 @@ impl Player {
         }
     }
 
-    /// Something that somebody did, for the story.
+    /// Adds an event to the history.
     pub(crate) fn note(&self, name: &str, payload: &str, clock: Clock) {
         let (name, payload) = (name.to_owned(), payload.to_owned());
         self.log.add(millis(clock.unix_now_ns), Kind::Event, What::Event { name, payload });
     }
 
-    /// Answers what the page wants to know, for so long.
+    /// Serves the page's requests for the duration of `span`.
     pub(crate) fn answer(&self, view: &dyn View, clock: Clock, span: Duration) {
         let until = Instant::now() + span;
         loop {
@@ -248,7 +248,8 @@ impl Player {
         }
     }
 
-    /// The end was reached: time stands still, and the page can still be looked at. Never returns while the page is served.
+    /// Freezes time at the end of playback, and keeps serving the page's requests. Does not return while the page is
+    /// served.
     pub(crate) fn stand_still(&mut self, view: &dyn View, clock: Clock) {
         self.about.until = Some(millis(clock.unix_now_ns));
         while let Ok(question) = self.questions.recv() {

@@ -1,4 +1,4 @@
-//! Serves a page of something that is played, on this machine alone.
+//! Serves the web UI for a simulation or recording, on loopback only.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
@@ -11,10 +11,10 @@ use axum::response::{IntoResponse, Response};
 
 use super::Page;
 
-/// Serves a page until the program ends, and returns its address.
+/// Serves a page until the process exits, and returns its URL.
 ///
 /// # Errors
-/// Those of the operating system.
+/// Any error from the operating system.
 pub(crate) fn serve(page: &Page) -> io::Result<String> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     listener.set_nonblocking(true)?;
@@ -24,14 +24,15 @@ pub(crate) fn serve(page: &Page) -> io::Result<String> {
     thread::Builder::new().name("page".to_owned()).spawn(move || {
         runtime.block_on(async move {
             let Ok(listener) = tokio::net::TcpListener::from_std(listener) else { return };
-            // It never ends by itself.
+            // This runs until the process exits.
             _ = axum::serve(listener, routes).await;
         });
     })?;
     Ok(address)
 }
 
-/// Pages of others can reach this machine under a name of theirs, and must not read what is shown.
+/// Rejects requests for other host names. Another site could point its own name at loopback (DNS rebinding) to read the
+/// page.
 async fn guard(request: Request, next: Next) -> Response {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = host.rsplit_once(':').map_or(host, |(name, _port)| name);

@@ -1,4 +1,4 @@
-//! Services as the page shows them.
+//! Services in the form that the web UI shows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use thane::services::{self, Health, Index, InstanceEvent};
 
 use super::changes::{ChangeLog, Instance, Kind, What};
 
-/// Characters of an output that a page gets.
+/// Maximum number of characters of a check's output that a page receives.
 const OUTPUT_MAX: usize = 400;
 
-/// Checks have their first result within this time, in milliseconds.
+/// The time in milliseconds within which a new check is expected to have its first result.
 const FIRST_RESULT: u64 = 5_000;
 
 /// A service with its instances.
@@ -24,14 +24,15 @@ pub(crate) struct ServiceEntry {
 #[derive(Debug, Serialize)]
 struct InstanceEntry {
     member: Arc<str>,
-    /// When its definition or its health last changed, in milliseconds since 1970. Only of one that does not pass.
+    /// When its definition or health last changed, as Unix time in milliseconds. Omitted for a passing instance.
     #[serde(skip_serializing_if = "Option::is_none")]
     since: Option<u64>,
     #[serde(flatten)]
     instance: Instance,
 }
 
-/// An instance with its worst check. That of its member does not count: the page has the member itself.
+/// Converts an instance, with its worst check. Checks of its member are ignored, since the page shows the member
+/// separately.
 fn instance(found: &services::Instance) -> Instance {
     let checks = &found.service.checks;
     let health = Health::worst(checks);
@@ -46,7 +47,7 @@ fn instance(found: &services::Instance) -> Instance {
     }
 }
 
-/// All services with their instances.
+/// Lists all services with their instances.
 pub(super) fn all(index: &Index) -> Vec<ServiceEntry> {
     let entry = |found: &services::Instance| {
         let instance = instance(found);
@@ -60,7 +61,7 @@ pub(super) fn all(index: &Index) -> Vec<ServiceEntry> {
     by_name.into_iter().map(|(name, instances)| ServiceEntry { name: name.to_owned(), instances }).collect()
 }
 
-/// Adds an event to the log. `is_quiet`: whether the change of its member tells the story already.
+/// Adds an event to the log. `is_quiet` returns whether the member's own change already accounts for it.
 pub(super) fn take(event: &InstanceEvent, log: &ChangeLog, now: u64, is_quiet: impl Fn(&str) -> bool) {
     let (kind, found) = match event {
         InstanceEvent::Registered(found) => (Kind::Registered, found),
@@ -76,7 +77,7 @@ pub(super) fn take(event: &InstanceEvent, log: &ChangeLog, now: u64, is_quiet: i
         member: Arc::clone(&found.node.name),
         instance: instance(found),
         quiet: if kind == Kind::Check {
-            // The first result of a new check. Until then it counts as critical.
+            // A new check is critical until its first result, so that change is not noteworthy.
             found.changed.saturating_sub(found.created) < FIRST_RESULT
         } else {
             is_quiet(&found.node.name)

@@ -1,4 +1,4 @@
-//! Everything that a page needs to begin.
+//! The initial state that a page receives.
 
 use serde::Serialize;
 use thane::{Member, Tags};
@@ -10,10 +10,10 @@ use super::{Page, SharedTags};
 use crate::api::explain::Clock;
 use crate::places::{Measured, Place};
 
-/// Changes that a new page gets as its history.
+/// Maximum number of changes that a new page receives as history.
 const HISTORY_MAX: usize = 400;
 
-/// What a member knows at a moment.
+/// A member's view at one moment.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) about: About,
@@ -22,24 +22,24 @@ pub(crate) struct Snapshot {
     pub(crate) measured: Measured,
 }
 
-/// Whose view it is.
+/// Describes the member whose view is shown.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct About {
     pub(crate) name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cell: Option<String>,
     pub(crate) version: &'static str,
-    /// When it started, in milliseconds since 1970.
+    /// When the member started, as Unix time in milliseconds.
     pub(crate) since: u64,
-    /// What the page shows, unless it is a running agent: a simulation, or a recording.
+    /// A description of the simulation or recording, or `None` for a running agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) played: Option<String>,
-    /// When that ended.
+    /// When the simulation or recording ended.
     #[serde(skip)]
     pub(crate) until: Option<u64>,
 }
 
-/// The event `all`, but for the parts of a summary.
+/// The `all` event, without the parts that come from the summary.
 #[derive(Debug, Serialize)]
 pub(super) struct Everything {
     pub(super) now: u64,
@@ -53,9 +53,9 @@ pub(super) struct Everything {
 }
 
 impl Page {
-    /// Everything, and the end of the changes that are in it.
+    /// Returns the full state, and the log position up to which it includes changes.
     pub(super) async fn everything(&self) -> (Everything, Cursor) {
-        // What happens from here on is told again afterwards, which changes nothing.
+        // Changes after this point may also be in the snapshot. Sending them again is harmless.
         let end = self.source().log().end();
         let Snapshot { about, clock, members, .. } = self.source().snapshot().await;
         let (history, known_since) = self.source().log().history(HISTORY_MAX);
@@ -77,7 +77,7 @@ impl Page {
         (everything, end)
     }
 
-    /// Places the members anew, and adds what has moved to the log.
+    /// Recomputes the members' locations, and logs any that have changed.
     pub(super) async fn locate(&self) {
         let Snapshot { about, clock, members, measured } = self.source().snapshot().await;
         let mut places = self.places();

@@ -1,4 +1,5 @@
-//! Directories of the store and of the consistent keys. Lists have no values, because anyone who passes the screen could read them.
+//! Directory listings of the store and the consistent keys. Listings omit values, so that passersby cannot read them
+//! off the screen.
 
 use std::sync::Arc;
 
@@ -9,25 +10,25 @@ use thane_wire::rpc::KeyValue;
 
 use crate::events::kv;
 
-/// Rows of a list.
+/// Maximum number of rows in a listing.
 const ROWS_MAX: usize = 500;
-/// Keys that are counted for a list. Beyond it, folders have no numbers.
+/// Maximum number of keys counted for a listing. Beyond this, folders have no counts.
 const COUNTED_MAX: usize = 20_000;
-/// Bytes of a value that are shown.
+/// Maximum number of bytes shown of a value.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// What begins with a prefix: folders, and keys that are in none.
+/// The folders and keys directly under a prefix.
 #[derive(Debug, Default, PartialEq, Serialize)]
 pub(crate) struct KeyList {
     folders: Vec<Folder>,
     keys: Vec<ListedKey>,
-    /// Whether there are more.
+    /// Whether the listing is truncated.
     more: bool,
 }
 
 #[derive(Debug, PartialEq, Serialize)]
 struct Folder {
-    /// With the prefix, up to the next slash.
+    /// The prefix plus everything up to the next slash.
     name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     keys: Option<usize>,
@@ -37,7 +38,7 @@ struct Folder {
 struct ListedKey {
     key: Arc<str>,
     bytes: usize,
-    /// When it was written, in milliseconds since 1970. Consistent keys do not record that.
+    /// When the key was written, as Unix time in milliseconds. Consistent keys do not record this.
     #[serde(skip_serializing_if = "Option::is_none")]
     at: Option<u64>,
 }
@@ -47,10 +48,10 @@ struct ListedKey {
 pub(crate) struct StoredKey {
     key: Arc<str>,
     value: String,
-    /// Values that were written at the same time.
+    /// Values that were written concurrently.
     others: Vec<String>,
     at: u64,
-    /// When its lease ends; 0 without one.
+    /// When the lease expires, or 0 if there is none.
     #[serde(skip_serializing_if = "is_zero")]
     ends: u64,
 }
@@ -78,13 +79,14 @@ impl KeyList {
         Self::collect(prefix, |after, count| store.list(prefix, after).take(count).map(listed).collect())
     }
 
-    /// `page` returns up to a number of keys with the prefix that sort after a key.
+    /// Builds a listing. `page` returns up to the given number of keys that have the prefix and sort after the given
+    /// key.
     fn collect(prefix: &str, page: impl Fn(Option<&str>, usize) -> Vec<ListedKey>) -> Self {
         let mut list = Self::default();
         let mut counted = 0;
         let mut after: Option<String> = None;
         while list.folders.len() + list.keys.len() < ROWS_MAX {
-            // A folder is skipped as a whole once enough was counted.
+            // Once enough keys have been counted, read one key per folder and skip the rest.
             let entries = page(after.as_deref(), if counted < COUNTED_MAX { 256 } else { 1 });
             let Some(last) = entries.last() else { return list };
             after = Some(last.key.to_string());
@@ -92,7 +94,7 @@ impl KeyList {
                 if let Some(folder) = list.add(prefix, entry, counted < COUNTED_MAX)
                     && counted >= COUNTED_MAX
                 {
-                    // No key sorts behind it that begins with the folder.
+                    // This sorts after every key in the folder.
                     after = Some(format!("{folder}\u{10ffff}"));
                 }
                 counted += 1;

@@ -1,4 +1,4 @@
-//! The stream of events: everything or what was missed, and then each change.
+//! The page's event stream: the full state or the missed changes, followed by each new change.
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
@@ -24,14 +24,15 @@ use super::summary::Parts;
 use super::{Page, STREAMS_MAX, now};
 use crate::format::json_line;
 
-/// Changes that come within this time after others are sent together.
+/// Changes that arrive within this time after a batch are sent together.
 const BATCH: Duration = Duration::from_millis(150);
-/// A silent stream shows so often that its agent lives.
+/// Maximum time without output. An idle stream then sends a comment to show that the agent is alive.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Has nginx pass events on at once.
+/// Stops nginx from buffering events.
 const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 
-/// Answers `?since=CURSOR&wait=0` with the changes since then, or with everything. With `wait=0` it ends there.
+/// Responds with the changes since `?since=CURSOR`, or else the full state, and then streams new changes unless
+/// `wait=0` is given.
 pub(super) async fn events(
     State(page): State<Page>,
     headers: HeaderMap,
@@ -81,19 +82,19 @@ struct Stream {
     page: Page,
     changes: watch::Receiver<u64>,
     summaries: watch::Receiver<Option<Arc<Parts>>>,
-    /// The last change that the client has.
+    /// The last change sent to the client.
     cursor: Option<Cursor>,
-    /// The last summary that it has.
+    /// The last summary sent to the client.
     told: Arc<Parts>,
     phase: Phase,
-    /// Whether the stream goes on once the client has everything.
+    /// Whether the stream continues once the client has caught up.
     stays: bool,
     rests_until: Instant,
     encoder: Option<GzEncoder<Vec<u8>>>,
     _permit: OwnedSemaphorePermit,
 }
 
-/// Appends an event to a text. Its id is where the client goes on.
+/// Appends an event to `text`. The ID is the cursor from which the client resumes.
 fn event(text: &mut String, kind: &str, id: Option<Cursor>, data: &str) {
     let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
     _ = write!(text, "event: {kind}\n{id}data: {data}\n\n");
@@ -104,11 +105,11 @@ fn json(value: &impl Serialize) -> String {
 }
 
 impl Stream {
-    /// The next bytes to send; `None` at the end.
+    /// Returns the next bytes to send, or `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         let text = match self.phase {
             Phase::Beginning => {
-                // The first summary also finds out where the members are.
+                // Computing the first summary also determines the members' locations.
                 self.summaries.wait_for(Option::is_some).await.ok()?;
                 let text = self.news().await;
                 self.phase = if self.stays { Phase::Following } else { Phase::Over };
@@ -116,7 +117,7 @@ impl Stream {
             }
             Phase::Following => self.wait_for_news().await,
             Phase::Over => {
-                // The end of the compressed stream has a checksum.
+                // A gzip stream ends with a checksum.
                 return self.encoder.take()?.finish().ok().map(Bytes::from);
             }
         };
@@ -141,7 +142,7 @@ impl Stream {
         }
     }
 
-    /// What the client does not have yet.
+    /// Encodes everything that the client does not have yet.
     async fn news(&mut self) -> String {
         let mut text = String::new();
         let missed = self.cursor.and_then(|cursor| self.page.source().log().after(cursor));
@@ -170,13 +171,13 @@ impl Stream {
     fn encode(&mut self, text: String) -> io::Result<Bytes> {
         let Some(encoder) = &mut self.encoder else { return Ok(text.into()) };
         encoder.write_all(text.as_bytes())?;
-        // So it arrives at once.
+        // Flush so that the client receives it immediately.
         encoder.flush()?;
         Ok(std::mem::take(encoder.get_mut()).into())
     }
 }
 
-/// Only with the last change the client has them all.
+/// Encodes changes as events. Only the last gets an ID, because only then does the client have all of them.
 fn write_changes(text: &mut String, changes: &[Change], end: Cursor) {
     for (at, change) in changes.iter().enumerate() {
         let id = (at + 1 == changes.len()).then_some(end);

@@ -17,13 +17,13 @@ use crate::api::order::Outlook;
 use crate::doctor::FindingEntry;
 use crate::format::json_line;
 
-/// Time between two summaries, and while members change.
+/// The interval between summaries: normally, and while members are changing.
 const PERIOD: Duration = Duration::from_secs(5);
 const PERIOD_WHILE_CHANGING: Duration = Duration::from_secs(1);
-/// Topics that a page gets.
+/// Maximum number of topics that a page receives.
 const TOPICS_MAX: usize = 1000;
 
-/// What a source knows of it. `None`: it takes no part in that.
+/// A source's summary. A field is `None` if the source does not use that feature.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) findings: Vec<FindingEntry>,
@@ -32,24 +32,24 @@ pub(crate) struct Summary {
     pub(crate) store: Option<(Status, Freshness)>,
     pub(crate) catalog: Option<Freshness>,
     pub(crate) compared: Option<Compared>,
-    /// When a simulation or a recording ended, in milliseconds since 1970. Time stands still then.
+    /// When a simulation or recording ended, as Unix time in milliseconds. The page's clock stops there.
     pub(crate) until: Option<u64>,
 }
 
-/// The last comparison of the member list with that of another member.
+/// The last comparison of the member list with another member's.
 #[derive(Debug, Serialize)]
 pub(crate) struct Compared {
     pub(crate) with: String,
     pub(crate) at: u64,
-    /// Whether both knew the same.
+    /// Whether the lists were identical.
     pub(crate) same: bool,
 }
 
-/// Who gives messages one order. What changes all the time is left out.
+/// The status of the voters, without the values that change constantly.
 #[derive(Debug, Serialize)]
 struct OrderEntry<'a> {
     works: bool,
-    /// The number of further voters that may fail.
+    /// The number of additional voter failures that can be tolerated.
     may_fail: usize,
     voters: Vec<VoterEntry<'a>>,
 }
@@ -61,7 +61,7 @@ struct VoterEntry<'a> {
     state: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     behind: Option<u64>,
-    /// How long a write to its disk takes, in tenths of a millisecond.
+    /// The voter's disk write latency, in tenths of a millisecond.
     write_100us: u64,
     #[serde(skip_serializing_if = "str::is_empty")]
     problem: &'a str,
@@ -88,11 +88,11 @@ struct StoreEntry {
     bytes: u64,
     conflicts: u64,
     to_come: u64,
-    /// For how many seconds other members have had something else.
+    /// How many seconds the store has differed from other members' copies.
     differs: u64,
     kept: bool,
     freshness: &'static str,
-    /// For how many seconds the replica has been stale.
+    /// How many seconds the replica has been stale.
     age_s: u64,
 }
 
@@ -131,11 +131,11 @@ struct TopicEntry<'a> {
     order: &'a str,
     messages: u64,
     bytes: u64,
-    /// For how many seconds other members have had something else.
+    /// How many seconds the topic has differed from other members' copies.
     differs: u64,
 }
 
-/// A summary in parts, each as JSON.
+/// A summary split into parts, each encoded as JSON.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Parts {
     whole: BTreeMap<&'static str, String>,
@@ -170,7 +170,7 @@ impl Summary {
 }
 
 impl Parts {
-    /// Adds what differs from an earlier summary as fields of a JSON object that is not empty.
+    /// Appends the parts that differ from `before` as fields of `object`, which must be a nonempty JSON object.
     pub(super) fn add_to(&self, object: &mut String, before: &Self) {
         let mut fields: Vec<(&str, String)> = Vec::new();
         for (name, part) in self.whole.iter().filter(|(name, part)| before.whole.get(*name) != Some(*part)) {
@@ -192,7 +192,7 @@ impl Parts {
     }
 }
 
-/// The latest summary. A task keeps it up to date as long as somebody watches.
+/// The latest summary. A task keeps it up to date while there are viewers.
 #[derive(Debug)]
 pub(super) struct Summaries {
     latest: watch::Sender<Option<Arc<Parts>>>,
@@ -207,7 +207,7 @@ impl Default for Summaries {
 }
 
 impl Page {
-    /// Watches the summary. `None`: the first one is on its way.
+    /// Subscribes to the summary, which is `None` until the first one has been computed.
     pub(super) fn watch_summaries(&self) -> watch::Receiver<Option<Arc<Parts>>> {
         let Summaries { latest, is_running, .. } = &self.0.summaries;
         let mut is_running = is_running.lock().unwrap_or_else(PoisonError::into_inner);
@@ -237,7 +237,7 @@ impl Page {
                 is_new
             });
             sleep_until(begun + PERIOD_WHILE_CHANGING).await;
-            // It goes on at the next change, or after the whole period.
+            // Continue on the next change, or after the full period.
             _ = timeout_at(begun + PERIOD, changes.changed()).await;
             let mut is_running = is_running.lock().unwrap_or_else(PoisonError::into_inner);
             if latest.receiver_count() == 0 {
@@ -249,7 +249,7 @@ impl Page {
 }
 
 impl Page {
-    /// Adds a new leader of the order to the log. Who leads is known only while a page is open.
+    /// Logs a change of Raft leader. The leader is tracked only while a page is open.
     fn follow_leader(&self, voters: &[OrderVoter]) {
         let Some(leader) = voters.iter().find(|voter| voter.state == "leads") else { return };
         let mut known = self.0.summaries.leader.lock().unwrap_or_else(PoisonError::into_inner);

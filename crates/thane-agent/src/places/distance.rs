@@ -1,13 +1,14 @@
-//! The estimated round trip between two network coordinates.
+//! Estimates the round-trip time between two network coordinates.
 
 use thane::Coordinate;
 
-/// The round trip between two coordinates, in milliseconds. `None` for coordinates of different spaces.
+/// Returns the round-trip time between two coordinates in milliseconds, or `None` if their dimensions differ.
 pub(crate) fn round_trip_ms(a: &Coordinate, b: &Coordinate) -> Option<f64> {
     round_trip_nanos(a, b).map(|nanos| nanos as f64 / 1e6)
 }
 
-/// The distance between two coordinates. `None` for coordinates of different spaces. (Serf: `coordinate.go`, `DistanceTo`.)
+/// Returns the distance between two coordinates, or `None` if their dimensions differ. (Serf: `coordinate.go`,
+/// `DistanceTo`.)
 fn round_trip_nanos(a: &Coordinate, b: &Coordinate) -> Option<i64> {
     if a.vec.len() != b.vec.len() {
         return None;
@@ -16,7 +17,7 @@ fn round_trip_nanos(a: &Coordinate, b: &Coordinate) -> Option<i64> {
     let raw = squares.sqrt() + a.height + b.height;
     let adjusted = raw + a.adjustment + b.adjustment;
     let seconds = if adjusted > 0.0 { adjusted } else { raw };
-    // Cut, as Go converts to its whole nanoseconds.
+    // Truncate to whole nanoseconds, as Go does.
     Some((seconds * 1e9) as i64)
 }
 

@@ -1,4 +1,4 @@
-//! Which members lie together.
+//! Groups members by location.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,26 +7,26 @@ use thane::{Coordinate, Member, Tags};
 
 use super::round_trip_ms;
 
-/// Tags that say where a machine is. The first one that tells members apart names the places.
+/// Tags that describe a machine's location. The first one that distinguishes members is used to name the locations.
 const TAGS: [&str; 7] = ["dc", "datacenter", "region", "site", "zone", "az", "rack"];
-/// The place of the few members without such a tag.
+/// The location of the few members that do not have the tag.
 const ELSEWHERE: &str = "elsewhere";
-/// A tag is of no use if more members lack it: one in so many.
+/// A tag is not used if more than one in this many members do not have it.
 const ELSEWHERE_SHARE: usize = 5;
-/// More places would make no map.
+/// Maximum number of locations. More would make the map unreadable.
 const PLACES_MAX: usize = 12;
-/// With so few members, each is a place of its own, and the map has all round trips.
+/// Maximum cluster size at which each member is a separate location, so that the map shows every round trip.
 const ALONE_MAX: usize = 8;
-/// Members within this round trip lie together, in milliseconds.
+/// Members within this many milliseconds of round-trip time share a location.
 const TOGETHER_MS: f64 = 2.0;
-/// And where places are far apart, those within this part of the longest round trip.
+/// In a widely spread cluster, members within this fraction of the longest round trip share a location too.
 const TOGETHER_SHARE: f64 = 0.1;
-/// Centres are kept as long as they are so much nearer to each other than new ones would be.
+/// Existing centers are kept as long as their distance is at least this fraction of what new centers would need.
 const KEPT_SHARE: f64 = 0.5;
-/// Members of a place whose round trips are compared to find its middle.
+/// The number of members sampled to find the middle of a location.
 const SAMPLE: usize = 16;
 
-/// Members that lie together.
+/// Members that share a location.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Group {
     pub(super) name: String,
@@ -35,8 +35,8 @@ pub(super) struct Group {
 
 type Coordinates = BTreeMap<Arc<str>, Coordinate>;
 
-/// Groups the members, the largest group first. Without a tag, those that were not measured yet are in none. `centres` are the members
-/// around which groups were found the last time.
+/// Groups the members, largest group first. Without a location tag, members that have no coordinate yet are in no
+/// group. `centres` holds the members around which groups were formed last time.
 pub(super) fn groups(
     members: &[Member],
     coordinates: &Coordinates,
@@ -47,7 +47,7 @@ pub(super) fn groups(
         members.iter().map(alone).collect()
     } else {
         by_tag(members).unwrap_or_else(|| match coordinates.len() * 2 {
-            // The rest would look as if it were elsewhere.
+            // With fewer than half of the members measured, the rest would appear to be somewhere else.
             measured if measured < members.len() => BTreeMap::new(),
             _ => by_distance(coordinates, centres),
         })
@@ -57,7 +57,7 @@ pub(super) fn groups(
     groups
 }
 
-/// The groups by the first tag that nearly all members have, with a handful of values.
+/// Groups by the first tag that nearly all members have, and that has only a few distinct values.
 fn by_tag(members: &[Member]) -> Option<BTreeMap<String, Vec<Arc<str>>>> {
     let tags: Vec<Tags> = members.iter().map(Member::tags).collect();
     TAGS.iter().find_map(|key| {
@@ -81,7 +81,7 @@ fn trip(coordinates: &Coordinates, a: &str, b: &str) -> f64 {
     }
 }
 
-/// Each measured member goes with the nearest centre.
+/// Assigns each measured member to the nearest center.
 fn by_distance(coordinates: &Coordinates, centres: &mut Vec<Arc<str>>) -> BTreeMap<String, Vec<Arc<str>>> {
     *centres = choose_centres(coordinates, centres);
     let mut around: BTreeMap<&Arc<str>, Vec<Arc<str>>> = BTreeMap::new();
@@ -101,7 +101,7 @@ fn by_distance(coordinates: &Coordinates, centres: &mut Vec<Arc<str>>) -> BTreeM
     around.into_iter().map(|(centre, members)| (name(centre, members.len()), members)).collect()
 }
 
-/// The former centres, and then always the member that is farthest from all, until everybody is near one.
+/// Starts with the previous centers, and adds the member farthest from all centers until every member is near one.
 fn choose_centres(coordinates: &Coordinates, former: &[Arc<str>]) -> Vec<Arc<str>> {
     let Some(first) = former.iter().chain(coordinates.keys()).find(|it| coordinates.contains_key(*it)) else {
         return Vec::new();
@@ -134,7 +134,7 @@ fn choose_centres(coordinates: &Coordinates, former: &[Arc<str>]) -> Vec<Arc<str
 }
 
 impl Group {
-    /// The coordinate of a member that is near to the others.
+    /// Returns the coordinate of a member near the middle of the group.
     pub(super) fn middle<'a>(&self, coordinates: &'a Coordinates) -> Option<&'a Coordinate> {
         let measured: Vec<_> = self.members.iter().filter_map(|name| coordinates.get(name)).collect();
         let some: Vec<_> = measured.iter().step_by(measured.len().div_ceil(SAMPLE).max(1)).collect();
@@ -142,7 +142,7 @@ impl Group {
         some.iter().min_by(|a, b| far(a).total_cmp(&far(b))).map(|it| **it)
     }
 
-    /// The median round trip from the middle.
+    /// Returns the median round-trip time from the middle of the group.
     pub(super) fn inside_ms(&self, coordinates: &Coordinates) -> Option<f64> {
         let middle = self.middle(coordinates)?;
         let others = self.members.iter().filter_map(|name| coordinates.get(name));

@@ -1,8 +1,8 @@
-//! Points on a flat map whose distances are round trips, as well as that goes: stress majorization (SMACOF).
+//! Lays out points in a plane so that their distances approximate round-trip times, using stress majorization (SMACOF).
 
-/// Rounds of improvement. With twelve places, more change nothing that can be seen.
+/// The number of iterations. With twelve locations, more make no visible difference.
 const ROUNDS: usize = 300;
-/// Places cannot lie on each other, in milliseconds.
+/// Minimum distance in milliseconds, so that locations never coincide.
 const DISTANCE_MIN: f64 = 0.01;
 
 type Point = (f64, f64);
@@ -11,9 +11,9 @@ fn distance(a: Point, b: Point) -> f64 {
     (a.0 - b.0).hypot(a.1 - b.1)
 }
 
-/// A point for each place. Ways that were not measured have no say.
+/// Computes a point for each location. Unmeasured distances are ignored.
 pub(super) fn flatten(trips: &[Vec<Option<f64>>]) -> Vec<Point> {
-    // Any spiral that is the same each time will do as a beginning.
+    // Any deterministic spiral works as a starting layout.
     let begin = |at: usize| {
         let (angle, radius) = (2.4 * at as f64, at as f64 + 1.0);
         (radius * angle.cos(), radius * angle.sin())
@@ -25,7 +25,8 @@ pub(super) fn flatten(trips: &[Vec<Option<f64>>]) -> Vec<Point> {
     upright(points)
 }
 
-/// Where a point would have to be for the others, weighted so that short ways are as exact as long ones.
+/// Moves a point to where its distances to the others fit best, weighted so that short distances are as accurate as
+/// long ones.
 fn improved(at: usize, points: &[Point], trips: &[Option<f64>]) -> Point {
     let own = points[at];
     let (mut x, mut y, mut weights) = (0.0, 0.0, 0.0);
@@ -42,7 +43,7 @@ fn improved(at: usize, points: &[Point], trips: &[Option<f64>]) -> Point {
     if weights > 0.0 { (x / weights, y / weights) } else { own }
 }
 
-/// Turns the map so that it is wide, with the first place on the left and not below the middle.
+/// Rotates the map so that it is wider than it is tall, with the first location on the left and not below the middle.
 fn upright(points: Vec<Point>) -> Vec<Point> {
     let Some(count) = Some(points.len() as f64).filter(|count| *count > 0.0) else { return points };
     let sum = points.iter().fold((0.0, 0.0), |sum, point| (sum.0 + point.0, sum.1 + point.1));

@@ -1,4 +1,4 @@
-//! Places that fell silent: many members of one place that failed at about the same time have one cause.
+//! Detects silent locations. When many members in one location fail at about the same time, they share a cause.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,25 +8,25 @@ use thane::{Member, Status, Time};
 
 use super::Places;
 
-/// So many members have to fail together, or all if there are fewer.
+/// Minimum number of members that must fail together. In a smaller location, all must fail.
 const FAILED_MIN: usize = 5;
-/// A place with fewer members is no site.
+/// Minimum number of members for a location to count as a site.
 const MEMBERS_MIN: usize = 3;
-/// Those that fail within this time fail together.
+/// Failures within this window count as simultaneous.
 const TOGETHER: Duration = Duration::from_secs(60);
 
-/// A place whose members fell silent together.
+/// A location whose members failed together.
 #[derive(Debug)]
 pub(crate) struct Silence {
     pub(crate) place: String,
     pub(crate) failed: Vec<Arc<str>>,
-    /// All its members.
+    /// The total number of members in the location.
     pub(crate) members: usize,
     pub(crate) since: Time,
 }
 
 impl Places {
-    /// The places that fell silent.
+    /// Returns the locations whose members failed together.
     pub(crate) fn silent(&self, members: &[Member]) -> Vec<Silence> {
         let mut by_place: BTreeMap<usize, Vec<&Member>> = BTreeMap::new();
         for member in members.iter().filter(|member| member.status != Status::Left) {

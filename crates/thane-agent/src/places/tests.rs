@@ -10,12 +10,12 @@ fn member(name: &str, dc: &str) -> Member {
     crate::events::event::tests::member(name, "10.0.0.1", if dc.is_empty() { &[] } else { &tags })
 }
 
-/// A point in the network's space, in milliseconds.
+/// Returns a coordinate `x` milliseconds from the origin.
 fn at(x: f64) -> Coordinate {
     Coordinate { vec: vec![x / 1e3, 0.0], error: 0.1, adjustment: 0.0, height: 0.0001 }
 }
 
-/// Members in several sites, each so many milliseconds from the first.
+/// Builds members in several sites, each at the given distance in milliseconds from the first.
 fn cluster(sites: &[(&str, f64, usize)]) -> (Vec<Member>, Measured) {
     let (mut members, mut coordinates) = (Vec::new(), BTreeMap::new());
     for (site, (dc, ms, count)) in sites.iter().enumerate() {
@@ -63,7 +63,7 @@ fn places_keep_their_numbers_whoever_comes_and_goes() {
     let mut places = Places::default();
     let (members, coordinates) = cluster(&[("paris", 0.0, 9), ("ohio", 90.0, 4)]);
     places.update("m0-00", &members, &coordinates);
-    // Another place is the largest now, one is new, and one is empty.
+    // Now a different location is the largest, one is new, and one is empty.
     let (members, coordinates) = cluster(&[("ohio", 90.0, 9), ("rome", 20.0, 12)]);
     places.update("m0-00", &members, &coordinates);
     assert!(places.take_moved().has_new_places);
@@ -116,7 +116,7 @@ fn a_place_is_silent_when_its_members_fail_together() {
 }
 
 proptest! {
-    /// Coordinates come and change in any order.
+    /// Coordinates appear and change in any order.
     #[test]
     fn a_member_always_has_a_place_that_is_there(
         steps in proptest::collection::vec(proptest::collection::btree_map(0..30_u8, 0.0..300.0, 0..30), 1..6)
