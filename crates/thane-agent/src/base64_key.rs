@@ -1,9 +1,9 @@
-//! The key as `-encrypt` has it: base64, with faults named as Go names them, which is what Serf's users see.
+//! Decoding of base64 keys as given to `-encrypt`. Errors use Go's messages, which Serf users are used to.
 
-/// Decodes standard base64 with padding; line breaks do not count.
+/// Decodes standard padded base64, ignoring line breaks.
 ///
 /// # Errors
-/// In Go's words, with the position of the fault.
+/// Go's message, with the offset of the invalid byte.
 pub(super) fn decode(text: &str) -> Result<Vec<u8>, String> {
     use base64::Engine as _;
     use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
@@ -18,7 +18,7 @@ pub(super) fn decode(text: &str) -> Result<Vec<u8>, String> {
         .map_err(|_fault| format!("illegal base64 data at input byte {}", fault_position(text)))
 }
 
-/// Where Go's decoder stops: at the first byte that does not belong there, or at the start of an unfinished group.
+/// Returns the offset at which Go's decoder fails: the first invalid byte, or the start of an incomplete group.
 fn fault_position(text: &str) -> usize {
     let mut group = 0;
     let mut group_start = 0;
@@ -33,7 +33,7 @@ fn fault_position(text: &str) -> usize {
             b'=' if group == 2 => {
                 return match bytes.next() {
                     Some((_, b'=')) => bytes.next().map_or(text.len(), |(position, _)| position),
-                    // Go names the byte before the one that should have been padding.
+                    // Go reports the byte before the one that should have been padding.
                     Some((position, _)) => position - 1,
                     None => text.len(),
                 };

@@ -1,9 +1,9 @@
-//! Opens an address in the user's browser.
+//! Opens a URL in the user's browser.
 
 use std::io::{self, IsTerminal as _};
 use std::process::{Command, Stdio};
 
-/// Opens it, unless nobody sees a browser here. Whether it was opened.
+/// Opens the URL if the session is interactive and has a display. Returns whether a browser was launched.
 pub(crate) fn open(address: &str) -> bool {
     let has_screen = cfg!(target_os = "macos")
         || ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
@@ -13,6 +13,6 @@ pub(crate) fn open(address: &str) -> bool {
     let program = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
     let mut command = Command::new(program);
     command.arg(address).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    // It goes on by itself, and a machine without it has the printed address.
+    // The browser keeps running by itself. If it cannot be launched, the user still has the printed URL.
     command.spawn().is_ok()
 }

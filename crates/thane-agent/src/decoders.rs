@@ -1,6 +1,6 @@
-//! The program's parsers for files, arguments and packets, as plain functions for the fuzzer and its tests.
+//! The parsers for files, arguments and packets, exposed as plain functions for the fuzzer and its tests.
 //!
-//! No stable interface.
+//! This interface is not stable.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,18 +11,18 @@ use crate::goflags::parse_duration;
 use crate::hostport;
 use crate::mdns;
 
-/// Parses a configuration file: TOML if its name says so, else JSON.
+/// Parses a configuration file, as TOML if its extension says so and otherwise as JSON.
 ///
 /// # Errors
-/// The error as it is shown.
+/// The error, formatted for display.
 pub fn configuration(name: &str, text: &[u8]) -> Result<(), String> {
     readers::configuration(name, text)
 }
 
-/// Reads a backup, and the same bytes as the records inside one, where the checksums do not protect them.
+/// Parses the bytes as a backup, and also as the records inside one, which bypasses the checksums.
 ///
 /// # Errors
-/// Why the bytes are not a backup.
+/// If the bytes are not a valid backup.
 pub fn backup(bytes: &[u8]) -> Result<(), String> {
     drop(crate::backup::read_unverified(bytes));
     crate::backup::Backup::read(bytes).map(drop).map_err(|error| error.to_string())
@@ -31,27 +31,27 @@ pub fn backup(bytes: &[u8]) -> Result<(), String> {
 /// Reads a tags file.
 ///
 /// # Errors
-/// What is wrong, as it is shown.
+/// The error, formatted for display.
 pub fn tags_file(text: &[u8]) -> Result<BTreeMap<String, String>, String> {
     readers::tags(text)
 }
 
-/// The contents of a tags file with these tags.
+/// Encodes tags as a tags file.
 pub fn tags_text(tags: &BTreeMap<String, String>) -> String {
     readers::tags_text(tags)
 }
 
-/// The addresses that answers to a question by multicast DNS offer.
+/// Returns the addresses offered by multicast DNS responses.
 pub fn discovered(packets: &[&[u8]]) -> Vec<SocketAddr> {
     mdns::readers::offers(packets)
 }
 
-/// The answers to a question by multicast DNS.
+/// Returns the responses to a multicast DNS query.
 pub fn discovery_answers(packet: &[u8]) -> Vec<Vec<u8>> {
     mdns::readers::answers(packet)
 }
 
-/// Reads a text as all that an operator may have meant by it: a span, an address, a key, a list of events.
+/// Parses a string as each kind of value that an operator may enter: a duration, an address, a key and an event list.
 pub fn small_texts(text: &str) {
     drop(parse_duration(text));
     drop(hostport::split(text));

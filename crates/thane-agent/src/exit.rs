@@ -1,18 +1,18 @@
-//! How the program ends.
+//! Exit codes.
 
 use std::process::ExitCode;
 
-/// The exit codes of the program, which are Serf's. Scripts rely on them.
+/// The exit codes of the binary, which match Serf's. Scripts rely on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Exit {
-    /// 0: the command did what it was asked to, or help was asked for.
+    /// 0: the command succeeded, or help was requested.
     Success = 0,
-    /// 1: anything that failed: bad usage, no connection, an error of the agent, an agent that was terminated.
+    /// 1: any failure, such as bad usage, no connection, an error from the agent, or a terminated agent.
     Failure = 1,
-    /// 2: the agent was told to QUIT, as with Go's runtime.
+    /// 2: the agent received SIGQUIT, as with Go's runtime.
     Quit = 2,
-    /// 127: no command was given, or one that does not exist.
+    /// 127: the command is missing or unknown.
     NoSuchCommand = 127,
 }
 

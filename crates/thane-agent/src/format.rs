@@ -1,4 +1,4 @@
-//! Text forms that scripts rely on: Go's quoted strings, the column tables and what a terminal may be shown.
+//! Text formats that scripts rely on: Go's quoted strings, column tables, and escaping for terminals.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -6,7 +6,8 @@ use std::fmt::Write as _;
 use serde::Serialize;
 pub(crate) use thane::words::span;
 
-/// `text` as Go's `%q` verb writes it: double quotes, `\n`-style escapes, `\x`, `\u` and `\U` for the rest.
+/// Quotes `text` like Go's `%q` verb: double quotes, `
+/// `-style escapes, and `\x`, `\u` or `\U` for the rest.
 pub(crate) fn go_quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
@@ -39,12 +40,12 @@ fn push_escape(quoted: &mut String, c: char) {
     written.expect("invariant: writing to a String cannot fail");
 }
 
-/// Whether a person can see `c`; near enough to Go's `unicode.IsPrint`, which knows another Unicode version.
+/// Whether `c` is visible. This approximates Go's `unicode.IsPrint`, which uses a different Unicode version.
 fn is_printable(c: char) -> bool {
     if c.is_ascii() {
         return !c.is_ascii_control();
     }
-    // A leading letter keeps combining marks unescaped, so that only characters without a picture are.
+    // The leading letter stops combining marks from being escaped, so that only characters without a glyph are.
     !format!("a{c}").escape_debug().eq(['a'].into_iter().chain(c.escape_unicode()))
 }
 
@@ -110,7 +111,7 @@ pub(crate) fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String 
     text
 }
 
-/// `text` in lines of at most `width` characters, broken at spaces; each but the first begins with `indent` spaces.
+/// Wraps `text` at spaces into lines of at most `width` characters, indenting all but the first by `indent` spaces.
 pub(crate) fn wrap(text: &str, width: usize, indent: usize) -> String {
     let mut wrapped = String::with_capacity(text.len() + 16);
     let mut column = 0;
@@ -130,18 +131,19 @@ pub(crate) fn wrap(text: &str, width: usize, indent: usize) -> String {
     wrapped
 }
 
-/// `value` as Go's `json.MarshalIndent` writes it for Serf: two spaces, and `<`, `>`, `&` and the two separators of
-/// Unicode as escapes.
+/// Encodes `value` as Go's `json.MarshalIndent` does for Serf: indented by two spaces, with `<`, `>`, `&`, U+2028 and
+/// U+2029 escaped.
 pub(crate) fn json(value: &impl Serialize) -> Result<String, serde_json::Error> {
     Ok(escape_html(&serde_json::to_string_pretty(value)?))
 }
 
-/// The same on a single line, as for one of many documents.
+/// Like `json`, but on a single line, for a stream of documents.
 pub(crate) fn json_line(value: &impl Serialize) -> Result<String, serde_json::Error> {
     Ok(escape_html(&serde_json::to_string(value)?))
 }
 
-/// None of these characters occurs outside of a string, so replacing them in the finished text is exact.
+/// Escapes the characters that Go does. They can only occur inside strings, so it is safe to replace them in encoded
+/// JSON.
 fn escape_html(plain: &str) -> String {
     let mut escaped = String::with_capacity(plain.len());
     for c in plain.chars() {

@@ -1,15 +1,15 @@
-//! Addresses as people write them, `HOST:PORT`, with the rules and the error texts of Go's `net` package, which Serf's
-//! users search for and scripts match.
+//! Parsing of `HOST:PORT` addresses, with the rules and error messages of Go's `net` package, which Serf's users search
+//! for and scripts match.
 
 use std::io;
 
-/// Where the system lists ports by the names of their services.
+/// The file that maps service names to ports.
 const SERVICES: &str = "/etc/services";
 
-/// Splits `HOST[:PORT]`: an IPv6 address, with or without a port, stands in brackets. Blanks around it mean nothing.
+/// Splits `HOST[:PORT]`, ignoring surrounding whitespace. An IPv6 address must be in brackets, with or without a port.
 ///
 /// # Errors
-/// In Go's words: `address ::1: too many colons in address`.
+/// Go's message, such as `address ::1: too many colons in address`.
 pub(crate) fn split(text: &str) -> Result<(&str, Option<&str>), String> {
     let text = text.trim();
     let wrong = |reason: &str| Err(format!("address {text}: {reason}"));
@@ -38,10 +38,10 @@ pub(crate) fn split(text: &str) -> Result<(&str, Option<&str>), String> {
     Ok((host, port))
 }
 
-/// Splits `HOST:PORT`, where the port must be there.
+/// Splits `HOST:PORT`, where the port is required.
 ///
 /// # Errors
-/// As [`split`], and `missing port in address`.
+/// Same as [`split`], and also `missing port in address`.
 pub(crate) fn split_with_port(text: &str) -> Result<(&str, &str), String> {
     match split(text)? {
         (host, Some(port)) => Ok((host, port)),
@@ -49,19 +49,19 @@ pub(crate) fn split_with_port(text: &str) -> Result<(&str, &str), String> {
     }
 }
 
-/// Splits `HOST:PORT` of a target. Without a host it is this machine.
+/// Splits the `HOST:PORT` of a destination. An empty host means this machine.
 ///
 /// # Errors
-/// As [`split_with_port`] and [`port`].
+/// Same as [`split_with_port`] and [`port`].
 pub(crate) fn split_target(text: &str) -> Result<(&str, u16), String> {
     let (host, port_text) = split_with_port(text)?;
     Ok((if host.is_empty() { "127.0.0.1" } else { host }, port(port_text)?))
 }
 
-/// Reads a port, a number or the name of a service; an empty one is 0, any free one.
+/// Parses a port number or a service name. An empty string yields 0, which means any free port.
 ///
 /// # Errors
-/// In Go's words, for a number beyond 65535 and for a name that this machine does not know.
+/// Go's message, if the number exceeds 65535 or the service is unknown on this machine.
 pub(crate) fn port(text: &str) -> Result<u16, String> {
     if text.is_empty() {
         return Ok(0);
@@ -73,7 +73,7 @@ pub(crate) fn port(text: &str) -> Result<u16, String> {
     text.parse().map_err(|_too_large| format!("address {text}: invalid port"))
 }
 
-/// The port of a service. A line has its name, `PORT/PROTOCOL`, and other names of it.
+/// Looks up a service's port. Each line has a name, `PORT/PROTOCOL`, and any aliases.
 fn port_of(services: &str, wanted: &str) -> Option<u16> {
     services.lines().find_map(|line| {
         let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
@@ -83,8 +83,8 @@ fn port_of(services: &str, wanted: &str) -> Option<u16> {
     })
 }
 
-/// The reason why a host name could not be resolved. The resolver's own words are kept if they say more than that the
-/// name is unknown.
+/// Describes why a host name could not be resolved. The resolver's message is kept unless it only says that the name is
+/// unknown.
 pub(crate) fn lookup_failure(host: &str, error: &io::Error) -> String {
     let text = error.to_string();
     if text.starts_with("lookup ") {
@@ -95,7 +95,7 @@ pub(crate) fn lookup_failure(host: &str, error: &io::Error) -> String {
     format!("lookup {host}: {reason}")
 }
 
-/// The text of an I/O error as Go has it: with a small first letter, and without the number that Rust puts behind it.
+/// Formats an I/O error as Go does: with a lowercase first letter, and without the error number that Rust appends.
 pub(crate) fn error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error ").next().unwrap_or_default();

@@ -1,26 +1,26 @@
-//! The machine's network interfaces, by their own names.
+//! The machine's network interfaces, by device name.
 
 use std::io;
 
-/// Every address of the machine, with its interface.
+/// Lists every address of the machine, with its interface.
 ///
 /// # Errors
-/// Those of the operating system.
+/// Any error from the operating system.
 pub(crate) fn addresses() -> io::Result<Vec<if_addrs::Interface>> {
     if_addrs::get_if_addrs()
 }
 
-/// The name of the interface that an address is on. The system puts an address's label in its place, such as `eth0:1`.
+/// Returns the device name of an interface. The system lists an address under its label instead, such as `eth0:1`.
 pub(crate) fn device(name: &str) -> &str {
     name.split(':').next().unwrap_or_default()
 }
 
-/// Whether an address listed under `listed` is the one with this label, or is on the interface of this name.
+/// Whether an address listed under `listed` has the label `wanted`, or is on the device `wanted`.
 pub(crate) fn is_on(listed: &str, wanted: &str) -> bool {
     listed == wanted || device(listed) == wanted
 }
 
-/// Whether there is an interface of this name, with an address or without.
+/// Whether an interface with this name exists, with or without an address.
 #[cfg(target_os = "linux")]
 pub(crate) fn exists(name: &str) -> bool {
     use rustix::net::{AddressFamily, SocketType, netdevice::name_to_index, socket};
@@ -29,7 +29,7 @@ pub(crate) fn exists(name: &str) -> bool {
     asked.is_ok()
 }
 
-/// Whether there is an interface of this name. Those without an address are not known here.
+/// Whether an interface with this name exists. Interfaces without an address are not detected on this platform.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn exists(name: &str) -> bool {
     addresses().is_ok_and(|all| all.iter().any(|address| is_on(&address.name, name)))

@@ -1,7 +1,7 @@
-//! The `thane` program: the agent, and the commands that drive one, with Serf's names, flags, outputs and exit codes.
+//! The `thane` binary: the agent and the commands that control it, with Serf's names, flags, output and exit codes.
 //!
-//! This is a program, not a library for others (that is the crate `thane`): what is public here is for its `main`, and for
-//! those who throw bytes at its decoders.
+//! This crate is not meant to be used as a library; use the `thane` crate for that. Its public items exist for `main`
+//! and for fuzzing the decoders.
 
 mod agent;
 mod api;
@@ -47,7 +47,7 @@ mod troubles;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// Runs the command that the arguments of this process ask for.
+/// Runs the command given by the process's arguments.
 pub fn run() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     cli::run(&arguments).into()

@@ -1,18 +1,18 @@
-//! Listening for TCP at a configured address.
+//! TCP listeners for configured addresses.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use tokio::net::TcpListener;
 
-/// Listens on this port of a host; an empty one means all addresses of this machine. Of several addresses an IPv4 one is
-/// preferred, as in Go.
+/// Listens on a host and port. An empty host means all of this machine's addresses. If the host has several addresses,
+/// IPv4 is preferred, as in Go.
 ///
 /// # Errors
-/// Those of the operating system, and why the host has no address.
+/// If the host cannot be resolved, or the operating system reports an error.
 pub(crate) async fn listen(host: &str, port: u16) -> io::Result<TcpListener> {
     if host.is_empty() {
-        // One socket for both address families, where the system has IPv6.
+        // Use one socket for both address families if the system supports IPv6.
         return match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
             Ok(listener) => Ok(listener),
             Err(_no_ipv6) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await,

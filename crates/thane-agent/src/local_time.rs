@@ -1,7 +1,7 @@
-//! The machine's time zone, read without listing all others.
+//! Loads the machine's time zone without scanning the whole zone database.
 //!
-//! [`TimeZone::system`] walks the whole database of zones before it opens one file of it, which takes longer than the
-//! rest of an agent's start. So the usual places are read here first, and the library does the rest.
+//! [`TimeZone::system`] walks the entire database before it opens a single file, which takes longer than the rest of
+//! the agent's startup. We therefore try the usual locations first, and fall back to the library.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -10,20 +10,20 @@ use std::sync::OnceLock;
 
 use jiff::tz::TimeZone;
 
-/// The zone of a machine without `TZ`.
+/// The zone file that applies when `TZ` is not set.
 const OWN_ZONE: &str = "/etc/localtime";
-/// Where the others are, by name.
+/// The zone database.
 const ZONES: &str = "/usr/share/zoneinfo";
-/// Copies of the database for those who count in other ways. They are no names of zones.
+/// Subdirectories with variants of the database that differ in leap seconds. They are not zone names.
 const OTHER_COUNTS: [&str; 2] = ["posix", "right"];
 
-/// The zone that this process shows times in. It stays the same until the end.
+/// Returns the zone in which this process displays times. It is loaded once.
 pub(crate) fn zone() -> TimeZone {
     static ZONE: OnceLock<TimeZone> = OnceLock::new();
     ZONE.get_or_init(|| read_own().unwrap_or_else(TimeZone::system)).clone()
 }
 
-/// `None` where only the whole database has the answer.
+/// Loads the zone directly, or returns `None` if that requires the full database.
 fn read_own() -> Option<TimeZone> {
     if std::env::var_os("TZDIR").is_some() {
         return None;
@@ -59,7 +59,7 @@ mod tests {
 
     use super::*;
 
-    /// A process has one environment, so each case has a process: this test, run again.
+    /// The environment is per process, so each case reruns this test in a child process.
     const CASE: &str = "THANE_TEST_TIME_ZONE";
 
     #[test]

@@ -1,19 +1,19 @@
-//! Counters of what this process has dropped because a receiver was too slow, for `thane doctor`. They are global,
-//! since a process has one agent, and the places that drop have nothing else in common.
+//! Counters of what this process has dropped because a receiver was too slow, for `thane doctor`. They are global
+//! because a process has only one agent, and the code paths that drop share no other state.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The least time between two log lines about one that does not keep up: who hangs costs a line a minute.
+/// Minimum interval between log lines about a slow receiver, so that a hung receiver costs one line per minute.
 pub(crate) const NOTICE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Events that did not fit into the lane of a handler.
+/// Events that did not fit into a handler's lane.
 pub(crate) static HANDLER_EVENTS: Loss = Loss(AtomicU64::new(0));
 
-/// Records of streams and monitors that an RPC client did not take.
+/// Stream and monitor records that an RPC client did not read in time.
 pub(crate) static RPC_RECORDS: Loss = Loss(AtomicU64::new(0));
 
-/// A count that only grows.
+/// A monotonic counter.
 #[derive(Debug)]
 pub(crate) struct Loss(AtomicU64);
 
@@ -29,7 +29,7 @@ impl Loss {
     }
 }
 
-/// Lets one log line through in each [`NOTICE_INTERVAL`].
+/// Allows one log line per [`NOTICE_INTERVAL`].
 #[derive(Debug, Default)]
 pub(crate) struct NoticeLimit {
     last: Option<Instant>,

@@ -1,4 +1,4 @@
-//! The `thane` program.
+//! The `thane` binary.
 
 use std::process::ExitCode;
 

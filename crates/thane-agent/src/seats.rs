@@ -1,11 +1,11 @@
-//! Slots for the connections of a server. Silent connections must not keep others out.
+//! Connection slots for a server, so that silent connections cannot lock out other clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::task::AbortHandle;
 
-/// The connections of a server, the oldest first.
+/// A server's connections, oldest first.
 #[derive(Debug)]
 pub(crate) struct Seats {
     most: usize,
@@ -17,7 +17,7 @@ pub(crate) struct Seats {
 pub(crate) struct Spoken(Arc<AtomicBool>);
 
 impl Spoken {
-    /// Marks the client as one that has sent a request.
+    /// Records that the client has sent a request.
     pub(crate) fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -28,23 +28,23 @@ impl Spoken {
 }
 
 impl Seats {
-    /// For this many connections.
+    /// Creates slots for `most` connections.
     pub(crate) fn new(most: usize) -> Self {
         Self { most, taken: Vec::new() }
     }
 
-    /// Makes room for one more, if need be by closing the one that has been silent for longest; whether there is room now.
+    /// Makes room for one more connection, closing the oldest silent one if necessary. Returns whether there is room.
     pub(crate) fn make_room(&mut self) -> bool {
         self.taken.retain(|(task, _spoken)| !task.is_finished());
         self.taken.len() < self.most || self.close(|spoken| !spoken.is_set())
     }
 
-    /// As [`make_room`](Self::make_room), but closes the oldest when all have spoken.
+    /// Like [`make_room`](Self::make_room), but closes the oldest connection if all have sent a request.
     pub(crate) fn make_room_at_any_price(&mut self) {
         _ = self.make_room() || self.close(|_spoken| true);
     }
 
-    /// Gives a seat to the task that serves a connection.
+    /// Assigns a slot to the task that serves a connection.
     pub(crate) fn take(&mut self, task: AbortHandle, spoken: Spoken) {
         self.taken.push((task, spoken));
     }

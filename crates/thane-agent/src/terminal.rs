@@ -1,43 +1,43 @@
-//! The capabilities of a terminal: its width and colours.
+//! Terminal capabilities: size and color.
 
 use std::io::{self, IsTerminal as _};
 
-/// Whether words have colours.
+/// Whether output is colored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Colours {
-    /// None at all.
+    /// No color.
     None,
-    /// By escape sequences.
+    /// ANSI escape sequences.
     Ansi,
 }
 
-/// The colour of a word about a state. The same state has the same colour everywhere.
+/// A semantic style, so that the same state has the same color everywhere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Style {
-    /// Alive; healthy.
+    /// Alive, or healthy.
     Good,
-    /// Suspected; a warning.
+    /// Suspect, or a warning.
     Doubtful,
-    /// Failed; an error.
+    /// Failed, or an error.
     Bad,
-    /// Leaving or gone in good order.
+    /// Leaving, or left gracefully.
     Gone,
-    /// The present action.
+    /// The current action.
     Mark,
     /// A heading.
     Bold,
-    /// Beside the point.
+    /// Secondary information.
     Dim,
 }
 
 impl Colours {
-    /// The colours of standard output: none unless it is a terminal with colours, or if `NO_COLOR` has any value.
+    /// Enables color if standard output is a terminal that supports it, and `NO_COLOR` is unset or empty.
     pub(crate) fn of_stdout() -> Self {
         let wants_none = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         if wants_none || is_dumb() || !io::stdout().is_terminal() { Self::None } else { Self::Ansi }
     }
 
-    /// `text` in this style.
+    /// Applies a style to `text`.
     pub(crate) fn paint(self, style: Style, text: &str) -> String {
         let code = match style {
             Style::Good => "32",
@@ -56,7 +56,7 @@ impl Colours {
 }
 
 impl Style {
-    /// The colour of a member's status or state by its name; `None` for an ordinary one.
+    /// Returns the style for the name of a member's status or state, if it has one.
     pub(crate) fn of_status(status: &str) -> Option<Self> {
         match status {
             "alive" => Some(Self::Good),
@@ -67,7 +67,7 @@ impl Style {
         }
     }
 
-    /// The colour of a service's or check's health by its name.
+    /// Returns the style for the name of a service's or check's health.
     pub(crate) fn of_health(health: &str) -> Option<Self> {
         match health {
             "passing" => Some(Self::Good),
@@ -78,12 +78,12 @@ impl Style {
     }
 }
 
-/// Whether the terminal, if there is one, knows no escape sequences.
+/// Whether the terminal, if any, does not support escape sequences.
 pub(crate) fn is_dumb() -> bool {
     std::env::var_os("TERM").is_none_or(|term| term == "dumb")
 }
 
-/// The number of columns if standard output is a terminal that reports it.
+/// Returns the number of columns, if standard output is a terminal of known width.
 pub(crate) fn stdout_columns() -> Option<usize> {
     let stdout = io::stdout();
     if !stdout.is_terminal() {
@@ -92,19 +92,19 @@ pub(crate) fn stdout_columns() -> Option<usize> {
     columns_of(&stdout).or_else(columns_variable)
 }
 
-/// The number of rows if standard output is a terminal that reports it.
+/// Returns the number of rows, if standard output is a terminal of known height.
 pub(crate) fn stdout_rows() -> Option<usize> {
     rows_of(&io::stdout())
 }
 
-/// The width in the environment.
+/// Returns the width from the `COLUMNS` variable.
 pub(crate) fn columns_variable() -> Option<usize> {
     std::env::var("COLUMNS").ok()?.parse().ok().filter(|columns| *columns > 0)
 }
 
 #[cfg(unix)]
 fn columns_of(stdout: &io::Stdout) -> Option<usize> {
-    // A terminal without a known size reports none.
+    // A terminal of unknown size reports 0.
     let size = rustix::termios::tcgetwinsize(stdout).ok()?;
     Some(usize::from(size.ws_col)).filter(|columns| *columns > 0)
 }

@@ -1,17 +1,17 @@
-//! Current failures of this agent, for `thane doctor`: files that it cannot write, and handler scripts that fail. They are global to the process, since
-//! the parts that notice them share nothing else.
+//! This agent's current failures, for `thane doctor`: files that it cannot write, and handler scripts that fail. They
+//! are global because the code paths that detect them share no other state.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-/// Scripts that are remembered. A configuration with more handlers than that has one cause for all that fails.
+/// Maximum number of failed scripts remembered. If more than this fail, they share a cause.
 const SCRIPTS_MAX: usize = 32;
 
 static FILES: Mutex<BTreeMap<&'static str, String>> = Mutex::new(BTreeMap::new());
 static SCRIPTS: Mutex<BTreeMap<Arc<str>, ScriptTrouble>> = Mutex::new(BTreeMap::new());
 
-/// Events of the library about files: their kind, the file, and whether it can be written.
+/// The library's events about files: the event kind, the file, and whether the file is writable.
 const OF_FILES: [(&str, &str, bool); 6] = [
     ("keyring_file_error", "key ring", false),
     ("keyring_file_recovered", "key ring", true),
@@ -24,19 +24,19 @@ const OF_FILES: [(&str, &str, bool); 6] = [
 /// A script that has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ScriptTrouble {
-    /// How often since the agent's start.
+    /// The number of failures since the agent started.
     pub(crate) failures: u64,
-    /// The last time.
+    /// The time of the last failure.
     pub(crate) at: Instant,
-    /// How it ended then.
+    /// How the last failed run ended.
     pub(crate) ended: String,
-    /// The first line that it had written.
+    /// The first line of that run's output.
     pub(crate) output: String,
     /// Whether it has succeeded since.
     pub(crate) is_over: bool,
 }
 
-/// The news about a file in an event of this `kind`, if there is any.
+/// Returns the file status that an event of this `kind` reports, if any.
 pub(crate) fn of_file(kind: &str) -> Option<FileNews> {
     let (_, file, works) = OF_FILES.iter().find(|(name, ..)| *name == kind)?;
     Some(FileNews { file, works: *works })
@@ -50,7 +50,7 @@ pub(crate) struct FileNews {
 }
 
 impl FileNews {
-    /// Records it, with the sentence of the log.
+    /// Records the status, along with its log message.
     pub(crate) fn note(self, sentence: &str) {
         let mut files = lock(&FILES);
         if self.works {
@@ -61,12 +61,12 @@ impl FileNews {
     }
 }
 
-/// The files that cannot be written, each with the sentence of the log.
+/// Returns the files that cannot be written, each with its log message.
 pub(crate) fn files() -> BTreeMap<&'static str, String> {
     lock(&FILES).clone()
 }
 
-/// A script has failed. The oldest failure makes room for it.
+/// Records a script's failure, evicting the oldest entry if the table is full.
 pub(crate) fn script_failed(script: &str, ended: String, output: String) {
     let (mut scripts, at) = (lock(&SCRIPTS), Instant::now());
     let failures = scripts.get(script).map_or(0, |before| before.failures) + 1;
@@ -78,19 +78,19 @@ pub(crate) fn script_failed(script: &str, ended: String, output: String) {
     scripts.insert(script.into(), ScriptTrouble { failures, at, ended, output, is_over: false });
 }
 
-/// A script has ended well.
+/// Records that a script has succeeded.
 pub(crate) fn script_succeeded(script: &str) {
     if let Some(trouble) = lock(&SCRIPTS).get_mut(script) {
         trouble.is_over = true;
     }
 }
 
-/// Forgets the scripts that no handler runs any more.
+/// Forgets the scripts that no longer belong to any handler.
 pub(crate) fn keep_scripts(is_handler: impl Fn(&str) -> bool) {
     lock(&SCRIPTS).retain(|script, _| is_handler(script));
 }
 
-/// The scripts that have failed.
+/// Returns the scripts that have failed.
 pub(crate) fn scripts() -> BTreeMap<Arc<str>, ScriptTrouble> {
     lock(&SCRIPTS).clone()
 }
