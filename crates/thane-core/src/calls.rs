@@ -342,9 +342,7 @@ impl Layer for Calls {
                 }
             }
             None => {
-                cx.drop_message("call", || {
-                    "dropped what a member said in a call: it is malformed".to_owned()
-                });
+                cx.drop_message("call", || "dropped a malformed call message from a member".to_owned());
                 cx.close(stream);
                 self.over(cx, stream, Status::Broken);
             }

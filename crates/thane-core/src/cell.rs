@@ -18,7 +18,7 @@ pub const CELLS_MAX: usize = 1024;
 pub(crate) const LAYER: u8 = 21;
 /// Maximum length of a cell name, which must be a valid DNS label.
 const NAME_BYTES_MAX: usize = 63;
-pub(crate) const NAME_RULE: &str = "must have 1 to 63 small letters, digits and dashes";
+pub(crate) const NAME_RULE: &str = "must have 1 to 63 lowercase letters, digits and dashes";
 
 /// A member's position in a fleet of clusters. See [`crate::cells`].
 #[derive(Debug, Clone, PartialEq, Eq)]

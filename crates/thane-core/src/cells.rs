@@ -148,7 +148,9 @@ impl Layer for Cells {
         let message = match what {
             Talk::Said(said) => wire::decode::<Message>(said)
                 .inspect_err(|error| {
-                    cx.drop_message("cell_message", || format!("dropped a message of another cell: {error}"));
+                    cx.drop_message("cell_message", || {
+                        format!("dropped a message from another cell: {error}")
+                    });
                     cx.close(stream);
                 })
                 .ok(),

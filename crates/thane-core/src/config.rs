@@ -289,7 +289,7 @@ impl Config {
             !advertise.ip().is_unspecified() && advertise.port() != 0,
             "advertise",
             advertise.to_string(),
-            "must name an address and a port that others can reach",
+            "must be an address and port that other members can reach",
         );
         self.check_networks(&mut check);
         self.check_cell(&mut check);
@@ -352,7 +352,7 @@ impl Config {
             ("reconnect_interval", self.reconnect_interval),
             ("queue_check_interval", self.queue_check_interval),
         ] {
-            check(!span.is_zero(), field, format!("{span:?}"), "must be longer than zero");
+            check(!span.is_zero(), field, format!("{span:?}"), "must be greater than zero");
         }
         for (field, span) in self.spans() {
             check(span <= SPAN_MAX, field, format!("{span:?}"), "must be at most 292 years");
@@ -416,13 +416,13 @@ impl Config {
                 Network::is_name(name) && is_new,
                 "networks",
                 format!("{name:?}"),
-                "must have names of 1 to 32 letters, digits, dots, dashes and underscores, each once",
+                "must have unique names of 1 to 32 letters, digits, dots, dashes and underscores",
             );
             check(
                 is_reachable(*addr),
                 "networks",
                 format!("{name}={addr}"),
-                "must name an address and a port that the others on the network can reach",
+                "must be an address and port that other members on the network can reach",
             );
         }
     }

@@ -143,7 +143,7 @@ const NAMED: [Named; 9] = [
 
 /// The error for an unknown detector name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no detector; there are {names}", names = NAMED.map(|(name, _)| name).join(", "))]
+#[error("unknown detector '{0}'; valid values are {names}", names = NAMED.map(|(name, _)| name).join(", "))]
 pub struct UnknownDetector(String);
 
 /// Parses `thane`, `eager`, `steady`, `serf` or `lifeguard`. The names `swim`, `lha-probe`, `lha-suspicion` and `buddy`

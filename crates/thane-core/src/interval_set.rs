@@ -102,14 +102,14 @@ impl Wire for IntervalSet {
         let count = r.array(field)?.unwrap_or_default();
         if count > 2 * GAPS_MAX + 2 {
             let (found, limit) = (count as u64, 2 * GAPS_MAX as u64 + 2);
-            return Err(DecodeError::TooLarge { what: "numbers of messages", found, limit });
+            return Err(DecodeError::TooLarge { what: "message numbers", found, limit });
         }
         let bounds: Vec<u64> = (0..count).map(|_| r.u64(field)).collect::<Result<_, DecodeError>>()?;
         let (pairs, rest): (&[[u64; 2]], &[u64]) = bounds.as_chunks::<2>();
         let is_in_order: bool = bounds.windows(2).all(|pair: &[u64]| pair[0] < pair[1]);
         let is_too_high = bounds.last().is_some_and(|end: &u64| *end > NUMBER_MAX);
         if !rest.is_empty() || !is_in_order || is_too_high || bounds.first() == Some(&0) {
-            return Err(DecodeError::Malformed("numbers of messages are no ranges"));
+            return Err(DecodeError::Malformed("message numbers are not valid ranges"));
         }
         Ok(pairs.iter().map(|[start, end]| *start..*end).collect())
     }

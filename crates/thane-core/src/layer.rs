@@ -125,7 +125,7 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// # Errors
     /// Returns a user-facing message that explains what to do.
     fn command(&mut self, _cx: &mut LayerContext<'_>, _command: &[u8]) -> Result<Bytes, String> {
-        Err("this layer takes no commands".into())
+        Err("this layer does not accept commands".into())
     }
 
     /// Handles the result of [`LayerContext::keep`]. If the record was persisted, messages that depend on it can now be

@@ -543,7 +543,7 @@ impl Node {
     fn was_paused(&mut self, late: Duration) {
         self.cx.counters.pauses += 1;
         self.cx.notice(Level::Warn, notice::Subsystem::Memberlist, "paused", None, || {
-            format!("this node did not run for {late:?}; it doubts itself before it doubts others")
+            format!("this node did not run for {late:?}; it distrusts its own timeouts before suspecting other members")
         });
         self.cx.awareness.apply(1);
         self.detector.abandon_probe(&mut self.cx);

@@ -142,7 +142,7 @@ pub enum Outcome {
 
 /// A message was not transmitted enough times within the broadcast timeout. It still takes effect on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the message was not passed on to enough members within {0:?}")]
+#[error("the message was not gossiped to enough members within {0:?}")]
 pub struct BroadcastTimeout(pub Duration);
 
 /// An address with which [`crate::Node::join`] could not exchange state.
@@ -168,7 +168,7 @@ pub enum ExchangeError {
         error: String,
     },
     /// The stream made no progress for too long.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     TimedOut(Duration),
     /// The connection broke.
     #[error("the connection broke: {0}")]
@@ -180,17 +180,17 @@ pub enum ExchangeError {
     #[error("{0}")]
     Stream(#[from] thane_wire::stream::StreamError),
     /// The peer responded with an unexpected kind of message.
-    #[error("the peer answered with an unexpected message")]
+    #[error("the peer responded with an unexpected message")]
     Unexpected,
     /// A member responds at the address, but not under the expected name. No state was exchanged, since it may belong
     /// to a different cluster.
-    #[error("whoever is there does not answer to the name {name}")]
+    #[error("the node at this address is not {name}")]
     Stranger {
         /// The expected name.
         name: Arc<str>,
     },
     /// The two clusters have incompatible protocol versions.
-    #[error("member {name} speaks protocol versions that do not fit the cluster")]
+    #[error("member {name} uses protocol versions that are incompatible with the cluster")]
     Versions {
         /// The incompatible member.
         name: Arc<str>,
@@ -238,7 +238,7 @@ pub enum CommandError {
     },
     /// The message is too large to ever fit in a packet.
     #[error(
-        "message of {size} bytes encoded never fits a packet of {room} bytes; shorten it or raise udp_buffer_size"
+        "the encoded message has {size} bytes, but a packet holds only {room}; shorten it or raise udp_buffer_size"
     )]
     NeverFits {
         /// The encoded size in bytes.
@@ -256,7 +256,7 @@ pub enum CommandError {
         limit: usize,
     },
     /// This node has too many queries in progress.
-    #[error("{limit} queries are under way already; wait until some of them end")]
+    #[error("{limit} queries are already in progress; wait for some of them to finish")]
     TooManyQueries {
         /// The limit.
         limit: usize,
@@ -265,7 +265,8 @@ pub enum CommandError {
     /// this node, or the cluster as a whole has sent too many in a short time. Members would forget the earliest
     /// messages before they had arrived everywhere.
     #[error(
-        "{what} are sent faster than the members take them in, and this one was not sent; try again, and send them more slowly"
+        "{what} are being sent faster than the cluster can absorb them, so this one was not sent; try again, and send \
+         them more slowly"
     )]
     NotYet {
         /// `user events` or `queries`.
@@ -281,7 +282,7 @@ pub enum CommandError {
     #[error(transparent)]
     Typed(thane_wire::Error),
     /// The command is for a layer that this node does not run.
-    #[error("there is no layer {number} here")]
+    #[error("this node does not run layer {number}")]
     NoLayer {
         /// The requested layer number.
         number: u8,

@@ -91,11 +91,9 @@ impl Pattern {
         match compiled {
             Ok(regex) => Ok(Self { regex }),
             Err(regex::Error::CompiledTooBig(_)) => Err(PatternError::whole(
-                "the expression takes too much memory; repeat less, or smaller parts",
+                "the expression needs too much memory; use smaller repetition counts, or repeat smaller parts",
             )),
-            Err(_) => {
-                Err(PatternError::whole("the expression is nested too deep; write it with fewer groups"))
-            }
+            Err(_) => Err(PatternError::whole("the expression is nested too deeply; use fewer groups")),
         }
     }
 }

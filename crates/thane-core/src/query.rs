@@ -88,7 +88,7 @@ pub struct QueryEvent {
 #[non_exhaustive]
 pub enum RespondError {
     /// The query is unknown, or is so old that it has been forgotten.
-    #[error("no such query is waiting for an answer")]
+    #[error("no such query is waiting for a response")]
     Unknown,
     /// A response was already sent.
     #[error("response already sent")]

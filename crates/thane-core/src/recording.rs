@@ -102,11 +102,11 @@ pub enum RecordingError {
     )]
     Format(u16),
     /// The recording ends before the node's start.
-    #[error("the recording is empty: nothing was written after its first bytes")]
+    #[error("the recording is empty: nothing was written after its header")]
     Empty,
     /// A checksum does not match: data was changed, removed or corrupted.
     #[error(
-        "the recording is damaged at byte {at}: the checksum of entry {entry} does not fit; what comes before it is good"
+        "the recording is damaged at byte {at}: the checksum of entry {entry} does not match; earlier entries are intact"
     )]
     Damaged {
         /// The byte offset in the file.
@@ -116,7 +116,7 @@ pub enum RecordingError {
     },
     /// The checksum matches but the entry cannot be decoded. It was written by a newer release, or forged.
     #[error(
-        "entry {entry} of the recording, at byte {at}, is not understood: {what}; was it recorded by a newer version of Thane?"
+        "cannot decode entry {entry} of the recording, at byte {at}: {what}; was it recorded by a newer version of Thane?"
     )]
     Malformed {
         /// The byte offset in the file.

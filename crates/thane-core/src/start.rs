@@ -55,7 +55,7 @@ fn complete(
             || number == kv::SYSTEM_NUMBER && config.abilities.has(system_store)
             || number == services::NUMBER && config.services;
         if !is_known || taken.has(Capabilities::layer(number)) {
-            let rule = "must be from 32 to 63 and differ from those of the others";
+            let rule = "must be from 32 to 63, and unique among the layers";
             return Err(vec![ConfigError { field: "layer", value: number.to_string(), rule }]);
         }
         taken = taken | Capabilities::layer(number);

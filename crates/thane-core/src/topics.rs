@@ -213,13 +213,15 @@ impl Topics {
         if change == Change::Stays {
             cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_defined_twice", || {
                 let (by, others) = (&counts.by, &definition.by);
-                format!("topic {name:?} was defined by {others} too, with other settings: those of {by} stay, since the topic has messages")
+                format!("topic {name:?} was also defined by {others}, with different settings; keeping the settings \
+                    from {by} because the topic has messages")
             });
         } else {
             if let Change::Instead(other) = &change {
                 cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_defined_twice", || {
                     let (by, others) = (&counts.by, &other.by);
-                    format!("topic {name:?} was defined by {by} and {others} at once, with other settings: those of {by} count")
+                    format!("topic {name:?} was defined concurrently by {by} and {others}, with different settings; \
+                        using the settings from {by}")
                 });
             }
             let is_kept = is_draft || matches!(change, Change::Instead(_));
@@ -289,7 +291,7 @@ impl Topics {
                 }
                 if let Some(Err(problem)) = settings {
                     cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_not_understood", || {
-                        format!("topic {name:?} is for later versions: {problem}")
+                        format!("topic {name:?} requires a newer version: {problem}")
                     });
                 }
                 // Wake any subscribers that are waiting for messages.
@@ -309,13 +311,16 @@ impl Topics {
         let Some(aside) = self.archive.add(definition, |name| self.registry.find(name).is_some()) else {
             cx.counters().topic_gaps += 1;
             cx.notice(Level::Error, notice::Subsystem::Serf, "topic_messages_lost", || {
-                format!("{messages} messages to another topic {name:?} are lost: there are too many topics whose names were taken; read them, and delete them")
+                format!("{messages} messages of a conflicting topic {name:?} were lost: too many topics are already \
+                    archived after name conflicts; read the archived topics, then delete them")
             });
             return;
         };
         let (id, under) = (aside.id(), aside.name.clone());
         cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_set_aside", || {
-            format!("{messages} messages to another topic {name:?} are kept here as {under:?}, since a topic of another member has that name; 'thane subscribe {under} -from=oldest' shows them, and 'thane topics delete {under}' deletes them")
+            format!("{messages} messages of a conflicting topic {name:?} were archived here as {under:?}, because \
+                another member's topic has that name; read them with 'thane subscribe {under} -from=oldest', and \
+                delete them with 'thane topics delete {under}'")
         });
         if self.persistence.is_on() {
             topic.log.write_anew();
@@ -395,7 +400,8 @@ impl Topics {
             self.send_key_verdict(cx, &claim.member);
             cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_key_doubted", || {
                 let member = &claim.member;
-                format!("{member} has another key than before, which the one before has not signed: its messages to topics with token=ed25519 are not taken here. If it was set up anew, run 'thane topics trust {member}'")
+                format!("{member} has a new key that its previous key did not sign, so its messages to topics with \
+                    token=ed25519 are dropped here. If it was reinstalled, run 'thane topics trust {member}'")
             });
         }
         self.has_news(cx);
@@ -474,7 +480,7 @@ impl Topics {
             cx.counters().topic_posts_refused += 1;
             cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_token", || {
                 let (member, by) = (&id.sender.member, by.unwrap_or("somebody"));
-                format!("dropped a message to topic {name:?} from {member}, told by {by}: its token ({token}) does not fit")
+                format!("dropped a message to topic {name:?} from {member}, forwarded by {by}: its token ({token}) does not match")
             });
             return;
         }

@@ -98,7 +98,7 @@ pub enum CoordinateError {
     #[error("round trip time of {0:?} is longer than {RTT_MAX:?}")]
     RoundTrip(Duration),
     /// A setting in [`VivaldiConfig`] is out of range.
-    #[error("{0} of the coordinate settings is out of range")]
+    #[error("the coordinate setting {0} is out of range")]
     Setting(&'static str),
 }
 

@@ -71,10 +71,11 @@ impl Cause {
                 };
                 match by {
                     Some(by) => format!(
-                        "{by} accused it (this {kind}) under incarnation {incarnation}, heard {heard}; {refuted}"
+                        "{by} accused it (this {kind}) with incarnation {incarnation}, heard {heard}; {refuted}"
                     ),
                     None => format!(
-                        "somebody announced it (this {kind}) under incarnation {incarnation} as it is not, heard {heard}; {refuted}"
+                        "an incorrect announcement described it (this {kind}) with incarnation {incarnation}, \
+                         heard {heard}; {refuted}"
                     ),
                 }
             }
@@ -93,34 +94,36 @@ impl Cause {
                 let within =
                     told.at.map(|at| format!(" within {}", span(at.since(*since)))).unwrap_or_default();
                 format!(
-                    "it refused {refusals} connections{within} and answered no ping, so {own} declared it failed; accused by {}",
+                    "it refused {refusals} connections{within} and did not respond to pings, so {own} declared it \
+                     failed; accused by {}",
                     accusers.join(", ")
                 )
             }
             Self::Unsteady { by } => {
-                format!("it answers only few pings, so {own} takes it for failed; {} found so", by.join(", "))
+                format!(
+                    "it responds to few pings, so {own} considers it failed; reported by {}",
+                    by.join(", ")
+                )
             }
             Self::Steady { after } => {
-                format!("it answers again, after {} in which it did so too seldom", span(*after))
+                format!("it responds reliably again, after {} of intermittent responses", span(*after))
             }
             Self::Rerouted { silent, to } => {
-                format!(
-                    "it does not answer at {silent}, and does at {to}, where {own} reaches it from now on"
-                )
+                format!("it responds at {to} but not at {silent}, so {own} now uses {to}")
             }
             Self::DeclaredDead { by, incarnation, via } => {
                 format!("{by} declared it failed (incarnation {incarnation}), heard {}", told.heard(*via))
             }
-            Self::SaidGoodbye { via } => format!("it said goodbye, heard {}", told.heard(*via)),
+            Self::SaidGoodbye { via } => format!("it announced that it left, heard {}", told.heard(*via)),
             Self::LeaveIntent { ltime, via } => told.leave_intent(*ltime, *via),
-            Self::Missed => "the events that told it were missed".to_owned(),
+            Self::Missed => "the events that explain this change were missed".to_owned(),
             Self::JoinIntent { ltime, via } => {
                 format!(
-                    "it says that it is (again) a member (Lamport time {ltime}), heard {}",
+                    "it announced that it joined or rejoined (Lamport time {ltime}), heard {}",
                     told.heard(*via)
                 )
             }
-            Self::Pruned => "force-left with -prune: forgotten at once".to_owned(),
+            Self::Pruned => "force-left with -prune: forgotten immediately".to_owned(),
             Self::TimedOut { after } => format!("forgotten after {}", span(*after)),
         }
     }
@@ -150,11 +153,11 @@ impl Telling<'_> {
         // A failed member is unlikely to have sent the intent itself.
         if matches!(self.before, Some(State::Dead | State::Forgotten)) {
             format!(
-                "somebody force-left it (Lamport time {ltime}; the message does not say who), heard {heard}"
+                "it was force-left (Lamport time {ltime}; the message does not identify the sender), heard {heard}"
             )
         } else {
             format!(
-                "it leaves, or somebody force-leaves it (Lamport time {ltime}; the message does not say which), heard {heard}"
+                "it is leaving or was force-left (Lamport time {ltime}; the message does not say which), heard {heard}"
             )
         }
     }
@@ -165,30 +168,30 @@ fn probe_failed(failure: &ProbeFailure, own: &str) -> String {
         failure.relays.iter().partition(|relay| relay.asked_to_nack || relay.nacked);
     let (nacked, silent): (Vec<&Relay>, Vec<&Relay>) = asked.into_iter().partition(|relay| relay.nacked);
     let mut relays = match (&nacked[..], &silent[..]) {
-        ([], []) if unasked.is_empty() => "nobody else could be asked".to_owned(),
+        ([], []) if unasked.is_empty() => "no other member was available to probe it".to_owned(),
         ([], []) => String::new(),
-        ([], silent) => format!("{} said nothing at all when asked to probe it for us", names(silent)),
-        (nacked, []) => format!("{} heard nothing either when asked to probe it for us", names(nacked)),
+        ([], silent) => format!("{} did not respond to the request for an indirect probe", names(silent)),
+        (nacked, []) => format!("{} got no response to an indirect probe either", names(nacked)),
         (nacked, silent) => format!(
-            "{} heard nothing either, and {} said nothing at all, when asked to probe it for us",
+            "{} got no response to an indirect probe either, and {} did not respond to the request",
             names(nacked),
             names(silent)
         ),
     };
     if !unasked.is_empty() {
         let and = if relays.is_empty() { "" } else { ", and " };
-        relays = format!("{relays}{and}none through {}", names(&unasked));
+        relays = format!("{relays}{and}no response through {}", names(&unasked));
     }
     let tcp = match failure.tcp {
         TcpProbe::NotTried => "TCP was not tried",
         TcpProbe::Refused => "TCP was refused",
-        TcpProbe::NoAnswer => "no answer over TCP",
+        TcpProbe::NoAnswer => "no response over TCP",
     };
     let health = match failure.health {
         0 => String::new(),
-        score => format!("; {own}'s own health score was {score} then"),
+        score => format!("; {own}'s health score was {score} at the time"),
     };
-    format!("no answer to {own}'s own probe: none to a ping over UDP; {relays}; {tcp}{health}")
+    format!("{own}'s probe failed: no response to a UDP ping; {relays}; {tcp}{health}")
 }
 
 /// `b`, `b and c`, `b, c and d`.
@@ -238,11 +241,11 @@ mod tests {
             ),
             (
                 Cause::Refused { refusals: 2, since: Time::ZERO, accusers: vec!["a".into()] },
-                "it refused 2 connections and answered no ping, so this node declared it failed; accused by a",
+                "it refused 2 connections and did not respond to pings, so this node declared it failed; accused by a",
             ),
             (
                 Cause::Refuted { by: None, incarnation: 3, via: Path::Local },
-                "somebody announced it (this node) under incarnation 3 as it is not, heard from this node itself; it refuted",
+                "an incorrect announcement described it (this node) with incarnation 3, heard from this node itself; it refuted",
             ),
         ] {
             assert_eq!(cause.to_string(), text);

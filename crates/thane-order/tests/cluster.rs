@@ -355,5 +355,5 @@ async fn wrong_settings_are_refused_with_what_to_do() {
         assert!(refused.contains(problem), "{refused}");
     }
     let refused = node.create_topic("ledger", [("order", "total"), ("authority", "off")]).await;
-    assert!(refused.unwrap_err().to_string().contains("needs the authority"));
+    assert!(refused.unwrap_err().to_string().contains("requires the authority"));
 }

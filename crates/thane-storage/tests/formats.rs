@@ -201,7 +201,7 @@ async fn what_a_later_version_wrote_is_left_alone() {
         let builder = Node::builder().name("first").bind("127.0.0.1:0").topics(true).kv(true).services(true);
         let builder = builder.storage(later);
         let refused = builder.start().await.unwrap_err().to_string();
-        assert!(refused.contains("a later version of thane has written"), "{refused}");
+        assert!(refused.contains("a later version of thane wrote"), "{refused}");
         let rows = DataDir::open(&folder).unwrap().rows(layer).unwrap();
         assert_eq!(rows, [("0".into(), "\u{2}".into())]);
         fs::remove_dir_all(&folder).unwrap();

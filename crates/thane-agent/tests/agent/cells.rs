@@ -66,12 +66,12 @@ fn commands_run_in_other_cells_and_name_those_that_they_miss() {
     assert_eq!(succeeds(&b, "kv -shared export").lines().count(), 1);
 
     fails(&a, &format!("join {}", b.address("Bind addr")), "b is in cell us and a is in cell eu");
-    fails(&a, "kv -shared put cells/us x", "belongs to the directory");
-    fails(&a, &format!("kv -shared put long {}", "x".repeat(65_537)), "65536 are the most");
+    fails(&a, "kv -shared put cells/us x", "is reserved for the directory");
+    fails(&a, &format!("kv -shared put long {}", "x".repeat(65_537)), "the limit is 65536");
     fails(&a, "members -cell=mars", "no cell is named \"mars\"");
     fails(&a, "event -cell= deploy", "no cell is named \"\"");
     b.kill();
-    fails(&a, "members -all-cells", "us: Error retrieving members: none of its contacts answers");
+    fails(&a, "members -all-cells", "us: Error retrieving members: none of its contacts responds");
     assert_eq!(document(&a, "cells -format=json")["cells"][1]["status"], "unreachable");
 
     // Without a seed and at another address, it finds the fleet by its disk, and gets what it has missed.

@@ -29,7 +29,7 @@ fn sf_305_retry_join_looks_its_names_up_anew_and_heals_by_them() {
     drop(a);
     let b = Agent::start(&["-node=b"]);
     dns.set("_serf._tcp.test", [Record::service("here.test", port(&b))]);
-    c.wait_for("serf: Joined others through the seeds");
+    c.wait_for("serf: Joined other members through the seeds");
     c.wait_for("EventMemberJoin: b 127.0.0.1");
 }
 

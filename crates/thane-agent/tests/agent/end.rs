@@ -144,9 +144,9 @@ fn whoever_has_the_name_of_another_member_ends_with_1_and_says_what_to_do() {
     assert_eq!(status.code(), Some(1), "{output}");
     let own = first.address("Bind addr");
     for text in
-        [&format!("the name box belongs to {own}; this node stops"), "-node=NAME", "docker run --hostname"]
+        [&format!("the name box belongs to {own}; stopping this node"), "-node=NAME", "docker run --hostname"]
     {
         assert!(output.contains(text), "{text:?} is missing:\n{output}");
     }
-    assert!(!first.said().contains("this node stops"), "{}", first.said());
+    assert!(!first.said().contains("stopping this node"), "{}", first.said());
 }

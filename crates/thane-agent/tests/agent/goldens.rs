@@ -58,7 +58,7 @@ const DIFFERENT: &[Different] = &[
         name: "cfg_event_limit_9k",
         why: "an event that fits no packet is refused",
         differences: &[
-            "Error sending event: message of 9031 bytes encoded never fits a packet of 1395 bytes",
+            "Error sending event: the encoded message has 9031 bytes, but a packet holds only 1395",
         ],
         says: "agent: shutdown complete",
     },

@@ -227,7 +227,7 @@ fn a_write_can_ask_that_nobody_was_faster() {
     assert_eq!(kv(&agent, &["put", "-ttl=300ms", "lease", "me"]), done(""));
     wait_for(&agent, &["list"], "lock\n");
     let (code, _, text): (i32, String, String) = kv(&agent, &["count", "lock"]);
-    assert!(code == 1 && text.contains("is a value and no counter"), "{text}");
+    assert!(code == 1 && text.contains("is a value, not a counter"), "{text}");
 }
 
 #[test]

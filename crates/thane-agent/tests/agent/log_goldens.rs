@@ -65,9 +65,9 @@ fn is_listed(story: &Story, line: &str) -> bool {
 /// What Thane says instead of two of those, and about its store, which Serf does not have.
 fn is_ours(line: &str) -> bool {
     [
-        "[INFO] serf: the others know beta at BETA; asking whether it still runs there",
+        "[INFO] serf: other members know beta at BETA; checking whether it is still running there",
         "[ERR] serf: beta is claimed by BETA and held by SECOND; names must be unique",
-        "[ERR] serf: the name beta belongs to BETA; this node stops",
+        "[ERR] serf: the name beta belongs to BETA; stopping this node",
         "[INFO] serf: the store is stale: the other replicas are unreachable; serving the local copy",
     ]
     .contains(&line)

@@ -97,7 +97,7 @@ fn a_member_that_has_lost_its_key_is_not_believed_until_an_operator_says_so() {
     let (is_taken, complaint) = thane(&second, &["publish", "deploys", "v1"]);
     assert!(!is_taken && complaint.starts_with("Not taken by first: "), "{complaint}");
     first.wait_for("run 'thane topics trust second'");
-    second.wait_for("first does not trust the key of this member");
+    second.wait_for("first does not trust this member's key");
     let states = |keys: &[(String, String)]| keys.iter().map(|(_, trust)| trust.clone()).collect::<Vec<_>>();
     assert_eq!(states(&wait_for_keys(&first, "second", 2)), ["doubted", "trusted"]);
     let (_, findings): (bool, String) = thane(&first, &["doctor", "-format=json"]);

@@ -13,7 +13,7 @@ fn sf_333_live_a_cluster_whose_members_were_all_killed_finds_itself_again() {
             // Serf tries once, while the others do not run yet.
             "[WARN] serf: Failed to re-join any previously known node",
             "[WARN] memberlist: Refuting an alive message for ",
-            "[WARN] memberlist: answering an announcement that we did not make",
+            "[WARN] memberlist: refuting an announcement that this node did not make",
         ] {
             cluster.tolerate(text);
         }

@@ -186,7 +186,7 @@ fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time(
         cluster.tolerate_lost_members();
         // Serf begins anew at incarnation 1, and so does Thane with a snapshot of Serf's: they hear of what was announced before.
         cluster.tolerate("[WARN] memberlist: Refuting an alive message for ");
-        cluster.tolerate("[WARN] memberlist: answering an announcement that we did not make");
+        cluster.tolerate("[WARN] memberlist: refuting an announcement that this node did not make");
         // Whoever pings a machine in the very moment in which its program changes takes it for the old one.
         cluster.tolerate("[ERR] memberlist: msg type (129) not supported ");
         // A client that has all answers goes before the query's end.

@@ -78,7 +78,7 @@ fn sf_256_members_of_one_network_reach_each_other_there_whatever_they_announce()
         let told = first.cli(Kind::Serf, &["members"]).succeeded().stdout;
         assert!(told.contains(&format!("  alive  thane_networks=site={}", first.gossip_address())), "{told}");
         assert!(!told.contains(&format!("  {}  alive", first.gossip_address())), "what is announced: {told}");
-        let line = format!("{} is reached at {}, on network site", second.name(), second.gossip_address());
+        let line = format!("reaching {} at {}, on network site", second.name(), second.gossip_address());
         cluster.wait_for("the first member to say so", || {
             let log = first.log();
             if log.contains(&line) { Ok(()) } else { Err(format!("{line:?} is missing in {log}")) }

@@ -126,10 +126,10 @@ fn sf_579_a_member_returns(kind: Kind) {
         for text in [
             "[WARN] serf: Failed to re-join",
             // As long as it is alone, what it hears of the others waits for somebody to tell it to.
-            "messages wait in the event queue",
+            "the event queue holds",
             "[WARN] memberlist: dropped a packet from ",
             "[WARN] memberlist: Refuting an alive message for ",
-            "[WARN] memberlist: answering an announcement that we did not make",
+            "[WARN] memberlist: refuting an announcement that this node did not make",
         ] {
             cluster.tolerate(text);
         }

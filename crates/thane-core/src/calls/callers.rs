@@ -40,7 +40,11 @@ pub(super) fn check_caller(
     if proof.is_empty() {
         // Trust members whose release does not support proofs.
         let can_prove = cx.cx.table[id].abilities.has(Capabilities::SIGNED_CALLS);
-        return if can_prove { Err(format!("{own} got no proof that {by} calls")) } else { Ok(()) };
+        return if can_prove {
+            Err(format!("{own} received no proof that the caller is {by}"))
+        } else {
+            Ok(())
+        };
     }
     let check = Request::Check { by: by.to_owned(), proof: Bytes::copy_from_slice(proof) };
     match ask_topics(cx, check) {
@@ -48,9 +52,10 @@ pub(super) fn check_caller(
         // A member that was reinstalled has a new key. Accept it unless the call comes from another member's address.
         Some(Reply::Caller(Caller::Doubted)) if !is_elsewhere(cx, stream, id) => Ok(()),
         Some(Reply::Caller(Caller::Doubted)) => Err(format!(
-            "{own} does not trust the key of {by}, and is called from the address of another member; if {by} was set up anew, run 'thane topics trust {by}' there"
+            "{own} does not trust the key of {by}, and the call came from another member's address; if {by} was \
+             reinstalled, run 'thane topics trust {by}' on {own}"
         )),
-        _ => Err(format!("{own} was called in the name of {by}, but not by {by}")),
+        _ => Err(format!("{own} received a call that falsely claims to be from {by}")),
     }
 }
 

@@ -146,7 +146,7 @@ impl Cells {
             }
             (_, Some(Message::Refused(reason))) => {
                 cx.notice(Level::Info, Subsystem::Serf, "cell_refuses", || {
-                    format!("a contact of another cell refuses to compare shared keys: {reason:.200}")
+                    format!("a contact in another cell refused to compare shared keys: {reason:.200}")
                 });
             }
             _ => {}

@@ -45,7 +45,7 @@ impl Inbound {
         let answer = answer.and_then(|body| match body.len() {
             ..=BODY_BYTES_MAX => Ok(body),
             size => Err(CallError::Failed(format!(
-                "the answer has {size} bytes, but a cell may send 1 MiB; ask for less"
+                "the response has {size} bytes, but the limit between cells is 1 MiB; request less data"
             ))),
         });
         if self.calls.remove(&stream).is_some() {
@@ -72,7 +72,7 @@ impl Cells {
                 Some(reason) => {
                     cx.counters().cell_streams_refused += 1;
                     cx.notice(Level::Info, Subsystem::Serf, "cell_stream_refused", || {
-                        format!("refused a stream of cell {cell:.64}: {reason}")
+                        format!("refused a stream from cell {cell:.64}: {reason}")
                     });
                     close_with(cx, stream, &Message::Refused(reason));
                 }
@@ -100,7 +100,7 @@ impl Cells {
                 "has not found its cell yet"
             }
             Intent::Call { .. } if self.inbound.streams() >= SERVED_MAX || self.streams() >= STREAMS_MAX => {
-                "has too many calls of other cells"
+                "is serving too many calls from other cells"
             }
             _ => return None,
         };

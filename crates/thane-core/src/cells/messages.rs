@@ -71,7 +71,7 @@ pub enum CallError {
     #[error("{0}")]
     Unreached(String),
     /// The request was sent, and may have been executed.
-    #[error("no answer came; the request may have been carried out all the same")]
+    #[error("no response was received; the request may still have been executed")]
     Uncertain,
     /// The cell executed the request and returned this error.
     #[error("{0}")]

@@ -123,9 +123,9 @@ impl Cells {
         cx.counters().cell_calls += 1;
         self.outbound.cancel(cx, caller);
         let refusal = if request.body.len() > BODY_BYTES_MAX {
-            format!("the request has {} bytes, but {BODY_BYTES_MAX} are the most", request.body.len())
+            format!("the request has {} bytes, but the limit is {BODY_BYTES_MAX}", request.body.len())
         } else if self.outbound.calls.len() >= CALLS_MAX {
-            format!("{CALLS_MAX} calls to other cells are under way already; try again later")
+            format!("{CALLS_MAX} calls to other cells are already in progress; try again later")
         } else if directory(cx).get(&request.cell, cx.now()).is_none() {
             "there is no such cell".to_owned()
         } else {
@@ -194,7 +194,8 @@ impl Cells {
         if round.attempts.is_empty() && round.untried.is_empty() {
             (call.round, call.next_wave) = (None, now + RETRY_PAUSE);
             if call.next_wave > call.retry_until {
-                let reason = call.refusal.take().unwrap_or_else(|| "none of its contacts answers".to_owned());
+                let reason =
+                    call.refusal.take().unwrap_or_else(|| "none of its contacts responds".to_owned());
                 self.end_call(cx, caller, Err(CallError::Unreached(reason)), Duration::ZERO);
                 return false;
             }

@@ -177,7 +177,10 @@ impl Cells {
             }
         } else if directory(cx).len() >= CELLS_MAX {
             cx.notice(Level::Error, Subsystem::Serf, "cells_full", || {
-                format!("the fleet has {CELLS_MAX} cells, so others do not learn of this one; delete the shared keys of cells that are gone")
+                format!(
+                    "the fleet already has {CELLS_MAX} cells, so the other cells cannot learn of this cell; \
+                    delete the shared keys of cells that no longer exist"
+                )
             });
             return HEAL_PERIOD;
         }

@@ -150,7 +150,7 @@ pub enum Why {
     #[error("another session holds the lock")]
     Held,
     /// The last holder was lost, and the lock delay has not expired.
-    #[error("the last holder was lost, and the lock delay is not over")]
+    #[error("the previous holder's session was lost, and the lock delay has not expired")]
     Delayed,
     /// The session does not hold the lock.
     #[error("the session does not hold the lock")]
@@ -162,13 +162,13 @@ pub enum Why {
     #[error("there is no such key")]
     Missing,
     /// The key or session already exists.
-    #[error("it is there already")]
+    #[error("it already exists")]
     Exists,
     /// The store is at capacity.
-    #[error("there is no room: consistent keys take 64 MiB, and 16,384 sessions, at most")]
+    #[error("the consistent key space is full: the limits are 64 MiB and 16,384 sessions")]
     Full,
     /// The command exceeds a limit, or comes from a later release.
-    #[error("it exceeds a limit, or is a command of a later version")]
+    #[error("the command exceeds a limit, or requires a newer version")]
     Invalid,
 }
 

@@ -90,7 +90,7 @@ impl fmt::Debug for SessionId {
 
 /// The error for a session ID that is not a valid UUID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is no id of a session, which looks like 0b7d19a4-5c2e-4f43-9a6f-2f8f3c1f4f0d")]
+#[error("invalid session ID: expected a UUID such as 0b7d19a4-5c2e-4f43-9a6f-2f8f3c1f4f0d")]
 pub struct NoSessionId;
 
 impl FromStr for SessionId {

@@ -17,7 +17,7 @@ pub const VERSION: u8 = 1;
 #[non_exhaustive]
 pub enum SnapshotError {
     /// The snapshot was written by a later release.
-    #[error("a later version of thane has written this (version {0}, and this one reads {VERSION})")]
+    #[error("written by a later version of thane (format version {0}; this version reads {VERSION})")]
     Version(u8),
     /// The snapshot is corrupt.
     #[error(transparent)]
@@ -80,7 +80,7 @@ impl ConsistentStore {
         };
         for pair in pairs {
             if pair.holder.is_some_and(|it| !store.sessions.contains_key(&it.session)) {
-                return Err(DecodeError::Malformed("a session that does not exist holds a lock").into());
+                return Err(DecodeError::Malformed("a lock is held by a session that does not exist").into());
             }
             let key = pair.key.clone();
             store.replace(&key, Some(pair));

@@ -183,7 +183,7 @@ impl Context {
     pub(crate) fn refuse_jump(&mut self, ltime: u64) {
         self.counters.lamport_jumps_refused += 1;
         self.notice(Level::Warn, Subsystem::Serf, "lamport_jump", None, || {
-            format!("dropped a message with Lamport time {ltime}, absurdly far ahead of ours")
+            format!("dropped a message with Lamport time {ltime}, which is implausibly far ahead of this node's clock")
         });
     }
 }

@@ -839,5 +839,5 @@ fn copy(contents: &Contents, from: u64, until: u64, message: &mut Message, steps
 }
 
 fn drop_malformed(cx: &mut LayerContext<'_>) {
-    cx.drop_message("kv_turn", || "dropped what a member said about the store: it is malformed".to_owned());
+    cx.drop_message("kv_turn", || "dropped a malformed store message from a member".to_owned());
 }

@@ -92,7 +92,7 @@ impl Replica {
     ) -> Result<KvAnswer, Error> {
         if edits.len() > EDITS_MAX {
             return Err(Error::invalid(format!(
-                "there are {} edits, but {EDITS_MAX} are the most at one time",
+                "the request has {} edits, but the limit is {EDITS_MAX}",
                 edits.len()
             )));
         }
@@ -128,17 +128,17 @@ impl Replica {
         for Edit { key, action, lasts, .. } in edits {
             if lasts.is_some_and(|lasts| lasts < LASTS_MIN) {
                 return Err(Error::invalid(format!(
-                    "{key:?} would end before it is there: a value that ends by itself must last {LASTS_MIN:?} or more"
+                    "{key:?} would expire too soon: its lifetime must be at least {LASTS_MIN:?}"
                 )));
             }
             if !is_key(key) {
                 return Err(Error::invalid(format!(
-                    "{key:?} is no key: it must have 1 to {KEY_BYTES_MAX} bytes and no control characters"
+                    "{key:?} is not a valid key: it must have 1 to {KEY_BYTES_MAX} bytes and no control characters"
                 )));
             }
             if self.scope == Scope::Fleet && key.starts_with(DIRECTORY_PREFIX) && *action != Action::Delete {
                 return Err(Error::invalid(format!(
-                    "{key:?} belongs to the directory of cells; choose a key that does not begin with {DIRECTORY_PREFIX:?}"
+                    "{key:?} is reserved for the directory of cells; choose a key that does not begin with {DIRECTORY_PREFIX:?}"
                 )));
             }
             let (name, value): (&str, &[u8]) = match action {
@@ -149,13 +149,13 @@ impl Replica {
             };
             if value.len() > value_bytes_max {
                 return Err(Error::invalid(format!(
-                    "the value of {key:?} has {} bytes, but {value_bytes_max} are the most",
+                    "the value of {key:?} has {} bytes, but the limit is {value_bytes_max}",
                     value.len()
                 )));
             }
             if name.len() > NAME_BYTES_MAX {
                 return Err(Error::invalid(format!(
-                    "an element or a field of {key:?} has {} bytes, but {NAME_BYTES_MAX} are the most",
+                    "an element or field of {key:?} has {} bytes, but the limit is {NAME_BYTES_MAX}",
                     name.len()
                 )));
             }
@@ -173,7 +173,7 @@ impl Replica {
                 && is != needed
             {
                 return Err(Error::conflict(format!(
-                    "{key:?} is a {is} and no {needed}; delete it first, or take another key"
+                    "{key:?} is a {is}, not a {needed}; delete it first, or use another key"
                 )));
             }
             let adds = matches!(
@@ -189,7 +189,7 @@ impl Replica {
                     && !has_place(present, action, self.identity.author.writer)
                 {
                     return Err(Error::conflict(format!(
-                        "{key:?} has {parts_max} parts already, which is the most"
+                        "{key:?} already has the maximum of {parts_max} parts"
                     )));
                 }
             }
@@ -201,7 +201,7 @@ impl Replica {
             };
             if adds && (count > keys_max || bytes > bytes_max && bytes > contents.bytes() + 64) {
                 return Err(Error::overloaded(format!(
-                    "{store} is full: {} keys of {keys_max}, and {} MiB of {}; delete what nobody needs",
+                    "{store} is full: {} of {keys_max} keys, and {} of {} MiB; delete keys that are no longer needed",
                     contents.len(),
                     contents.bytes() >> 20,
                     bytes_max >> 20

@@ -388,7 +388,8 @@ impl Replica {
         self.rewrite_reused(cx, contents);
         cx.counters().kv_identities_renewed += 1;
         cx.notice(Level::Warn, notice::Subsystem::Serf, "kv_identity", || {
-            "others know writes to the store that this member has not made: its memory was set back to an earlier state, or a copy of it runs elsewhere; it takes a new identity, and writes anew what it wrote since then".to_owned()
+            "other members have store writes from this member that it did not make: its memory was rolled back, or a \
+             copy of it is running elsewhere; switching to a new identity and repeating its writes since then".to_owned()
         });
         let mut author = std::mem::take(&mut self.identity.author);
         // Equal digests prove little here, since they cover dots and not contents.

@@ -195,7 +195,7 @@ impl Form<Arc<str>> for Key {
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Arc<str>, DecodeError> {
         let key = r.str(field)?;
-        if is_key(key) { Ok(key.into()) } else { Err(DecodeError::Malformed("this can be no key")) }
+        if is_key(key) { Ok(key.into()) } else { Err(DecodeError::Malformed("invalid key")) }
     }
 }
 

@@ -195,7 +195,7 @@ impl Replica {
                         Some((_, Dot { writer, number })) => self.seen.forget(writer, number..number + 1),
                         None => self.seen.clear(),
                     }
-                    write.err().unwrap_or(DecodeError::Malformed("it has another name than its row"))
+                    write.err().unwrap_or(DecodeError::Malformed("its key does not match its row"))
                 }
             },
             // A row of a later version, which this version can ignore.
@@ -203,7 +203,7 @@ impl Replica {
         };
         let row = String::from_utf8_lossy(key).into_owned();
         cx.notice(Level::Warn, notice::Subsystem::Serf, "kv_row_damaged", || {
-            format!("left out the row {row:?} of what the store has kept, which is damaged: {damaged}; other members may have it")
+            format!("skipped the damaged row {row:?} of the persisted store: {damaged}; other members may still have it")
         });
         Ok(())
     }

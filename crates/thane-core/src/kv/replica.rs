@@ -199,7 +199,11 @@ impl Replica {
         let Terms { name, keys_max, bytes_max, .. } = self.scope.terms();
         if !std::mem::replace(&mut self.leaves_out, true) {
             cx.notice(Level::Error, notice::Subsystem::Serf, "kv_full", || {
-                format!("{name} has twice as much as it may ({keys_max} keys, {} MiB); what others write is left out here: delete keys", bytes_max >> 20)
+                format!(
+                    "{name} has reached twice its capacity ({keys_max} keys, {} MiB), so writes from other \
+                    members are dropped here; delete some keys",
+                    bytes_max >> 20
+                )
             });
         }
     }
@@ -247,7 +251,8 @@ impl Replica {
             self.persistence.writer_changed(writer);
             cx.counters().kv_writers_given_up += 1;
             cx.notice(Level::Warn, notice::Subsystem::Serf, "kv_writers", || {
-                format!("more than {WRITERS_MAX} lives of members have written to the store; what the first of them wrote, and somebody deleted, may come back from a member that was away since")
+                format!("more than {WRITERS_MAX} member processes have written to the store; deleted values from the \
+                    oldest writers may reappear when a member that was offline returns")
             });
         }
     }

@@ -168,7 +168,7 @@ impl Wire for Payload {
         let bytes = r.bytes(field)?.unwrap_or_default();
         if bytes.len() > FIELD_BYTES_MAX {
             let (found, limit) = (bytes.len() as u64, FIELD_BYTES_MAX as u64);
-            return Err(DecodeError::TooLarge { what: "a value of the store", found, limit });
+            return Err(DecodeError::TooLarge { what: "a store value", found, limit });
         }
         let is_text = |name: Option<&[u8]>| name.is_some_and(|it| str::from_utf8(it).is_ok());
         let what = Self(bytes.into());
@@ -179,7 +179,7 @@ impl Wire for Payload {
             Some(&FIELD) => bytes.len() >= 3 && is_text(bytes.get(3..what.name_ends())),
             Some(_) => true,
         };
-        if is_good { Ok(what) } else { Err(DecodeError::Malformed("a value of the store makes no sense")) }
+        if is_good { Ok(what) } else { Err(DecodeError::Malformed("a store value is invalid")) }
     }
 }
 

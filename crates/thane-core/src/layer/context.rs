@@ -33,7 +33,7 @@ pub struct LayerContext<'a> {
 #[non_exhaustive]
 pub enum Refused {
     /// The message is too large.
-    #[error("a message of {size} bytes does not fit; there is room for {room}")]
+    #[error("the message has {size} bytes, but the limit is {room}")]
     TooLong {
         /// The size of the message.
         size: usize,
@@ -41,7 +41,7 @@ pub enum Refused {
         room: usize,
     },
     /// One of the [`super::limits`] has been reached.
-    #[error("{limit} {what} at one time are the most")]
+    #[error("too many {what}: the limit is {limit}")]
     TooMany {
         /// The resource that is limited.
         what: &'static str,
@@ -49,13 +49,13 @@ pub enum Refused {
         limit: usize,
     },
     /// No live member with this name runs the same layer.
-    #[error("there is no live member {name:?} that has this layer")]
+    #[error("no live member named {name:?} runs this layer")]
     NotThere {
         /// The requested name.
         name: String,
     },
     /// The stream is closed, or belongs to another layer.
-    #[error("the conversation is over")]
+    #[error("the stream is closed")]
     Over,
 }
 
@@ -152,7 +152,7 @@ impl LayerContext<'_> {
             slot.sends = (input, 0);
         }
         if slot.sends.1 == SENDS_MAX {
-            return Err(Refused::TooMany { what: "packets within one input", limit: SENDS_MAX });
+            return Err(Refused::TooMany { what: "packets for one input", limit: SENDS_MAX });
         }
         slot.sends.1 += 1;
         let (to, checksum) = (self.cx.table[id].reached_at(), self.cx.checksum_for(id));
@@ -190,7 +190,7 @@ impl LayerContext<'_> {
     pub fn keep(&mut self, record: &[u8]) -> Result<u64, Refused> {
         let slot = self.layers.slot(self.number).ok_or(Refused::Over)?;
         if slot.keeping.len() == KEEPING_MAX {
-            return Err(Refused::TooMany { what: "records to be written", limit: KEEPING_MAX });
+            return Err(Refused::TooMany { what: "pending record writes", limit: KEEPING_MAX });
         }
         let token = slot.next_record;
         slot.next_record += 1;

@@ -128,7 +128,7 @@ impl Layers {
                 format!("layer {layer} cannot read a message from {from}")
             }),
             None => cx.drop_message(Subsystem::Memberlist, "layer_unknown", || {
-                format!("dropped a message from {from} for layer {layer}, which does not run here")
+                format!("dropped a message from {from} for layer {layer}, which this node does not run")
             }),
         }
     }
@@ -258,7 +258,10 @@ impl Layers {
         if said.len() > SECTION_BYTES_MAX {
             cx.drop_message(Subsystem::Memberlist, "layer_section", || {
                 let size = said.len();
-                format!("layer {number} says {size} bytes at once in an exchange of state, of {SECTION_BYTES_MAX} allowed")
+                format!(
+                    "layer {number} wrote {size} bytes in one section of a state exchange, but the limit is \
+                    {SECTION_BYTES_MAX}"
+                )
             });
             return None;
         }

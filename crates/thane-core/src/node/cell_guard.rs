@@ -154,7 +154,7 @@ impl Node {
     pub(super) fn check_contact(&self, remote: &PushPull, op: Option<OpId>) -> Result<(), Veto> {
         let is_contact = op.is_some() && op == self.cx.fleet.joining;
         if is_contact && self.others_in(remote).any(|it| CellId::announced(it.meta).is_none()) {
-            return Err(Veto::new("it has no cell any more"));
+            return Err(Veto::new("it no longer belongs to a cell"));
         }
         Ok(())
     }

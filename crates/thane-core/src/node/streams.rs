@@ -89,7 +89,7 @@ impl Node {
         if self.inbound_streams() >= INBOUND_STREAMS_MAX {
             self.cx.counters.streams_refused += 1;
             self.cx.notice(Level::Warn, Subsystem::Memberlist, "stream_refused", None, || {
-                format!("refused a stream from {from}: {INBOUND_STREAMS_MAX} are open already")
+                format!("refused a stream from {from}: {INBOUND_STREAMS_MAX} are already open")
             });
             return None;
         }
@@ -322,7 +322,7 @@ impl Node {
                     Subsystem::Memberlist,
                     "found_by_name",
                     Some(target.clone()),
-                    || format!("{target} answers at {}", stream.peer),
+                    || format!("{target} responds at {}", stream.peer),
                 );
                 self.cx.dial(stream.peer, self.cx.join_purpose(*op), self.cx.config.tcp_timeout);
             }
@@ -377,11 +377,11 @@ impl Node {
             self.cx.counters.tcp_pings_failed += 1;
             let what = match answer {
                 StreamMessage::Error(text) => text,
-                _ => "something else than its ack",
+                _ => "a message other than its ack",
             };
             let peer = stream.peer;
             self.cx.drop_message(Subsystem::Memberlist, "message_dropped", || {
-                format!("{peer} answers a ping over TCP with: {what}")
+                format!("{peer} responded to a TCP ping with: {what}")
             });
         } else if matches!(stream.purpose, Purpose::Look { .. }) {
             if self.detector.holder_answered(&mut self.cx, seq) {
@@ -405,7 +405,7 @@ impl Node {
             Ok(ping) => {
                 let node = ping.node.to_owned();
                 self.cx.drop_message(Subsystem::Memberlist, "ping_for_another", || {
-                    format!("{peer} pings {node} here over TCP; is an old address still in use?")
+                    format!("{peer} pinged {node} over TCP at this node's address; is an old address still in use?")
                 });
             }
             Err(error) => self.cx.drop_message(Subsystem::Memberlist, "message_dropped", || {

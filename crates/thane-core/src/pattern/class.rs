@@ -78,7 +78,7 @@ fn range(cursor: &mut Cursor<'_>, open: &str, out: &mut String) -> Result<(), Pa
         if high < low {
             return Err(cursor.error(
                 before,
-                "a range that ends before it begins; exchange its ends, or write \\- for a dash",
+                "invalid range: the end comes before the start; swap them, or write \\- for a literal dash",
             ));
         }
     }
@@ -90,7 +90,8 @@ fn bracket_char(cursor: &mut Cursor<'_>, open: &str) -> Result<u32, PatternError
     if cursor.rest.starts_with('\\') {
         return escape::character(cursor);
     }
-    let unclosed = || cursor.error_at(open, "never closed; add a ], or write \\[ for a literal bracket");
+    let unclosed =
+        || cursor.error_at(open, "unclosed character class; add a ], or write \\[ for a literal bracket");
     cursor.peek().ok_or_else(unclosed)?;
     Ok(cursor.next().map_or(0, u32::from))
 }
@@ -119,7 +120,7 @@ fn named(cursor: &mut Cursor<'_>, out: &mut String) -> Result<bool, PatternError
         "upper" => "A-Z",
         "word" => WORD,
         "xdigit" => "0-9A-Fa-f",
-        _ => return Err(cursor.error(before, "no such set of characters; write the characters themselves")),
+        _ => return Err(cursor.error(before, "unknown character class; list the characters instead")),
     };
     push_set(out, ranges, negated);
     Ok(true)
@@ -147,7 +148,7 @@ fn unicode(cursor: &mut Cursor<'_>, out: &mut String) -> Result<(), PatternError
     let mut negated = cursor.take(2) == r"\P";
     let name = if cursor.rest.starts_with('{') {
         let Some(end) = cursor.rest.find('}') else {
-            return Err(cursor.error(before, "a name without its closing brace; add a }"));
+            return Err(cursor.error(before, "missing closing brace after the name; add a }"));
         };
         &cursor.take(end + 1)[1..end]
     } else {
@@ -173,7 +174,7 @@ fn unicode(cursor: &mut Cursor<'_>, out: &mut String) -> Result<(), PatternError
         _ => {
             return Err(cursor.error(
                 before,
-                "no such category or script; write a name of Unicode's, such as \\p{Lu} or \\p{Greek}",
+                "unknown Unicode category or script; use a name such as \\p{Lu} or \\p{Greek}",
             ));
         }
     }

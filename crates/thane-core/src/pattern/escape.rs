@@ -9,7 +9,7 @@ pub(super) fn character(cursor: &mut Cursor<'_>) -> Result<u32, PatternError> {
     let before = cursor.rest;
     cursor.eat("\\");
     let Some(c) = cursor.next() else {
-        return Err(cursor.error(before, "a backslash at the end; write \\\\ for a literal one"));
+        return Err(cursor.error(before, "trailing backslash; write \\\\ for a literal backslash"));
     };
     let value = match c {
         'a' => Some(0x07),
@@ -21,12 +21,17 @@ pub(super) fn character(cursor: &mut Cursor<'_>) -> Result<u32, PatternError> {
         'x' => hexadecimal(cursor),
         '0' => Some(octal(cursor, 0)),
         '1'..='7' if cursor.peek().is_some_and(|c| c.is_digit(8)) => Some(octal(cursor, c as u32 - 0x30)),
-        '1'..='9' => return Err(cursor.error(before, "there are no back-references; write the text again")),
+        '1'..='9' => {
+            return Err(cursor.error(before, "back-references are not supported; repeat the text instead"));
+        }
         c if c.is_ascii() && !c.is_ascii_alphanumeric() => Some(c as u32),
         _ => None,
     };
     value.ok_or_else(|| {
-        cursor.error(before, "no such escape; leave out the backslash, or write \\\\ for a literal one")
+        cursor.error(
+            before,
+            "unknown escape sequence; remove the backslash, or write \\\\ for a literal backslash",
+        )
     })
 }
 

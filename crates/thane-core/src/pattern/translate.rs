@@ -42,7 +42,7 @@ pub(super) fn translate(expression: &str) -> Result<String, PatternError> {
     match translator.outer.last() {
         Some((_, _, open)) => Err(translator
             .cursor
-            .error_at(open, "never closed; add a ), or write \\( for a literal parenthesis")),
+            .error_at(open, "unclosed group; add a ), or write \\( for a literal parenthesis")),
         None => Ok(translator.out),
     }
 }
@@ -196,9 +196,7 @@ impl<'a> Translator<'a> {
 
     fn open(&mut self, before: &'a str, flags_inside: u8) -> Result<(), PatternError> {
         if self.outer.len() == NESTING_MAX {
-            return Err(self
-                .cursor
-                .error(before, "more than 40 groups within one another; write it flatter"));
+            return Err(self.cursor.error(before, "more than 40 nested groups; reduce the nesting"));
         }
         self.level.end_part();
         let inside = Level { start: self.out.len(), ..Level::default() };
@@ -212,7 +210,7 @@ impl<'a> Translator<'a> {
         let before = self.cursor.rest;
         self.cursor.next();
         let Some((level, flags, _)) = self.outer.pop() else {
-            let what = "closes nothing; leave it out, or write \\) for a literal parenthesis";
+            let what = "unmatched closing parenthesis; remove it, or write \\) for a literal parenthesis";
             return Err(self.cursor.error(before, what));
         };
         let mut inside = std::mem::replace(&mut self.level, level);
@@ -251,7 +249,8 @@ impl<'a> Translator<'a> {
                     return Ok(());
                 }
                 _ => {
-                    let what = "no such group; there are (?:..), (?P<name>..) and the flags i, m, s and U";
+                    let what =
+                        "unsupported group syntax; use (?:..), (?P<name>..) or the flags i, m, s and U";
                     return Err(self.cursor.error(before, what));
                 }
             };
@@ -262,19 +261,18 @@ impl<'a> Translator<'a> {
 
     fn named_group(&mut self, before: &'a str) -> Result<(), PatternError> {
         let Some(end) = self.cursor.rest.find('>') else {
-            return Err(self.cursor.error(
-                before,
-                "a group's name without its >; add it, or leave out the look-behind, which there is not",
-            ));
+            return Err(self
+                .cursor
+                .error(before, "missing > after the group name; add it (look-behind is not supported)"));
         };
         let name = self.cursor.take(end);
         self.cursor.next();
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
-            let what = "a group's name has only letters, digits and _; there is no look-around";
+            let what = "a group name may contain only letters, digits and _; look-around is not supported";
             return Err(self.cursor.error(before, what));
         }
         if !self.names.insert(name) {
-            return Err(self.cursor.error(before, "a second group of this name; choose another"));
+            return Err(self.cursor.error(before, "duplicate group name; choose a different name"));
         }
         self.open(before, self.flags)
     }
@@ -289,12 +287,12 @@ impl<'a> Translator<'a> {
         high: Option<u32>,
     ) -> Result<(), PatternError> {
         if low > REPEAT_MAX || high.is_some_and(|high| high > REPEAT_MAX) {
-            return Err(self.cursor.error(before, "repeats more than 1000 times; repeat less"));
+            return Err(self.cursor.error(before, "the repetition count exceeds 1000; use a smaller count"));
         }
         if high.is_some_and(|high| high < low) {
             return Err(self
                 .cursor
-                .error(before, "repeats at most less often than at least; exchange the two"));
+                .error(before, "invalid repetition: the maximum is less than the minimum; swap them"));
         }
         let operator = match high {
             Some(high) => format!("{{{low},{high}}}"),
@@ -308,7 +306,7 @@ impl<'a> Translator<'a> {
             most => part.count.saturating_mul(most),
         };
         if (low >= 2 || high.is_some_and(|high| high >= 2)) && part.count > REPEAT_MAX {
-            let what = "repeats more than 1000 times, together with the counts inside; repeat less";
+            let what = "nested repetition counts multiply to more than 1000; use smaller counts";
             return Err(self.cursor.error(before, what));
         }
         Ok(())
@@ -323,17 +321,19 @@ impl<'a> Translator<'a> {
     ) -> Result<(), PatternError> {
         let ungreedy = self.cursor.eat("?") != self.has(UNGREEDY);
         if let Some(last) = last_repetition {
-            let what = "a repetition of a repetition; put the first one into a group, as in (?:a*)*";
+            let what = "nested repetition operator; put the first repetition in a group, as in (?:a*)*";
             return Err(self.cursor.error(last, what));
         }
         let Some(part) = &mut self.level.part else {
-            let what = "nothing to repeat; put it behind something, or a \\ before it for a literal one";
+            let what = "nothing to repeat; put the operator after an expression, or escape it with \\ for a literal character";
             return Err(self.cursor.error(before, what));
         };
         // A flag group can separate two repetitions, in which case the second repeats the first.
         if part.repetitions > 0 {
             if part.repetitions == NESTING_MAX {
-                return Err(self.cursor.error(before, "too many repetitions of one part; leave some out"));
+                return Err(self
+                    .cursor
+                    .error(before, "too many repetition operators on one expression; remove some"));
             }
             self.out.insert_str(part.start, "(?:");
             self.out.push(')');

@@ -31,7 +31,7 @@ macro_rules! settings {
                     let mut value = Reader(from.slice()?);
                     match name.as_str() {
                         $(stringify!($field) => settings.$field = Value::get(&mut value)?,)*
-                        _ => return Err(Malformed(format!("there is no setting {name:?}"))),
+                        _ => return Err(Malformed(format!("unknown setting {name:?}"))),
                     }
                     value.end()?;
                 }

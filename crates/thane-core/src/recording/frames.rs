@@ -329,7 +329,7 @@ impl<'a> Recording<'a> {
 fn read_header(body: &[u8]) -> Result<Header, Malformed> {
     let mut reader = Reader(body);
     if reader.byte()? != HEADER {
-        return malformed("it should tell how the node began");
+        return malformed("expected the node's initial state");
     }
     let header = Header {
         version: Value::get(&mut reader)?,
@@ -348,7 +348,7 @@ fn read_piece(body: &[u8], last: Time) -> Taken<Piece> {
             let since = u64::get(&mut reader)?;
             let at = last + Duration::from_nanos(since);
             if at.since_start() > LONGEST {
-                return malformed("it is more than a hundred years after the start");
+                return malformed("its time is more than a hundred years after the start");
             }
             let input = Input::get(&mut reader).and_then(|input| reader.end().map(|()| input));
             return Ok(Piece::Input { at, input });
@@ -369,9 +369,9 @@ fn read_piece(body: &[u8], last: Time) -> Taken<Piece> {
             0 => End::Stopped,
             1 => End::SizeLimit,
             2 => End::Behind,
-            _ => return malformed("it ends for an unknown reason"),
+            _ => return malformed("unknown reason for ending the recording"),
         }),
-        _ => return malformed("it is of an unknown kind"),
+        _ => return malformed("unknown entry type"),
     };
     reader.end()?;
     Ok(piece)

@@ -202,7 +202,7 @@ impl Happening {
             },
             DONE => Self::Done(Value::get(from)?),
             STOP => Self::Stop(Value::get(from)?),
-            _ => return malformed("something happened of which only a newer version knows"),
+            _ => return malformed("unknown event type"),
         })
     }
 }
@@ -276,7 +276,7 @@ macro_rules! numbered {
             fn get(from: &mut Reader<'_>) -> Taken<Self> {
                 match from.byte()? {
                     $($number => Ok(Self::$variant),)*
-                    number => Err(Malformed(format!("there is no {} {number}", stringify!($name)))),
+                    number => Err(Malformed(format!("unknown {} {number}", stringify!($name)))),
                 }
             }
         }
@@ -310,7 +310,7 @@ impl Value for Path {
             1 => Ok(Self::Local),
             2 => Value::get(from).map(Self::Packet),
             3 => Value::get(from).map(Self::PushPull),
-            _ => malformed("something came in an unknown way"),
+            _ => malformed("unknown delivery path"),
         }
     }
 }
@@ -341,7 +341,7 @@ macro_rules! causes {
                 match from.byte()? {
                     $($number => Ok(Self::$variant { $($field: Value::get(from)?),* }),)*
                     4 => Value::get(from).map(Self::ProbeFailed),
-                    _ => malformed("a member changed for a reason that only a newer version knows"),
+                    _ => malformed("unknown cause of a member change"),
                 }
             }
         }

@@ -199,7 +199,7 @@ fn get_command(kind: u8, from: &mut Reader<'_>) -> Taken<Input> {
         71 => Input::Respond { query: Value::get(from)?, payload: Value::get(from)? },
         72 => Input::Keys { command: Value::get(from)?, relay_factor: Value::get(from)? },
         73 => layer_command(Value::get(from)?, Value::get(from)?),
-        _ => return malformed("an input is of an unknown kind"),
+        _ => return malformed("unknown input type"),
     })
 }
 
@@ -234,7 +234,7 @@ impl Value for StreamFailure {
             1 => Ok(Self::Refused(text)),
             2 => Ok(Self::TimedOut(text)),
             3 => Ok(Self::Other(text)),
-            _ => malformed("a stream failed in an unknown way"),
+            _ => malformed("unknown stream failure"),
         }
     }
 }
@@ -282,7 +282,7 @@ impl Value for KeyCommand {
             2 => Value::get(from).map(Self::Use),
             3 => Value::get(from).map(Self::Remove),
             4 => Ok(Self::List),
-            _ => malformed("a command about keys is of an unknown kind"),
+            _ => malformed("unknown keyring command"),
         }
     }
 }

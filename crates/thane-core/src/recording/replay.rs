@@ -52,7 +52,7 @@ pub enum ReplayError {
     #[error(transparent)]
     Recording(#[from] RecordingError),
     /// The recorded settings are invalid.
-    #[error("the settings in the recording are not accepted: {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    #[error("the settings in the recording are invalid: {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Config(Vec<ConfigError>),
     /// The node's decisions differ from the recording.
     #[error("{0}")]
@@ -79,20 +79,23 @@ pub struct Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { input, at, what, recorded, replayed, version } = self;
-        write!(f, "the decisions differ from input {input} on, {at} after the start ({what}): ")?;
+        write!(f, "the replay diverges at input {input}, {at} after the start ({what}): ")?;
         if recorded == replayed {
-            write!(f, "as many outputs as recorded ({recorded}), but not the same")?;
+            write!(f, "the number of outputs matches the recording ({recorded}), but their contents differ")?;
         } else {
-            write!(f, "{recorded} outputs were recorded, and there are {replayed} now")?;
+            write!(f, "{recorded} outputs were recorded, but the replay produced {replayed}")?;
         }
         let here = env!("CARGO_PKG_VERSION");
         if *version == here {
             write!(
                 f,
-                ". It was recorded by this version, {version}; if by this very program, please report it"
+                ". It was recorded by this version, {version}; if this same binary recorded it, please report a bug"
             )
         } else {
-            write!(f, ". It was recorded by version {version}, and this is {here}: replay it with that one")
+            write!(
+                f,
+                ". It was recorded by version {version}, but this is {here}; replay it with the version that recorded it"
+            )
         }
     }
 }
@@ -251,24 +254,24 @@ fn describe(input: &Input) -> String {
         Input::StreamData { stream, bytes } => format!("{} bytes on stream {}", bytes.len(), stream.0),
         Input::StreamEnded { stream } => format!("stream {} ended", stream.0),
         Input::StreamFailed { stream, failure } => format!("stream {} failed: {failure:?}", stream.0),
-        Input::KeyringPersisted { .. } => "the key ring was written".to_owned(),
-        Input::SeedsLookedUp { addrs } => format!("the seeds stand for {} addresses", addrs.len()),
+        Input::KeyringPersisted { .. } => "the keyring was written".to_owned(),
+        Input::SeedsLookedUp { addrs } => format!("the seeds resolved to {} addresses", addrs.len()),
         Input::SeedsChanged { count } => format!("there are {count} seeds"),
         Input::Kept { layer, .. } => format!("a record of layer {layer} was written"),
-        Input::Restore(_) => "the snapshot of an earlier life".to_owned(),
+        Input::Restore(_) => "the snapshot of a previous run".to_owned(),
         Input::Join { addrs, .. } => format!("join {addrs:?}"),
         Input::Leave => "leave".to_owned(),
         Input::ForceLeave { name, .. } => format!("force-leave {name:?}"),
         Input::UserEvent { name, .. } => format!("user event {name:?}"),
         Input::SetTags(_) => "new tags".to_owned(),
         Input::Query { name, .. } => format!("query {name:?}"),
-        Input::CancelQuery(_) => "no more answers wanted".to_owned(),
-        Input::Respond { .. } => "the answer to a query".to_owned(),
-        Input::Keys { .. } => "a command about keys".to_owned(),
+        Input::CancelQuery(_) => "a query was canceled".to_owned(),
+        Input::Respond { .. } => "a response to a query".to_owned(),
+        Input::Keys { .. } => "a keyring command".to_owned(),
         Input::Layer { layer, .. } => format!("a command for layer {layer}"),
-        Input::Topics(_) => "a command about topics".to_owned(),
-        Input::Kv(_) => "a command about the store".to_owned(),
-        Input::Services(_) => "a command about services".to_owned(),
+        Input::Topics(_) => "a topic command".to_owned(),
+        Input::Kv(_) => "a store command".to_owned(),
+        Input::Services(_) => "a service command".to_owned(),
         Input::Call(_) => "a call".to_owned(),
     }
 }

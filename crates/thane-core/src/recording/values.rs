@@ -31,19 +31,19 @@ pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
     pub(super) fn byte(&mut self) -> Taken<u8> {
-        let Some((first, rest)) = self.0.split_first() else { return malformed("it ends early") };
+        let Some((first, rest)) = self.0.split_first() else { return malformed("it is truncated") };
         self.0 = rest;
         Ok(*first)
     }
 
     pub(super) fn take(&mut self, count: usize) -> Taken<&'a [u8]> {
-        let Some((taken, rest)) = self.0.split_at_checked(count) else { return malformed("it ends early") };
+        let Some((taken, rest)) = self.0.split_at_checked(count) else { return malformed("it is truncated") };
         self.0 = rest;
         Ok(taken)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Taken<[u8; N]> {
-        let Some((taken, rest)) = self.0.split_first_chunk() else { return malformed("it ends early") };
+        let Some((taken, rest)) = self.0.split_first_chunk() else { return malformed("it is truncated") };
         self.0 = rest;
         Ok(*taken)
     }
@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
 
     /// Checks that everything was read.
     pub(super) fn end(self) -> Taken<()> {
-        if self.0.is_empty() { Ok(()) } else { malformed("more follows than belongs there") }
+        if self.0.is_empty() { Ok(()) } else { malformed("it has trailing bytes") }
     }
 }
 
@@ -144,7 +144,7 @@ impl Value for bool {
         match from.byte()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => malformed("something is neither yes nor no"),
+            _ => malformed("invalid boolean"),
         }
     }
 }
@@ -165,7 +165,7 @@ impl Value for String {
     }
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        str::from_utf8(from.slice()?).map(str::to_owned).or_else(|_| malformed("a text is not UTF-8"))
+        str::from_utf8(from.slice()?).map(str::to_owned).or_else(|_| malformed("a string is not valid UTF-8"))
     }
 }
 
@@ -198,7 +198,7 @@ impl Value for Duration {
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
         let (seconds, nanoseconds) = (u64::get(from)?, u32::get(from)?);
         if nanoseconds >= 1_000_000_000 {
-            return malformed("a span has more than a second's nanoseconds");
+            return malformed("a duration's nanoseconds exceed one second");
         }
         Ok(Self::new(seconds, nanoseconds))
     }
@@ -230,7 +230,7 @@ impl Value for SocketAddr {
                 let v6 = SocketAddrV6::new(ip, u16::get(from)?, u32::get(from)?, u32::get(from)?);
                 Ok(Self::V6(v6))
             }
-            _ => malformed("an address is of an unknown kind"),
+            _ => malformed("unknown address type"),
         }
     }
 }
@@ -309,7 +309,7 @@ impl Value for Key {
     }
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        Self::new(from.slice()?).or_else(|_| malformed("a key has a length that no key has"))
+        Self::new(from.slice()?).or_else(|_| malformed("a key has an invalid length"))
     }
 }
 

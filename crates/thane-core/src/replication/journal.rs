@@ -151,7 +151,7 @@ impl<Item: Ord + Clone> Journal<Item> {
             (self.disk, self.version_is_written) = (Disk::Healthy, true);
             if !was_healthy {
                 cx.notice(Level::Info, Subsystem::Serf, notices.recovered, || {
-                    format!("{what} can be kept on the disk again")
+                    format!("{what} can be written to disk again")
                 });
             }
             return Some(items);
@@ -159,7 +159,8 @@ impl<Item: Ord + Clone> Journal<Item> {
         self.dirty.extend(items);
         if was_healthy {
             cx.notice(Level::Error, Subsystem::Serf, notices.failed, || {
-                format!("{what} cannot be kept on the disk: {reason}; changes stay in memory, and the disk is tried again every {RETRY:?}")
+                format!("{what} cannot be written to disk: {reason}; changes stay in memory, and the write is retried \
+                    every {RETRY:?}")
             });
         }
         self.disk = Disk::Failed(reason);
@@ -188,7 +189,8 @@ impl<Item: Ord + Clone> Journal<Item> {
                 Ok(Ok(()))
             }
             Ok(later) => Err(format!(
-                "a later version of thane has written {what} (version {later}, and this one reads {VERSION}); start that, or give this member another folder"
+                "a later version of thane wrote {what} (format version {later}; this version reads {VERSION}); run \
+                 that version, or give this member a different data directory"
             )),
             Err(damaged) => Ok(Err(damaged)),
         }

@@ -566,7 +566,5 @@ fn answer_part(contents: &Contents, part: Part, reply: &mut Message) {
 }
 
 fn drop_malformed(cx: &mut LayerContext<'_>) {
-    cx.drop_message("services_turn", || {
-        "dropped what a member said about services: it is malformed".to_owned()
-    });
+    cx.drop_message("services_turn", || "dropped a malformed services message from a member".to_owned());
 }

@@ -79,9 +79,7 @@ impl Replica {
 fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
     for OwnRecord { id, record, private } in records {
         let of = |what: &str, found: usize, most: usize| {
-            Error::invalid(format!(
-                "{what} of {id:?} has {found} bytes, but {most} are the most; make it shorter"
-            ))
+            Error::invalid(format!("{what} of {id:?} has {found} bytes, but the limit is {most}; shorten it"))
         };
         let bytes = record.as_ref().map_or(0, bytes::Bytes::len);
         if id.len() > ID_BYTES_MAX {
@@ -98,7 +96,8 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
     let added = written.iter().filter(|id| !contents.own.contains_key(**id)).count();
     if added > 0 && contents.own.len() + added > RECORDS_MAX {
         return Err(Error::overloaded(format!(
-            "this member has {} services and outputs, and {RECORDS_MAX} are the most; deregister some, or register them at other members",
+            "this member has {} services and check outputs, and the limit is {RECORDS_MAX}; deregister some, or \
+             register them on other members",
             contents.own.len()
         )));
     }
@@ -108,7 +107,7 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
     let replaced = contents.own.iter().filter(|(id, _)| records.iter().any(|it| it.id == **id));
     if present + added > OWNER_BYTES_MAX && added > replaced.map(|(_, own)| own.record.len()).sum() {
         return Err(Error::overloaded(format!(
-            "the services of this member take {} MiB, and {} are the most; deregister some, or register them at other members",
+            "this member's services use {} MiB, and the limit is {} MiB; deregister some, or register them on other members",
             present >> 20,
             OWNER_BYTES_MAX >> 20
         )));

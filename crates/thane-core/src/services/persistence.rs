@@ -129,14 +129,14 @@ impl Replica {
                     contents.own.insert(id, OwnEntry { record, private });
                     return Ok(());
                 }
-                (_, row) => row.err().unwrap_or(DecodeError::Malformed("its name is no text")),
+                (_, row) => row.err().unwrap_or(DecodeError::Malformed("its name is not valid UTF-8")),
             },
             // A row of a later version, which this version can ignore.
             _ => return Ok(()),
         };
         let row = String::from_utf8_lossy(key).into_owned();
         cx.notice(Level::Warn, Subsystem::Serf, "services_row_damaged", || {
-            format!("left out the row {row:?} of what this member's services have kept, which is damaged: {damaged}; register the service again")
+            format!("skipped the damaged row {row:?} of this member's persisted services: {damaged}; register the service again")
         });
         Ok(())
     }

@@ -178,7 +178,8 @@ impl Replica {
         }
         cx.counters().services_refutations += 1;
         cx.notice(Level::Warn, Subsystem::Serf, "services_refuted", || {
-            "others know services of this member that it does not have: its memory or its disk was set back to an earlier state, or a copy of it runs elsewhere; it announces all its services anew".to_owned()
+            "other members list services for this member that it does not have: its memory or disk was rolled back, \
+             or a copy of it is running elsewhere; announcing all its services again".to_owned()
         });
         self.announce(cx, contents);
     }
@@ -363,7 +364,7 @@ impl Replica {
         if !has_room {
             cx.counters().services_refused += 1;
             cx.notice(Level::Error, Subsystem::Serf, "services_full", || {
-                format!("the services of all members take more than {} MiB; what others change is left out here: deregister services", BYTES_MAX >> 20)
+                format!("the catalog exceeds {} MiB, so changes from other members are dropped here; deregister some services", BYTES_MAX >> 20)
             });
         }
         has_room

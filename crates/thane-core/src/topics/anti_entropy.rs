@@ -103,7 +103,7 @@ impl Topics {
             self.has_delivered(id);
             cx.counters().topic_gaps += 1;
             cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_messages_lost", || {
-                format!("messages to topic {name:?} are lost: no member that was asked has them")
+                format!("messages to topic {name:?} are lost: none of the members contacted has them")
             });
         }
         if self.by_id.get(&id).is_some_and(|topic| topic.log.is_incomplete()) {
@@ -132,9 +132,7 @@ impl Topics {
     /// Responds to an anti-entropy message. Returning `None` ends the conversation.
     pub(super) fn turn(&mut self, cx: &mut LayerContext<'_>, said: &Bytes) -> Option<SyncMessage> {
         let Ok(said) = SyncMessage::decode(said) else {
-            cx.drop_message("topic_turn", || {
-                "dropped what a member said about topics: it is malformed".to_owned()
-            });
+            cx.drop_message("topic_turn", || "dropped a malformed topics message from a member".to_owned());
             return None;
         };
         if said.digests.is_some_and(|theirs| theirs == self.digests()) {

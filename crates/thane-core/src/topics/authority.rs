@@ -485,7 +485,7 @@ impl Topics {
             Content { previous_digest, ..content },
             proof,
         )
-        .ok_or_else(|| Error::unavailable("there is no key to sign what was ordered"))?;
+        .ok_or_else(|| Error::unavailable("there is no key for signing ordered messages"))?;
         let batch = Arc::new(batch);
         if !self.by_id.contains_key(&topic) {
             self.hold_unresolved(cx.now(), &batch, NAME, DO_NOT_FORWARD);
@@ -506,7 +506,7 @@ impl Topics {
         let settings = card.to_words();
         let definition = Definition { name: NAME.to_owned(), version, by, is_deleted: false, settings };
         if !definition.is_short() {
-            return Err(Error::invalid("the names of the voters are too long to be told to all members"));
+            return Err(Error::invalid("the voters' names are too long to be gossiped to all members"));
         }
         self.announce(cx, &definition);
         Ok(Reply::Done)
@@ -522,7 +522,7 @@ impl Topics {
         let mut last = None;
         for (seed, made) in keys {
             let key = OwnKey::new(*seed, &name, *made, last.as_ref())
-                .ok_or_else(|| Error::invalid("this is no seed of a key"))?;
+                .ok_or_else(|| Error::invalid("invalid signing key seed"))?;
             self.take_claim(cx, &key.claim, last.is_none());
             if last.is_none() {
                 self.inquiry.first_keys.insert(group, key.claim.key);

@@ -250,12 +250,12 @@ impl MessageBatch {
         }
         let previous_digest = whole.slice_ref(r.bytes("batch before")?.unwrap_or_default());
         if !previous_digest.is_empty() && previous_digest.len() != SHA256.output_len() {
-            return Err(DecodeError::Malformed("a batch names no digest of the one before"));
+            return Err(DecodeError::Malformed("a batch is missing the digest of the previous batch"));
         }
         let has_origins = sender.group().is_some() && fields > 8;
         let origins = if has_origins { Origins::read(&mut r, "origins")? } else { Vec::new() };
         if !origins.is_empty() && messages_of(&origins) != count as u64 {
-            return Err(DecodeError::Malformed("a batch has another number of messages than its authors"));
+            return Err(DecodeError::Malformed("a batch's message count does not match its authors"));
         }
         let causal_deps = names
             .iter()

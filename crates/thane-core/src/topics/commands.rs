@@ -87,18 +87,18 @@ impl Topics {
     ) -> Result<TopicAnswer, Error> {
         if !is_topic_name(&name) || name == authority::NAME {
             return Err(Error::invalid(format!(
-                "{name:?} is no name for a topic: it must have 1 to 128 bytes and no blanks"
+                "{name:?} is not a valid topic name: it must have 1 to 128 bytes and no spaces"
             )));
         }
         let settings = Settings::from_words(words).map_err(Error::invalid)?;
         if settings.token == Token::Hmac && cx.keyring().is_empty() {
             return Err(Error::invalid(
-                "token=hmac needs the keys of an encrypted cluster; take hash, or start the members with a key",
+                "token=hmac requires an encrypted cluster; use token=hash, or start the members with a gossip key",
             ));
         }
         if self.archive.find(&name).is_some() {
             return Err(Error::conflict(format!(
-                "topic {name:?} is there already: it has the messages of one whose name was taken"
+                "topic {name:?} already exists: it holds messages that were archived after a name conflict"
             )));
         }
         let known = self.registry.find(&name);
@@ -117,12 +117,12 @@ impl Topics {
             }
             let differing = differing.join(", ");
             return Err(Error::conflict(format!(
-                "topic {name:?} is there already, with {differing}; delete it first to change that"
+                "topic {name:?} already exists, with {differing}; to change its settings, delete it first"
             )));
         }
         if known.is_none() && self.registry.is_full() {
             return Err(Error::overloaded(format!(
-                "there are {} topics already, which is the most",
+                "the maximum of {} topics has been reached",
                 super::limits::TOPICS_MAX
             )));
         }
@@ -199,7 +199,7 @@ impl Topics {
             return Ok(TopicAnswer::Key(key));
         }
         let own_key = OwnKey::new(seed, &cx.own_name(), made, self.own_key.as_ref())
-            .ok_or_else(|| Error::invalid("this is no seed of a key"))?;
+            .ok_or_else(|| Error::invalid("invalid signing key seed"))?;
         let key = own_key.claim.key;
         (self.own_key, self.own_key_is_announced) = (Some(own_key), false);
         self.persistence.own_changed();
@@ -242,7 +242,7 @@ impl Topics {
     ) -> Result<TopicAnswer, Error> {
         if let Some(long) = payloads.iter().find(|payload: &&Bytes| payload.len() > MESSAGE_BYTES_MAX) {
             return Err(Error::invalid(format!(
-                "a message has {} bytes, but {MESSAGE_BYTES_MAX} are the most",
+                "a message has {} bytes, but the limit is {MESSAGE_BYTES_MAX}",
                 long.len()
             )));
         }
@@ -253,7 +253,7 @@ impl Topics {
         let id = self.id_to_use(name)?;
         if self.archive.find(name).is_some() {
             return Err(Error::conflict(format!(
-                "nothing can be published to {name:?}: it has the messages of a topic whose name was taken"
+                "cannot publish to {name:?}: it holds messages that were archived after a name conflict"
             )));
         }
         if self.is_congested() {
@@ -310,9 +310,9 @@ impl Topics {
             Content { causal_deps, payloads, previous_digest: it.last.clone(), origins: Vec::new() };
         let batch = MessageBatch::write(id, time, content, proof).ok_or_else(|| {
             Error::disabled(if token == Token::Hmac {
-                "the topic asks for token=hmac, but this member has no keys; start it with the cluster's key"
+                "the topic requires token=hmac, but this member has no gossip key; start it with the cluster's key"
             } else {
-                "the topic asks for token=ed25519, but this member has no key of its own"
+                "the topic requires token=ed25519, but this member has no signing key"
             })
         })?;
         it.next = batch.numbers().end;
@@ -336,7 +336,7 @@ impl Topics {
             return Ok(definition.id());
         }
         let problem = Settings::from_words(&definition.settings).err().unwrap_or_default();
-        Err(Error::disabled(format!("topic {name:?} is for later versions: {problem}")))
+        Err(Error::disabled(format!("topic {name:?} requires a newer version: {problem}")))
     }
 
     /// Returns the ID of a topic that is about to be read, after trimming its expired messages.

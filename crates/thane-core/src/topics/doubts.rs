@@ -110,7 +110,8 @@ impl Topics {
         }
         if !self.doubts.by.contains_key(&by) {
             cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_key_doubted_by", || {
-                format!("{by} does not trust the key of this member, and drops what it publishes to topics with token=ed25519; if this member was set up anew, run 'thane topics trust' with its name there")
+                format!("{by} does not trust this member's key, and drops its messages to topics with token=ed25519; \
+                    if this member was reinstalled, run 'thane topics trust' with this member's name on {by}")
             });
         }
         note(&mut self.doubts.by, &by, cx.now());

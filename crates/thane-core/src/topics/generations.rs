@@ -155,7 +155,7 @@ impl Generations {
     pub(super) fn restore(&mut self, r: &mut Reader<'_>) -> Result<(), DecodeError> {
         self.all = r.list(|r| {
             if r.array("life")? != Some(4) {
-                return Err(DecodeError::Malformed("a life of a member has four fields"));
+                return Err(DecodeError::Malformed("a member's run must have four fields"));
             }
             let (ordinal, number) = (r.u32("ordinal")?, r.u32("number")?);
             Ok(Generation { ordinal, number, began: r.u64("began")?, last: r.u64("last")? })

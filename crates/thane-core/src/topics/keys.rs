@@ -118,7 +118,7 @@ impl OwnKey {
         }
         let (seed, claim) = (KeySeed::read(r, "seed")?, Claim::read(r, "claim")?);
         let own = Self::new(seed, member, claim.made, None)
-            .ok_or(DecodeError::Malformed("a member's own key is none"))?;
+            .ok_or(DecodeError::Malformed("a member's own key is invalid"))?;
         Ok(if claim.member == *member && claim.key == own.claim.key { Self { claim, ..own } } else { own })
     }
 }
@@ -285,15 +285,13 @@ impl KeyDirectory {
         });
         let Some(key) = key.or(doubted) else {
             return Err(match known {
-                Some(_) => Error::conflict(format!("the keys of {member:?} are trusted already")),
-                None => Error::not_found(format!(
-                    "no key of {member:?} is known; name the key, and it will be trusted"
-                )),
+                Some(_) => Error::conflict(format!("the keys of {member:?} are already trusted")),
+                None => Error::not_found(format!("no key is known for {member:?}; specify the key to trust")),
             });
         };
         if known.is_none() && self.0.len() >= MEMBERS_MAX {
             return Err(Error::overloaded(format!(
-                "the keys of {MEMBERS_MAX} members are known already, which is the most"
+                "keys are already stored for the maximum of {MEMBERS_MAX} members"
             )));
         }
         self.0.entry(member.into()).or_default().believe(key);
@@ -308,7 +306,7 @@ impl KeyDirectory {
         let keys = self.0.get_mut(member);
         let keys = keys
             .filter(|keys| keys.believed.contains(&key))
-            .ok_or_else(|| Error::conflict(format!("this key of {member:?} is not trusted anyway")))?;
+            .ok_or_else(|| Error::conflict(format!("this key of {member:?} is not currently trusted")))?;
         keys.believed.retain(|it| *it != key);
         keys.refused.push(key);
         let surplus = keys.refused.len().saturating_sub(BELIEVED_MAX);
@@ -483,8 +481,8 @@ mod tests {
         assert_eq!(taken[1], Claimed::Doubted);
         assert_eq!(book.believe("ada", None), Ok(new.claim.key));
         assert_eq!([signed(&book, &old), signed(&book, &new)], [Signed::Yes; 2], "old messages stay good");
-        assert!(book.believe("ada", None).unwrap_err().message().contains("are trusted already"));
-        assert!(book.believe("ben", None).unwrap_err().message().contains("no key of \"ben\" is known"));
+        assert!(book.believe("ada", None).unwrap_err().message().contains("are already trusted"));
+        assert!(book.believe("ben", None).unwrap_err().message().contains("no key is known for \"ben\""));
         // A stolen key must not be able to sign a successor.
         assert_eq!(book.refuse("ada", old.claim.key), Ok(()));
         assert!(book.refuse("ada", old.claim.key).is_err());

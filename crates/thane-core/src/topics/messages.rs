@@ -137,7 +137,7 @@ impl Packet {
                 let by = r.str("by")?.to_owned();
                 Ok(Self::Parcel { by, parts: wire::read_parts(r)? })
             }
-            _ => Err(DecodeError::Malformed("no packet about topics begins so")),
+            _ => Err(DecodeError::Malformed("unknown topic packet type")),
         }
     }
 }

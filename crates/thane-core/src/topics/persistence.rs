@@ -267,12 +267,13 @@ impl Topics {
         let row = String::from_utf8_lossy(key).into_owned();
         if matches!(*kind, VERSION_ROW | row::OWN_KEY) {
             return Err(format!(
-                "the row {row:?} is damaged ({error}); move the data away, and this member starts without its history and with a new key"
+                "the row {row:?} is damaged ({error}); move the data away to start this member with a new key and \
+                 without its history"
             ));
         }
         // This need not prevent startup, since other members have the same data.
         cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_row_damaged", || {
-            format!("left out the row {row:?} of what topics have kept, which is damaged: {error}")
+            format!("skipped the damaged row {row:?} of the persisted topics: {error}")
         });
         Ok(())
     }

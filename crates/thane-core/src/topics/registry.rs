@@ -125,12 +125,12 @@ impl Wire for Definition {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
         let begin = r.position();
         if r.array(field)? != Some(5) {
-            return Err(DecodeError::Malformed("a definition of a topic has five fields"));
+            return Err(DecodeError::Malformed("a topic definition must have five fields"));
         }
         let (name, version, by) = (r.str("name")?, r.u32("version")?, r.str("by")?);
         let (is_deleted, count) = (r.bool("deleted")?, r.map("settings")?.unwrap_or_default());
         if !is_topic_name(name) || count > SETTINGS_MAX {
-            return Err(DecodeError::Malformed("no topic can be defined so"));
+            return Err(DecodeError::Malformed("invalid topic definition"));
         }
         let mut settings = Words::new();
         for _ in 0..count {
@@ -138,9 +138,7 @@ impl Wire for Definition {
         }
         // No honest member reaches such a version, and there must always be a next version.
         if r.position() - begin > DEFINITION_BYTES_MAX || version > u32::MAX / 2 {
-            return Err(DecodeError::Malformed(
-                "a definition of a topic is too long, or has an impossible version",
-            ));
+            return Err(DecodeError::Malformed("a topic definition is too long, or has an invalid version"));
         }
         Ok(Self { name: name.to_owned(), version, by: by.to_owned(), is_deleted, settings })
     }

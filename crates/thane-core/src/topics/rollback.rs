@@ -44,7 +44,8 @@ impl Topics {
             return None;
         }
         cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_reverted", || {
-            "others have messages of this member that it does not remember: it went back to an earlier state, as a virtual machine does with a snapshot; it goes on under new numbers".to_owned()
+            "other members have messages from this member that it does not remember: it was rolled back, for example \
+             to a virtual machine snapshot; continuing with new message numbers".to_owned()
         });
         self.renew_publisher();
         self.begin_generation(cx);

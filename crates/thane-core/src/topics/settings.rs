@@ -145,17 +145,17 @@ impl Settings {
                     .map(|seconds| settings.keep.age = Duration::from_secs(seconds)),
                 "authority" if value == "off" && !is_total => Ok(()),
                 "authority" | "start" | "shard" if !is_total => {
-                    return Err(format!("{name} is for topics with order=total"));
+                    return Err(format!("{name} applies only to topics with order=total"));
                 }
                 "authority" if value == "off" => {
                     return Err(
-                        "order=total needs the authority; set authority to required or preferred".into()
+                        "order=total requires the authority; set authority to required or preferred".into()
                     );
                 }
                 "authority" => one_of(value, &AUTHORITIES).map(|it| settings.authority = it),
                 "start" => one_of(value, &STARTS).map(|start| settings.start = start),
                 "shard" => one_of(value, &SHARDS).map(|shard| settings.shard = shard),
-                _ => return Err(format!("topics have no setting {name:?}")),
+                _ => return Err(format!("unknown topic setting {name:?}")),
             };
             what_fits.map_err(|what| format!("{name} is {value:?}, but it must be {what}"))?;
         }
@@ -212,7 +212,7 @@ fn name_of<T: PartialEq>(value: &T, all: &[(&'static str, T)]) -> &'static str {
 fn number(text: &str, most: u64) -> Result<u64, String> {
     let number = text.parse().ok().filter(|number| (1..=most).contains(number));
     number.ok_or_else(|| match most {
-        u64::MAX => "a number from 1 on".to_owned(),
+        u64::MAX => "a number of at least 1".to_owned(),
         most => format!("a number from 1 to {most}"),
     })
 }
@@ -254,7 +254,7 @@ mod tests {
         assert_eq!((settings.authority, settings.token), (Authority::Preferred, Token::Ed25519));
         assert_eq!(Settings::from_words(&settings.to_words()), Ok(settings));
         assert_eq!(total("token", "hash").unwrap().token, Token::Hash);
-        assert!(total("authority", "off").unwrap_err().contains("needs the authority"));
+        assert!(total("authority", "off").unwrap_err().contains("requires the authority"));
         assert!(Settings::from_words(&words(&[("order", "causal"), ("authority", "off")])).is_ok());
     }
 
@@ -262,11 +262,11 @@ mod tests {
     fn a_wrong_setting_is_named_with_what_fits() {
         for (name, value, problem) in [
             ("order", "any", r#"order is "any", but it must be none, sender, causal, total"#),
-            ("authority", "required", "authority is for topics with order=total"),
-            ("start", "optimistic", "start is for topics with order=total"),
-            ("keep", "0", r#"keep is "0", but it must be a number from 1 on"#),
+            ("authority", "required", "authority applies only to topics with order=total"),
+            ("start", "optimistic", "start applies only to topics with order=total"),
+            ("keep", "0", r#"keep is "0", but it must be a number of at least 1"#),
             ("keep-bytes", "1e9", r#"keep-bytes is "1e9", but it must be a number from 1 to 1073741824"#),
-            ("colour", "blue", r#"topics have no setting "colour""#),
+            ("colour", "blue", r#"unknown topic setting "colour""#),
         ] {
             assert_eq!(Settings::from_words(&words(&[(name, value)])).unwrap_err(), problem);
         }

@@ -176,7 +176,7 @@ fn a_member_is_told_alone_by_packet_and_by_gossip() {
     assert!(whispered.iter().any(|told| told.starts_with("whispered to ")), "{whispered:?}");
     assert!([0, 2].iter().any(|at| net.nodes[*at].told.contains(&"heard psst".to_owned())));
     let absent = refusal(&mut net.nodes[0], "send n3 hello");
-    assert_eq!(absent, "there is no live member \"n3\" that has this layer");
+    assert_eq!(absent, "no live member named \"n3\" runs this layer");
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn a_conversation_has_as_many_messages_as_it_needs() {
     net.pump();
     assert_eq!(net.nodes[1].told, ["said a", "said a!!", "talk over"]);
     assert_eq!(net.nodes[0].told, ["said a!", "said a!!!"]);
-    assert_eq!(refusal(&mut net.nodes[0], &format!("say {stream} more")), "the conversation is over");
+    assert_eq!(refusal(&mut net.nodes[0], &format!("say {stream} more")), "the stream is closed");
 }
 
 #[test]
@@ -223,20 +223,23 @@ fn no_layer_gets_more_than_its_share() {
     let mut net = cluster(2, &[0, 1]);
     let bench = &mut net.nodes[0];
     let (now, large) = (bench.now, "x".repeat(3000));
-    assert!(refusal(bench, &format!("spread {large}")).starts_with("a message of 3000 bytes does not fit"));
+    assert!(
+        refusal(bench, &format!("spread {large}"))
+            .starts_with("the message has 3000 bytes, but the limit is")
+    );
     for timer in 0..limits::TIMERS_MAX {
         command(bench, now, &format!("timer {timer} 5000")).unwrap();
     }
     command(bench, now, "timer 7 10").expect("one that is set again is no new one");
-    assert_eq!(refusal(bench, "timer 9999 10"), "1024 timers at one time are the most");
+    assert_eq!(refusal(bench, "timer 9999 10"), "too many timers: the limit is 1024");
     for _ in 0..limits::KEEPING_MAX {
         command(bench, now, "keep x").unwrap();
     }
-    assert_eq!(refusal(bench, "keep x"), "1024 records to be written at one time are the most");
+    assert_eq!(refusal(bench, "keep x"), "too many pending record writes: the limit is 1024");
     for _ in 0..limits::TALKS_MAX {
         command(bench, now, "open n1 a").unwrap();
     }
-    assert_eq!(refusal(bench, "open n1 a"), "256 conversations at one time are the most");
+    assert_eq!(refusal(bench, "open n1 a"), "too many conversations: the limit is 256");
     for number in 0..limits::SPREADING_MAX + 100 {
         command(bench, now, &format!("spread {number}")).unwrap();
     }

@@ -94,7 +94,7 @@ fn a_member_that_changes_its_networks_is_reached_elsewhere_from_then_on() {
         .filter(|notice| notice.kind == "member_route")
         .map(|notice| &*notice.text)
         .collect();
-    assert_eq!(told, ["b is reached at 10.0.0.2:7946, on network site"]);
+    assert_eq!(told, ["reaching b at 10.0.0.2:7946, on network site"]);
     for (incarnation, networks, expected) in [
         (2, "site=10.0.0.9:7946", on_site(9)),
         (3, "", addr_of(2)),
@@ -282,9 +282,7 @@ fn a_member_that_is_silent_on_the_network_of_the_same_name_is_reached_where_it_a
         assert_eq!(bench.node.member(&name).unwrap().reached_at(), net.addr(other));
         let causes: Vec<String> = bench.node.evidence(&name).iter().map(|it| it.cause.to_string()).collect();
         let (silent, to) = (on_site(other as u8 + 1), net.addr(other));
-        let rerouted = format!(
-            "it does not answer at {silent}, and does at {to}, where this node reaches it from now on"
-        );
+        let rerouted = format!("it responds at {to} but not at {silent}, so this node now uses {to}");
         assert_eq!(causes[1..], [rerouted], "once, and it stays so");
     }
     // New tags come with the same networks, and change nothing.

@@ -478,7 +478,7 @@ fn with_a_silent_member_no_key_is_removed_or_used() {
     for command in [KeyCommand::Remove, KeyCommand::Use] {
         let (mut bench, _, key) = with_two_keys();
         look_first(&mut bench, &command(key), None);
-        check_refused(&mut bench, "1/2 nodes reported success", "no answer");
+        check_refused(&mut bench, "1/2 nodes reported success", "no response");
     }
 }
 
@@ -489,7 +489,7 @@ fn a_cut_list_of_keys_is_no_leave_to_use_one_that_it_does_not_show() {
     let cut = ring(&[&texts[0]], &texts[0], "truncated key list response, showing first 1 of 30 keys");
     let (mut bench, _, key) = with_two_keys();
     look_first(&mut bench, &KeyCommand::Use(key), Some(&cut));
-    check_refused(&mut bench, "1/2 nodes reported failure", "cut short");
+    check_refused(&mut bench, "1/2 nodes reported failure", "truncated");
 
     let (mut bench, _, key) = with_two_keys();
     look_first(&mut bench, &KeyCommand::Remove(key), Some(&cut));

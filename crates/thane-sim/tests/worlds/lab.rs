@@ -191,7 +191,7 @@ fn setups_are_refused_with_the_reason() {
         ("duration=10000h", "the maximum is 31 days"),
         ("zone_latency=5ms", "there are no zones"),
         ("matrix=there.csv", "the file there.csv cannot be read: reading files is not supported here"),
-        ("detector=magic", "'magic' is no detector"),
+        ("detector=magic", "unknown detector 'magic'"),
         ("nothing", "unknown scenario 'nothing'"),
         ("crash, what", "invalid setting 'what'"),
         ("watch=node-500", "watch names a member that does not exist"),

@@ -620,8 +620,8 @@ fn what_does_not_fit_is_refused_with_what_to_do() {
         (0..count).map(|it| own(&it.to_string(), Some(vec![0; RECORD_BYTES_MAX].into()))).collect()
     };
     for (records, expected) in [
-        (vec![own(&"n".repeat(2000), None)], "make it shorter"),
-        (vec![own("web", Some(vec![0; RECORD_BYTES_MAX + 1].into()))], "make it shorter"),
+        (vec![own(&"n".repeat(2000), None)], "shorten it"),
+        (vec![own("web", Some(vec![0; RECORD_BYTES_MAX + 1].into()))], "shorten it"),
         (many(RECORDS_MAX + 1), "deregister some"),
         (long(2000), "deregister some"),
     ] {

@@ -114,7 +114,7 @@ async fn nobody_is_called_in_the_name_of_another_member() {
     assert_eq!(b.call("a", 1, "hello", DEADLINE).await.unwrap(), "hello");
     assert_eq!(a.unproven_members().await.unwrap(), [""; 0]);
     for (name, why) in [
-        ("b", "a got no proof that b calls"),
+        ("b", "a received no proof that the caller is b"),
         ("a", "\"a\" is the name of the member that was called"),
         ("c", "a does not know the member \"c\" yet"),
     ] {

@@ -125,5 +125,5 @@ async fn without_a_store_a_layer_is_told_what_to_do() {
     assert_eq!(node.io_counters().await.records_lost, 1);
     assert_eq!(node.command_layer(41, "one").await, Err(CommandError::NoLayer { number: 41 }));
     let twice: String = with_notes("twice").layer(Notes::default()).start().await.unwrap_err().to_string();
-    assert!(twice.contains("must be from 32 to 63 and differ"), "{twice}");
+    assert!(twice.contains("must be from 32 to 63, and unique"), "{twice}");
 }

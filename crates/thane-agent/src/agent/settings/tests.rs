@@ -55,7 +55,7 @@ async fn what_cannot_be_is_refused_in_serfs_words_with_a_remedy() {
         ),
         ("-encrypt=%%%", "Invalid encryption key: illegal base64 data at input byte 0", "'thane keygen'"),
         ("-profile=moon", "Unknown profile: moon", "lan, wan or local"),
-        ("-detector=quick", "Invalid detector: 'quick' is no detector", "eager, steady, serf"),
+        ("-detector=quick", "Invalid detector: unknown detector 'quick'", "eager, steady, serf"),
         ("-mdns-iface=lo", "mDNS interface specified without enabling mDNS discovery", "-discover"),
     ] {
         let found = refusal(&[argument]).await;

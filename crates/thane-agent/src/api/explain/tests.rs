@@ -36,7 +36,7 @@ fn relays_that_were_not_asked_to_say_so_are_not_called_silent() {
     let it = evidence(State::Suspect, Cause::ProbeFailed(failure));
     assert_eq!(
         words::sentence(&it, Some(State::Alive), &people()),
-        "no answer to a's own probe: none to a ping over UDP; none through c and d; TCP was refused"
+        "a's probe failed: no response to a UDP ping; no response through c and d; TCP was refused"
     );
 }
 
@@ -84,28 +84,28 @@ fn each_cause_has_a_sentence_and_a_kind() {
             Some(State::Alive),
             State::Alive,
             "refuted",
-            "b accused it (this agent) under incarnation 3, heard in a packet from b (10.0.0.2:7946); it refuted with incarnation 4",
+            "b accused it (this agent) with incarnation 3, heard in a packet from b (10.0.0.2:7946); it refuted with incarnation 4",
         ),
         (
             probe(3, 3, TcpProbe::Refused, 0),
             Some(State::Alive),
             State::Suspect,
             "probe-failed",
-            "no answer to a's own probe: none to a ping over UDP; c, d and e heard nothing either when asked to probe it for us; TCP was refused",
+            "a's probe failed: no response to a UDP ping; c, d and e got no response to an indirect probe either; TCP was refused",
         ),
         (
             probe(3, 1, TcpProbe::NoAnswer, 2),
             Some(State::Alive),
             State::Suspect,
             "probe-failed",
-            "no answer to a's own probe: none to a ping over UDP; c heard nothing either, and d and e said nothing at all, when asked to probe it for us; no answer over TCP; a's own health score was 2 then",
+            "a's probe failed: no response to a UDP ping; c got no response to an indirect probe either, and d and e did not respond to the request; no response over TCP; a's health score was 2 at the time",
         ),
         (
             probe(0, 0, TcpProbe::NotTried, 0),
             Some(State::Alive),
             State::Suspect,
             "probe-failed",
-            "no answer to a's own probe: none to a ping over UDP; nobody else could be asked; TCP was not tried",
+            "a's probe failed: no response to a UDP ping; no other member was available to probe it; TCP was not tried",
         ),
         (
             Cause::Accused { by: "b".into(), incarnation: 4, via },
@@ -126,14 +126,14 @@ fn each_cause_has_a_sentence_and_a_kind() {
             Some(State::Dead),
             State::Dead,
             "leave-intent",
-            "somebody force-left it (Lamport time 7; the message does not say who), heard in a packet from b (10.0.0.2:7946)",
+            "it was force-left (Lamport time 7; the message does not identify the sender), heard in a packet from b (10.0.0.2:7946)",
         ),
         (
             Cause::LeaveIntent { ltime: 7, via },
             Some(State::Alive),
             State::Alive,
             "leave-intent",
-            "it leaves, or somebody force-leaves it (Lamport time 7; the message does not say which), heard in a packet from b (10.0.0.2:7946)",
+            "it is leaving or was force-left (Lamport time 7; the message does not say which), heard in a packet from b (10.0.0.2:7946)",
         ),
     ] {
         assert_eq!(kind(&cause, before), kind_wanted, "{cause:?}");
@@ -150,7 +150,7 @@ fn a_verdict_by_refusals_names_them_and_the_accusers() {
     verdict.at = Time::from_start(Duration::from_millis(275));
     assert_eq!(
         words::sentence(&verdict, Some(State::Suspect), &people()),
-        "it refused 2 connections within 275ms and answered no ping, so a declared it failed; accused by a, b, c"
+        "it refused 2 connections within 275ms and did not respond to pings, so a declared it failed; accused by a, b, c"
     );
 }
 
@@ -160,13 +160,13 @@ fn a_member_that_answers_too_seldom_is_told_apart_from_one_that_is_gone() {
     assert_eq!(kind(&unsteady.cause, Some(State::Alive)), "unsteady");
     assert_eq!(
         words::sentence(&unsteady, Some(State::Alive), &people()),
-        "it answers only few pings, so a takes it for failed; c, d found so"
+        "it responds to few pings, so a considers it failed; reported by c, d"
     );
     let steady = evidence(State::Alive, Cause::Steady { after: Duration::from_secs(40) });
     assert_eq!(kind(&steady.cause, Some(State::Alive)), "steady-again");
     assert_eq!(
         words::sentence(&steady, Some(State::Alive), &people()),
-        "it answers again, after 40s in which it did so too seldom"
+        "it responds reliably again, after 40s of intermittent responses"
     );
     // The member is alive while it is marked failed for packet loss. If its process then exits, the exit takes
     // precedence.

@@ -19,7 +19,7 @@ const AFTER_HOLD_UP: [&str; 10] = [
     "[ERR] memberlist: Failed fallback ping: ",
     "[WARN] memberlist: Refuting a suspect message",
     "[WARN] memberlist: Was able to connect to ",
-    "[WARN] memberlist: answering a suspicion by ",
+    "[WARN] memberlist: refuting a suspicion by ",
     TIMEOUTS[0],
     TIMEOUTS[1],
     // The other side of an exchange that took too long.
@@ -32,7 +32,7 @@ const AFTER_HOLD_UP: [&str; 10] = [
 /// How an exchange ends for which one of the two was too slow: in the words of both programs, and of those who were not waited for.
 const TIMEOUTS: [&str; 6] = [
     "i/o timeout",
-    "no answer within ",
+    "no response within ",
     ": EOF",
     "connection reset by peer",
     "the connection broke",
@@ -67,11 +67,11 @@ pub(crate) const LOST_MEMBERS: [&str; 14] = [
     "[WARN] memberlist: Was able to connect to ",
     "connect: connection refused",
     "connection reset by peer",
-    "failed: no answer within ",
+    "failed: no response within ",
     "the connection broke",
     CLOSED_EARLY,
-    "[WARN] memberlist: answering a suspicion by ",
-    "[WARN] memberlist: answering a death notice by ",
+    "[WARN] memberlist: refuting a suspicion by ",
+    "[WARN] memberlist: refuting a death notice by ",
 ];
 
 /// The warnings and errors in `log` that nothing in `tolerated` explains, nor that somebody in the cluster was held up, if that is

@@ -143,7 +143,7 @@ impl Node {
     pub(in crate::node) fn answer_for_another(&mut self, peer: SocketAddr) -> Move {
         self.cx.drop_message(Subsystem::Memberlist, "state_for_another", || {
             format!(
-                "{peer} exchanges state with another member, whose address is ours now; it was told nothing"
+                "{peer} tried to exchange state with a member that previously had this node's address; no state was sent"
             )
         });
         Move::nothing()

@@ -222,7 +222,7 @@ impl Node {
                 return Err(error);
             }
             self.cx.notice(Level::Warn, Subsystem::Memberlist, "versions", None, || {
-                format!("left out of a state exchange with {peer}: {error}")
+                format!("skipped part of a state exchange with {peer}: {error}")
             });
         }
         self.cx.counters.push_pulls += 1;
@@ -285,7 +285,7 @@ impl Node {
         }
         self.cx.drop_message(Subsystem::Memberlist, "state_for_another", || {
             format!(
-                "{peer} exchanges state with {forerunner}, whose address is ours now; it was told nothing"
+                "{peer} tried to exchange state with {forerunner}, which previously had this node's address; no state was sent"
             )
         });
         true
@@ -343,7 +343,9 @@ impl Node {
             Ok(SerfMessage::PushPull(state)) => state,
             Ok(_) => {
                 self.cx.drop_message(Subsystem::Serf, "user_state_dropped", || {
-                    format!("the state exchange with {peer} carries another message than Serf's state")
+                    format!(
+                        "the state exchange with {peer} carries an unexpected message instead of Serf's state"
+                    )
                 });
                 return;
             }

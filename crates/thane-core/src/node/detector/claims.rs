@@ -180,7 +180,7 @@ impl FailureDetector {
     fn inquire(&mut self, cx: &mut Context, holder: Holder) {
         let (name, addr) = (cx.own_name(), holder.addr);
         cx.notice(Level::Info, Subsystem::Serf, "name_held", Some(name.clone()), || {
-            format!("the others know {name} at {addr}; asking whether it still runs there")
+            format!("other members know {name} at {addr}; checking whether it is still running there")
         });
         if !cx.has_cluster {
             // Until the holder of the name is settled, this node does not announce itself.
@@ -330,7 +330,7 @@ impl FailureDetector {
         let (name, from, to) = (cx.own_name(), holder.addr, cx.table[cx.own].addr());
         cx.counters.names_taken_over += 1;
         cx.notice(Level::Info, Subsystem::Serf, "name_moved", Some(name.clone()), || {
-            format!("no {name} answers at {from} any more; it is at {to} from now on")
+            format!("{name} no longer responds at {from}; its address is now {to}")
         });
         // The leave message needs one incarnation (see `name_passed_on`), and this node's announcement needs the next.
         holder.incarnation = holder.incarnation.saturating_add(1);

@@ -51,7 +51,7 @@ impl FailureDetector {
         if ping.target != short_name(&own) {
             cx.drop_message(Subsystem::Memberlist, "ping_for_another", || {
                 format!(
-                    "{from} pings another member here, but this is {own}; is an old address still in use?"
+                    "{from} pinged a different member at the address of {own}; is an old address still in use?"
                 )
             });
             return;

@@ -459,9 +459,12 @@ impl FailureDetector {
         };
         let (target, addr) = (look.target.clone(), look.addr);
         cx.notice(Level::Info, Subsystem::Memberlist, "probe_failed", Some(target.clone()), || {
-            let what =
-                if tcp == TcpProbe::Refused { "refuses connections and" } else { "is silent over TCP and" };
-            format!("suspecting {target}: {addr} {what} answers no ping")
+            let what = if tcp == TcpProbe::Refused {
+                "refuses connections and"
+            } else {
+                "does not respond over TCP and"
+            };
+            format!("suspecting {target}: {addr} {what} does not respond to pings")
         });
         let own = cx.own_name();
         let accusation = Suspect { incarnation: cx.table[id].incarnation, node: &target, from: &own };
@@ -563,7 +566,7 @@ impl FailureDetector {
         let accusers = suspicion.accusers().to_vec();
         cx.counters.verdicts_by_refusal += 1;
         cx.notice(Level::Info, Subsystem::Memberlist, "refused_verdict", Some(name.clone()), || {
-            format!("{name} has refused {refusals} connections, {others} others accuse it too; it is failed")
+            format!("declaring {name} failed: it refused {refusals} connections, and {others} other members also accuse it")
         });
         let cause = Cause::Refused { refusals, since, accusers };
         self.dead(cx, &Dead { incarnation, node: &name, from: &own }, cause, Path::Local);
@@ -582,7 +585,7 @@ impl FailureDetector {
         let (name, incarnation, own) = (cx.table[id].name.clone(), cx.table[id].incarnation, cx.own_name());
         cx.counters.verdicts_by_silence += 1;
         cx.notice(Level::Info, Subsystem::Memberlist, "silent_verdict", Some(name.clone()), || {
-            format!("{name} answers neither us nor {others} others; it is failed")
+            format!("declaring {name} failed: it does not respond to this node or to {others} other members")
         });
         let cause = Cause::SuspicionExpired { accusers, since, timeout };
         self.dead(cx, &Dead { incarnation, node: &name, from: &own }, cause, Path::Local);

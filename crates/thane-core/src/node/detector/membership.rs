@@ -115,16 +115,16 @@ impl FailureDetector {
         let refusal = if alive.node.is_empty() {
             "it has no name"
         } else if ip.is_none() {
-            "its address has neither 4 nor 16 bytes"
+            "its address is not 4 or 16 bytes long"
         } else if known.is_none() && alive.incarnation == 0 {
-            "incarnation 0 announces nothing"
+            "incarnation 0 is not valid"
         } else if matches!(alive.versions.len(), 1..6) {
             // Some members could not parse the announcement if it were forwarded.
             "its protocol versions are incomplete"
         } else if alive.versions.len() >= 6 && !cx.versions_fit(alive.versions)
             || alive.versions.is_empty() && Self::needs_versions(cx, known)
         {
-            "its protocol versions do not fit ours"
+            "its protocol versions are incompatible with this node's"
         } else if known.is_none() && cx.table.len() >= MEMBERS_MAX {
             "the membership table is full"
         } else if let Some(veto) = Self::vetoed(cx, alive, known) {
@@ -242,8 +242,8 @@ impl FailureDetector {
                 "member_route",
                 Some(name.clone()),
                 || match network {
-                    Some(network) => format!("{name} is reached at {to}, on network {network}"),
-                    None => format!("{name} is reached at {to}, the address that it announces"),
+                    Some(network) => format!("reaching {name} at {to}, on network {network}"),
+                    None => format!("reaching {name} at {to}, its advertised address"),
                 },
             );
         }
@@ -285,7 +285,7 @@ impl FailureDetector {
         if alive.incarnation == own.incarnation && same {
             return;
         }
-        self.refute(cx, alive.incarnation, "an announcement that we did not make", None, via);
+        self.refute(cx, alive.incarnation, "an announcement that this node did not make", None, via);
     }
 
     /// Handles a claim to a name that is in use at a different address. (memberlist: `NotifyConflict`.)
@@ -498,7 +498,7 @@ impl FailureDetector {
         let confirmations = cx.table[id].suspicion().map_or(0, Suspicion::confirmations);
         cx.notice(Level::Info, Subsystem::Memberlist, "suspicion_expired", Some(name.clone()), || {
             format!(
-                "{name} did not answer its suspicion in time and is failed ({confirmations} confirmations)"
+                "declaring {name} failed: it did not refute the suspicion in time ({confirmations} confirmations)"
             )
         });
         let own_name = cx.own_name();
@@ -631,7 +631,9 @@ impl FailureDetector {
         if self.own_incarnation == before || accused == u32::MAX {
             // Incarnations are exhausted, so this node can no longer refute.
             cx.notice(Level::Error, Subsystem::Memberlist, "incarnation_exhausted", None, || {
-                format!("cannot answer {what}: incarnation {accused} is the last there is; restart under another name")
+                format!(
+                    "cannot refute {what}: incarnation {accused} is the maximum; restart under another name"
+                )
             });
         }
         cx.table[cx.own].incarnation = self.own_incarnation;
@@ -642,7 +644,7 @@ impl FailureDetector {
         };
         let incarnation = self.own_incarnation;
         cx.notice(Level::Warn, Subsystem::Memberlist, "refuted", None, || {
-            format!("answering {what} (heard from {from}) with incarnation {incarnation}")
+            format!("refuting {what} (received from {from}) with incarnation {incarnation}")
         });
         let by = by.map(|by| cx.table.intern(by));
         cx.record(cx.own, &Cause::Refuted { by: by.clone(), incarnation: accused, via });

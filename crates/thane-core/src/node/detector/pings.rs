@@ -39,7 +39,7 @@ impl FailureDetector {
         if !ping.node.is_empty() && *ping.node != *cx.table[cx.own].name {
             let (node, own) = (ping.node.to_owned(), cx.own_name());
             cx.drop_message(Subsystem::Memberlist, "ping_for_another", || {
-                format!("{from} pings {node} here, but this is {own}; is an old address still in use?")
+                format!("{from} pinged {node} at the address of {own}; is an old address still in use?")
             });
             return;
         }
@@ -62,13 +62,15 @@ impl FailureDetector {
     ) {
         let Some(target) = ip_from_bytes(request.target) else {
             cx.drop_message(Subsystem::Memberlist, "message_dropped", || {
-                format!("{from} asks to probe an address of neither 4 nor 16 bytes")
+                format!("{from} requested a probe of an address that is not 4 or 16 bytes long")
             });
             return;
         };
         if self.relayed_pings.len() >= RELAYED_PINGS_MAX {
             cx.drop_message(Subsystem::Memberlist, "relay_limit", || {
-                format!("{from} asks for a probe, but {RELAYED_PINGS_MAX} are under way for others already")
+                format!(
+                    "{from} requested a probe, but {RELAYED_PINGS_MAX} relayed probes are already in progress"
+                )
             });
             return;
         }

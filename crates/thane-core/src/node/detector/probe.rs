@@ -392,7 +392,7 @@ impl FailureDetector {
             cx.note_answer(&target, probe.sent, AnswerWay::TcpOnly);
             cx.notice(Level::Warn, Subsystem::Memberlist, "udp_failing", Some(target.clone()), || {
                 format!(
-                    "{target} answers over TCP but not over UDP; check that UDP port {} is open both ways",
+                    "{target} responds over TCP but not over UDP; check that UDP port {} is open in both directions",
                     probe.addr.port()
                 )
             });
@@ -426,7 +426,10 @@ impl FailureDetector {
         let target = probe.target.clone();
         if cx.table.find(&target).is_some_and(|id| cx.table[id].is_live()) {
             cx.notice(Level::Info, Subsystem::Memberlist, "probe_failed", Some(target.clone()), || {
-                format!("suspecting {target}: no answer, directly or through {} others", failure.relays.len())
+                format!(
+                    "suspecting {target}: no response, directly or through {} other members",
+                    failure.relays.len()
+                )
             });
         }
         let own = cx.own_name();

@@ -633,7 +633,7 @@ impl FailureDetector {
         cx.counters.unsteady_verdicts += 1;
         cx.notice(Level::Info, Subsystem::Memberlist, "unsteady", Some(name.clone()), || {
             format!(
-                "{name} answers only few pings, {} members say; it is failed until it answers again",
+                "{name} responds to few pings, according to {} members; it is considered failed until it responds reliably",
                 by.len()
             )
         });

@@ -109,7 +109,7 @@ impl FailureDetector {
         cx.counters.ways_changed += 1;
         cx.notice(Level::Warn, Subsystem::Memberlist, "member_route", Some(name.clone()), || {
             format!(
-                "{name} is reached at {to}: it does not answer at {silent}; are two networks called the same?"
+                "reaching {name} at {to} because it does not respond at {silent}; do two networks have the same name?"
             )
         });
         cx.record(id, &Cause::Rerouted { silent, to });

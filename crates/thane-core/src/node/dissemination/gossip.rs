@@ -163,7 +163,9 @@ impl Dissemination {
             cx.counters.broadcasts_pruned += dropped as u64;
             if depth >= cx.config.queue_depth_warning {
                 cx.notice(Level::Warn, Subsystem::Serf, "queue_depth", None, || {
-                    format!("{depth} messages wait in the {name} queue; {dropped} of them over the limit were dropped")
+                    format!(
+                        "the {name} queue holds {depth} messages; dropped {dropped} that exceeded the limit"
+                    )
                 });
             }
         }

@@ -421,7 +421,7 @@ impl Node {
     fn leave_late(&mut self, what: &str) {
         let limit = self.cx.config.broadcast_timeout;
         self.cx.notice(Level::Warn, Subsystem::Serf, "leave_late", None, || {
-            format!("the {what} of our leave was not passed on often enough within {limit:?}; leaving all the same")
+            format!("the leave's {what} was not gossiped often enough within {limit:?}; leaving anyway")
         });
     }
 

@@ -65,7 +65,7 @@ impl Node {
         let vote = Vote { responses: 0, matching: 0, rival: (rival, rival_incarnation) };
         if let Err(error) = self.ask(&question, Matter::Vote(vote)) {
             self.cx.notice(Level::Error, Subsystem::Serf, "vote_failed", None, || {
-                format!("cannot ask the cluster who bears our name: {error}")
+                format!("cannot query the cluster for the owner of this node's name: {error}")
             });
         }
     }
@@ -90,7 +90,7 @@ impl Node {
         } else {
             let (name, rival) = (self.cx.own_name(), vote.rival.0);
             self.cx.notice(Level::Error, Subsystem::Serf, "name_lost", Some(name.clone()), || {
-                format!("the name {name} belongs to {rival}; this node stops")
+                format!("the name {name} belongs to {rival}; stopping this node")
             });
             self.cx.outputs.push_back(Output::Stop(StopReason::NameConflict { matching, responses }));
         }

@@ -23,10 +23,10 @@ const KEY_TEXT_BYTES_MIN: usize = 25;
 pub(in crate::node) const PERSISTING_MAX: usize = 64;
 
 /// The report's message for a member that did not respond to a check.
-const SILENT: &str = "no answer, so it may be locked out: nothing was changed";
+const SILENT: &str = "no response, so the change could lock it out; nothing was changed";
 /// The report's message for a member whose key list was truncated.
 const NOT_SHOWN: &str =
-    "its list of keys is cut short and does not show this one: remove keys that are not used any more";
+    "its key list is truncated and does not show this key; remove keys that are no longer used";
 
 /// A query to all members about their keyrings.
 #[derive(Debug)]
@@ -67,7 +67,8 @@ impl KeyRound {
         self.report.responses += 1;
         let Ok(SerfMessage::KeyResponse(response)) = SerfMessage::decode(payload) else {
             self.report.errors += 1;
-            let remark = "the member's answer cannot be read; see the versions with members -detailed";
+            let remark =
+                "cannot decode the member's response; check its version with 'thane members -detailed'";
             self.report.messages.insert(from.to_string(), remark.into());
             if self.is_check {
                 self.rings.insert(from.clone(), Ring::Untold(remark.into()));
@@ -322,10 +323,10 @@ impl Serf {
         let kept = if cx.config.persist_keyring {
             ""
         } else {
-            "; no file keeps it, so that the next start begins with the old keys"
+            "; there is no keyring file, so a restart reverts to the old keys"
         };
         cx.notice(Level::Info, Subsystem::Serf, "keyring_changed", None, || {
-            format!("the key ring was changed at a member's request: {what}{kept}")
+            format!("the keyring was changed at a member's request: {what}{kept}")
         });
         Ok(())
     }
@@ -333,7 +334,7 @@ impl Serf {
     /// Persists a change that has been applied. The response is deferred until the keyring is on disk.
     fn persist_keyring(&mut self, cx: &mut Context, query: &Query<'_>) {
         if self.persisting.len() >= PERSISTING_MAX {
-            let text = "too many key ring changes wait to be written";
+            let text = "too many keyring changes are waiting to be written";
             self.answer_key_change(cx, &ReplyTo::new(query), Err(text));
             return;
         }
@@ -376,7 +377,7 @@ impl Serf {
         match fit_key_list(&keys, primary, query, &cx.own_name(), limit) {
             Some(payload) => self.queries.reply(cx, &ReplyTo::new(query), 0, Some(&payload)),
             None => cx.notice(Level::Error, Subsystem::Serf, "key_list_too_large", None, || {
-                format!("not even one key fits an answer of {limit} bytes; the list is not sent")
+                format!("the key list was not sent: not even one key fits in a response of {limit} bytes")
             }),
         }
     }

@@ -144,7 +144,7 @@ impl LostMembers {
         if let Some(lost) = self.members.get(&name) {
             let to = lost.addr;
             cx.notice(Level::Info, Subsystem::Serf, "reconnect", Some(name.clone()), || {
-                format!("{name}, forgotten as failed, answers at {to}; joining it again")
+                format!("{name}, which was reaped after it failed, responds at {to}; rejoining it")
             });
             cx.dial(to, cx.join_purpose(None), cx.config.tcp_timeout);
         }

@@ -110,7 +110,8 @@ impl Queries {
                 cx.counters.queries_too_old += 1;
                 let (name, ltime) = (query.name, query.ltime);
                 cx.notice(Level::Debug, Subsystem::Serf, "query_too_old", None, || {
-                    format!("dropped query {name:?} of time {ltime}: before what we take, or far behind our clock, {clock}")
+                    format!("dropped query {name:?} with Lamport time {ltime}: it predates the join, or is too far \
+                        behind this node's clock ({clock})")
                 });
                 return Verdict::default();
             }
@@ -119,7 +120,10 @@ impl Queries {
         let is_whole = is_whole(query);
         if !is_whole {
             cx.drop_message(Subsystem::Serf, "query_malformed", || {
-                format!("query {:?} of {:?} is malformed and not passed on", query.name, query.source_node)
+                format!(
+                    "query {:?} from {:?} is malformed and was not forwarded",
+                    query.name, query.source_node
+                )
             });
         }
         let mut asks_the_core = false;

@@ -150,7 +150,8 @@ impl Serf {
                 let name = query.name;
                 cx.notice(Level::Warn, Subsystem::Serf, "internal_query_unknown", None, || {
                     format!(
-                        "no answer to {name:?}: this version knows no such question; see members -detailed"
+                        "ignored the internal query {name:?}, which this version does not support; compare versions \
+                         with 'thane members -detailed'"
                     )
                 });
             }
@@ -178,7 +179,9 @@ impl Serf {
                 cx.counters.relays_refused += 1;
                 let name: Arc<str> = relay.dest_name.into();
                 cx.notice(Level::Warn, Subsystem::Serf, "relay_refused", None, || {
-                    format!("refused to pass a message on to {name:?}: not an answer to a member's query")
+                    format!(
+                        "refused to relay a message to {name:?}: it is not a response to a member's query"
+                    )
                 });
             }
         }

@@ -122,7 +122,7 @@ impl Node {
         if [member, event, declined, query].into_iter().any(|mark| mark > LAMPORT_JUMP_MAX) {
             self.cx.notice(Level::Warn, Subsystem::Serf, "restored_absurd", None, || {
                 format!(
-                    "ignoring the clocks of the snapshot ({member}, {event}, {query}): too large to be true"
+                    "ignoring the snapshot's clocks ({member}, {event}, {query}): they are implausibly large"
                 )
             });
         } else {

@@ -117,7 +117,7 @@ impl Node {
             } else if self.cx.detector_has_company() && self.knows_a_seed() {
                 self.seeds_step();
             } else if others.is_empty() {
-                self.seeds_pause("they stand for no address but our own");
+                self.seeds_pause("they resolve only to this node's own address");
             } else {
                 let begun = self.start_join(&others, replay);
                 // A node that has left cannot join.
@@ -228,7 +228,7 @@ impl Node {
         let level = if self.seeds.pause.is_zero() { Level::Info } else { Level::Debug };
         self.cx.notice(level, Subsystem::Serf, "seeds", None, || {
             let whom = if has_company { "seed" } else { "other member" };
-            format!("No {whom} is known to be alive; looking the seeds up")
+            format!("No {whom} is known to be alive; looking up the seeds")
         });
         self.cx.outputs.push_back(Output::LookUpSeeds);
     }
@@ -263,7 +263,7 @@ impl Node {
         if *contacted > 0 && self.cx.detector_has_company() {
             let level = if self.seeds.pause < HIDDEN_PAUSE { Level::Info } else { Level::Debug };
             self.cx.notice(level, Subsystem::Serf, "seeds_joined", None, || {
-                "Joined others through the seeds".to_owned()
+                "Joined other members through the seeds".to_owned()
             });
             if self.knows_a_seed() {
                 self.seeds_step();
@@ -276,7 +276,7 @@ impl Node {
         }
         match failed.first() {
             Some(failure) => self.seeds_pause(&failure.to_string()),
-            None => self.seeds_pause("who answered knows nobody but us"),
+            None => self.seeds_pause("the nodes that responded know no other members"),
         }
         true
     }
@@ -296,7 +296,7 @@ impl Node {
         let pause = self.seeds_wait(self.seeds.pause.max(turn));
         self.cx.notice(level, Subsystem::Serf, "seeds_failed", None, || {
             format!(
-                "Nobody was found through the seeds: {reason}; the next attempt is in {} s",
+                "No members were found through the seeds: {reason}; the next attempt is in {} s",
                 pause.as_secs().max(1)
             )
         });
@@ -360,7 +360,7 @@ impl Node {
         if let Some(failure) = failed.first().filter(|_| self.seeds.pause < CELL_PERIOD) {
             let level = if self.cx.detector_has_company() { Level::Info } else { Level::Warn };
             self.cx.notice(level, Subsystem::Serf, "seeds_failed", None, || {
-                format!("A seed leads to no cell of this fleet: {failure}")
+                format!("A seed did not lead to a cell of this fleet: {failure}")
             });
         }
         self.cell_seeds_wait((self.seeds.pause * 2).clamp(PAUSE_MIN, CELL_PERIOD));

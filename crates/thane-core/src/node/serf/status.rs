@@ -75,7 +75,7 @@ impl Node {
             }
             _ => {
                 self.cx.drop_message(Subsystem::Serf, "serf_message_dropped", || {
-                    format!("dropped a message of type {}, which does not travel by itself", payload[0])
+                    format!("dropped a message of type {}, which is not valid on its own", payload[0])
                 });
                 None
             }

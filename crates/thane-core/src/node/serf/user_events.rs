@@ -202,7 +202,8 @@ impl UserEvents {
         self.volleys.sent(ltime);
         cx.counters.user_events_sent_again += 1;
         cx.notice(Level::Warn, Subsystem::Serf, "user_event_sent_again", None, || {
-            format!("others took the user event {:?} for an old one, because our event clock was behind theirs; sent it again with a new time", event.name)
+            format!("other members mistook the user event {:?} for an old event because this node's event clock was \
+                behind; sent it again with a new Lamport time", event.name)
         });
         cx.queue_ours(Queue::Events, &message);
     }
@@ -257,7 +258,10 @@ impl UserEvents {
                 let size = cx.config.event_buffer_size;
                 let level = if cx.expects_late_copies() { Level::Debug } else { Level::Warn };
                 cx.notice(level, Subsystem::Serf, "user_event_too_old", None, || {
-                    format!("dropped user event {name:?} of time {ltime}: more than {size} behind our clock, {clock}")
+                    format!(
+                        "dropped user event {name:?} with Lamport time {ltime}: more than {size} behind this \
+                        node's clock ({clock})"
+                    )
                 });
                 Heard::Again
             }

@@ -120,7 +120,7 @@ impl Entry {
                     why: if kind == kind::LOST { GapReason::Lost } else { GapReason::Trimmed },
                 }
             }
-            _ => return Err(DecodeError::Malformed("topics have no such entry")),
+            _ => return Err(DecodeError::Malformed("unknown topic entry type")),
         };
         let generation = if fields > 5 { r.u32("life")? } else { UNNAMED };
         // New subscribers skip entries from before the restart.
@@ -240,7 +240,7 @@ impl Log {
         if self.entries.is_empty() {
             self.first = number;
         } else if number != self.first + self.entries.len() as u64 || entry.position != self.next {
-            return Err(DecodeError::Malformed("entries of a topic do not follow each other"));
+            return Err(DecodeError::Malformed("the entries of a topic are not consecutive"));
         }
         self.next = entry.position + entry.length();
         self.held.0 += entry.cost();

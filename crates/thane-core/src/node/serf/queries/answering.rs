@@ -125,7 +125,7 @@ impl Queries {
         if message.len() > limit {
             let name = &reply_to.name;
             cx.notice(Level::Warn, Subsystem::Serf, "response_too_large", None, || {
-                format!("an answer to {name} exceeds the limit of {limit} bytes and is not sent")
+                format!("a response to {name} exceeds the limit of {limit} bytes and was not sent")
             });
             return;
         }
