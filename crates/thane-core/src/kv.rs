@@ -1,15 +1,13 @@
 //! A replicated key-value store, built on CRDTs: always writable, eventually consistent.
 //!
-//! [`Kv`] is a layer of the core. Every member has a replica of all keys, and reads and writes it at any
-//! time, also during a partition.
+//! [`Kv`] is a layer of the core. Every member has a replica of all keys, which it can read and write at any time, even
+//! during a partition.
 //!
-//! * A write is identified by a [`Dot`]: its writer and a sequence number. It replaces the writes that its
-//!   author saw.
-//! * Each replica has a version vector of the dots that it has seen (`version_vector`). With it, deletions
-//!   need no tombstones: a write that one replica has, and that another one has seen but no longer has, was
-//!   deleted.
-//! * Changes travel by gossip until a [rule](crate::stop) ends it. Long values are fetched. Anti-entropy
-//!   repairs what gossip lost (`anti_entropy`): replicas compare hash trees of their keys.
+//! * A write is identified by a [`Dot`]: its writer and a sequence number. It replaces the writes that its author saw.
+//! * Each replica has a version vector of the dots that it has seen (`version_vector`), so deletions need no
+//!   tombstones: if a replica has seen a write but no longer has it, the write was deleted.
+//! * Changes are gossiped until a [stop rule](crate::stop) ends their spread. Large values are fetched instead.
+//!   Anti-entropy repairs anything that gossip missed (`anti_entropy`) by comparing hash trees of the keys.
 //! * A replica knows whether it is loading, current or stale (`freshness`).
 //! * With storage, replicas survive restarts (`persistence`).
 //!
@@ -59,7 +57,7 @@ use crate::replication::{PeerState, handle_expect_join};
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 18;
-/// The number of the [shared store](Kv::shared).
+/// The layer number of the [shared store](Kv::shared).
 pub const SHARED_NUMBER: u8 = 20;
 /// The number of the [system store](Kv::system).
 pub const SYSTEM_NUMBER: u8 = 22;
@@ -104,8 +102,8 @@ impl Kv {
         self.view.clone()
     }
 
-    /// A store that writes under a given writer id, and never notices that another member has the same one.
-    /// It loses writes, which lets a test prove its checker.
+    /// Creates a store that uses the given writer ID and never detects that another member shares it. The store loses
+    /// writes, so tests can use it to verify their checker.
     #[doc(hidden)]
     pub fn writing_as(writer: u64) -> Self {
         let mut kv = Self::default();
@@ -114,7 +112,7 @@ impl Kv {
         kv
     }
 
-    /// A copy of the replica in memory.
+    /// Returns a copy of the replica's in-memory state.
     #[doc(hidden)]
     pub fn memory(&self) -> Memory {
         let Replica { seen, identity, latest, .. } = &self.replica;
@@ -144,13 +142,13 @@ impl Kv {
         self.replica.judge.compared("", PeerState::Current);
     }
 
-    /// Disables the detection of reused dots, to prove that a checker finds what is lost then.
+    /// Disables the detection of reused dots, to verify that a checker finds the resulting lost writes.
     #[doc(hidden)]
     pub fn blind(&mut self) {
         self.replica.identity.is_blind = true;
     }
 
-    /// Runs something on the replica, and persists what it changed.
+    /// Runs a closure on the replica, and persists its changes.
     fn with<R>(
         &mut self,
         cx: &mut LayerContext<'_>,

@@ -1,12 +1,12 @@
 //! Anti-entropy: pairs of replicas find the writes that only one of them has, and exchange them.
 //!
-//! After a change, each member sends two digests to random members: one of its contents, and one of its
-//! version vector. If they differ, it opens a session, in which both walk down a hash tree to the ranges of
-//! keys that differ. For each write that only one of them has there is one rule: **if the other has seen it,
-//! it was deleted; if not, the other gets it.**
+//! After a change, each member sends two digests to random members: one of its contents, and one of its version vector.
+//! If the digests differ, it opens a session, in which both sides descend a hash tree to the key ranges that differ.
+//! One rule applies to each write that only one side has: **if the other side has seen it, it was deleted; otherwise
+//! the other side receives it.**
 //!
-//! Only the side that opened the session keeps state. When the session ends it has every write that the other
-//! side had at the start, so it may merge the version vector that the other side had then.
+//! Only the side that opened the session keeps state. When the session ends, that side has every write that its peer
+//! had at the start, so it can safely merge the peer's version vector from that time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,27 +26,25 @@ use crate::output::StreamId;
 use crate::replication::{AntiEntropySchedule, PeerState};
 use crate::time::Time;
 
-/// Longer values are offered first, since the other side may have seen them.
+/// Larger values are offered before they are sent, since the peer may already have seen them.
 const OFFERED_FROM: usize = 16 << 10;
-/// If a range has more keys than this and the other side has few of them, both descend in the hash tree
-/// first.
+/// If a range has more keys than this and the peer has few of them, both sides descend further in the hash tree first.
 const GIVEN_MAX: usize = 4 * LISTED_MAX;
-/// Writes that one list names. A key may have thousands, so a few keys can have more than fits a message.
+/// Maximum number of writes in one list. A key may have thousands, so even a few keys can overflow a message.
 const DOTS_MAX: usize = 4096;
-/// Bytes of a write beside its value, at most.
+/// Maximum size of a write in bytes, excluding its value.
 const WRITE_BYTES: usize = 64;
-/// Steps that one reply may leave pending.
+/// Maximum number of steps that one reply may leave pending.
 const STEPS_MAX: usize = 8192;
-/// Writers whose entries of the version vector fit one reply.
+/// Maximum number of version vector entries in one reply.
 const WRITERS_AT_ONCE: usize = 1 << 14;
-/// After so many sessions that found differences, the next one merges the version vector too, although it
-/// takes longer.
+/// After this many sessions that found differences, the next session also merges the version vector, which is slower.
 const WITHOUT_VECTOR_MAX: u32 = 3;
-/// Replies without progress before the session is given up.
+/// Maximum number of replies without progress before the session is abandoned.
 const FRUITLESS_MAX: u32 = 4;
 /// Leases from another cell are gossiped up to this age.
 const FRESH: Duration = Duration::from_secs(10);
-/// Delay before a new member compares after it has joined.
+/// Delay between a new member's join and its first comparison.
 const SOON: Duration = Duration::from_millis(20);
 
 /// A pending step of a session.
@@ -60,7 +58,7 @@ pub(super) enum Step {
         until: u64,
     },
     Want(WriteRef),
-    /// Send the write, or offer it if it is long.
+    /// Send the write, or offer it if it is large.
     Give(WriteRef),
     Send(WriteRef),
     Offer(WriteRef),
@@ -71,9 +69,9 @@ pub(super) enum Step {
 pub(super) enum Purpose {
     /// A full comparison of two replicas.
     All,
-    /// Fetching one change that is too long for gossip.
+    /// Fetching one change that is too large for gossip.
     OneKey,
-    /// Asking which of this member's writes another one knows.
+    /// Querying which of this member's writes a peer knows.
     Identity,
 }
 
@@ -85,14 +83,14 @@ struct Session {
     todo: VecDeque<Step>,
     /// Requested writes that have not arrived.
     wanted: BTreeSet<WriteRef>,
-    /// The other side's version vector at the start of the session, if it was requested.
+    /// The peer's version vector at the start of the session, if it was requested.
     seen: Option<BTreeMap<u64, IntervalSet>>,
-    /// Keys that are still to be copied.
+    /// The number of keys left to copy.
     to_come: u64,
     fruitless: u32,
     /// Paused until the disk has caught up.
     rests: bool,
-    /// The state of the other side at its first reply.
+    /// The peer's state at its first reply.
     peer_state: Option<PeerState>,
 }
 
@@ -100,7 +98,7 @@ struct Session {
 pub(super) struct AntiEntropy {
     schedule: AntiEntropySchedule,
     sessions: BTreeMap<StreamId, Session>,
-    /// Since when other replicas have differed.
+    /// The time since which other replicas have differed.
     differs: Option<Time>,
     last_news: Time,
     /// Whether a full comparison has succeeded since the start.
@@ -114,14 +112,14 @@ impl AntiEntropy {
         self.schedule.restart(cx);
     }
 
-    /// The replica was set back: running sessions must not merge version vectors.
+    /// Prevents running sessions from merging version vectors, after the replica was rolled back.
     pub(super) fn break_off(&mut self) {
         for session in self.sessions.values_mut() {
             (session.about, session.seen) = (Purpose::OneKey, None);
         }
     }
 
-    /// Leases have expired here. Other members may have started them later.
+    /// Records that leases have expired locally. Other members may have started them later.
     pub(super) fn have_ended(&mut self, cx: &mut LayerContext<'_>) {
         self.schedule.extend(cx);
     }
@@ -135,12 +133,12 @@ impl AntiEntropy {
         !self.is_complete
     }
 
-    /// Whether this replica has caught up with the others, as far as it can know.
+    /// Whether this replica has caught up with the others, as far as it can determine.
     pub(super) fn is_complete(&self, cx: &LayerContext<'_>) -> bool {
         self.is_complete || cx.members().len() < 2
     }
 
-    /// Keys that are still to be copied by the longest session.
+    /// The number of keys that the longest session has left to copy.
     pub(super) fn to_come(&self) -> u64 {
         self.sessions.values().map(|session| session.to_come).max().unwrap_or_default()
     }
@@ -180,14 +178,14 @@ fn compare(contents: &Contents, span: HashRange, theirs: &[WriteRef]) -> Differe
 impl Replica {
     // ---- peers and schedule ----
 
-    /// A new member compares soon, to get the existing keys.
+    /// Schedules an early comparison on a new member, to fetch the existing keys.
     pub(super) fn members_joined(&mut self, cx: &mut LayerContext<'_>) {
         if !self.anti_entropy.is_complete {
             _ = cx.set_timer(timer::COMPARE, SOON);
         }
     }
 
-    /// Sends the digests of this replica to a random member, if it is time.
+    /// Sends this replica's digests to a random member, if a comparison is due.
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         if self.anti_entropy.schedule.is_due(cx.now()) {
             let asked = if self.anti_entropy.is_complete { cx.choose(1) } else { cx.choose_near(1) };
@@ -207,7 +205,7 @@ impl Replica {
             question.push(&sample);
         }
         self.report_state(&mut question);
-        // If that member has gone, the next round asks another one.
+        // If that member is gone, the next round picks a different member.
         _ = cx.send(to, &question.into_bytes());
     }
 
@@ -224,7 +222,7 @@ impl Replica {
             self.is_same(by, state);
             Part::Same
         } else if theirs == Digests::default() {
-            // It is empty, and copies everything at its own pace.
+            // The peer is empty, and copies everything at its own pace.
             self.judge.compared(by, PeerState::Behind);
             Part::Differ(ours)
         } else if state == PeerState::Behind {
@@ -236,7 +234,7 @@ impl Replica {
         let mut reply = Message::by(&cx.own_name());
         reply.push(&result);
         self.report_state(&mut reply);
-        // The other side asks again if the reply is lost.
+        // The peer repeats its request if the reply is lost.
         _ = cx.send(by, &reply.into_bytes());
     }
 
@@ -246,7 +244,7 @@ impl Replica {
         sessions.any(|(stream, it)| it.about == Purpose::All && !self.imports.is_from_other_cell(*stream))
     }
 
-    /// Another replica has the same digests.
+    /// Records that another replica has the same digests.
     pub(super) fn is_same(&mut self, peer: &str, state: PeerState) {
         self.judge.compared(peer, state);
         self.anti_entropy.schedule.matched();
@@ -309,7 +307,8 @@ impl Replica {
         Some(message.into_bytes())
     }
 
-    /// Whether the sender's own writes are known here with other contents. If so, `objection` says which.
+    /// Whether this replica knows any of the sender's own writes with different contents. If so, `objection` lists
+    /// them.
     fn objects(&self, parts: &[Part], objection: &mut Option<Part>) -> bool {
         *objection = parts.iter().find_map(|part| match part {
             Part::Fingerprints { writer, prints } => self.identity.objection(*writer, prints),
@@ -320,7 +319,7 @@ impl Replica {
 
     // ---- the side that opens a session ----
 
-    /// Opens a session for a full comparison, unless one is open.
+    /// Opens a session for a full comparison, unless such a session is already open.
     pub(super) fn begin(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -364,7 +363,7 @@ impl Replica {
         }
     }
 
-    /// Fetches a change that is too long for gossip.
+    /// Fetches a change that is too large for gossip.
     pub(super) fn fetch(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -373,7 +372,7 @@ impl Replica {
         hash: u64,
         id: ChangeId,
     ) {
-        // Descending to the key finds the writes that this one replaces.
+        // Descending to the key finds the writes that this write replaces.
         let mut todo: VecDeque<Step> = [Step::Look(HashRange::around(hash))].into();
         if !id.deletes {
             todo.push_back(Step::Want(WriteRef { hash, dot: id.dot }));
@@ -396,7 +395,7 @@ impl Replica {
         let mut session = Session::new(with, about, todo);
         session.write_next(contents, &mut first);
         self.report_state(&mut first);
-        // If the member has gone or has too many sessions, another one is asked later.
+        // If the member is gone or has too many sessions, a different member is tried later.
         if let Ok(stream) = cx.open(with, &first.into_bytes()) {
             self.anti_entropy.sessions.insert(stream, session);
         } else {
@@ -404,7 +403,7 @@ impl Replica {
         }
     }
 
-    /// An event of a session's stream.
+    /// Handles an event on a session's stream.
     pub(super) fn talk(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -415,7 +414,7 @@ impl Replica {
         let session = self.anti_entropy.sessions.remove(&stream);
         match (session, what) {
             (None, Talk::Said(said)) => match self.handle_request(cx, contents, said) {
-                // The other side waits for an answer, or for the end of the stream.
+                // The peer waits for a response, or for the stream to close.
                 Some(answer) if cx.answer(stream, &answer).is_ok() => {}
                 _ => cx.close(stream),
             },
@@ -429,7 +428,7 @@ impl Replica {
         }
     }
 
-    /// Handles a reply. `None`: the session is over.
+    /// Handles a reply. Returns `None` if the session is finished.
     fn handle_reply(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -484,7 +483,7 @@ impl Replica {
                         self.accept_deletion(contents, it);
                     }
                 }
-                // The other side has nothing in this range. It requests later what does not fit now.
+                // The peer has nothing in this range. It will request the remainder later.
                 Part::Copy { from, until } if from <= until => {
                     let writes = contents.within(from..=until).take(GIVEN_MAX);
                     session.todo.extend(writes.flat_map(|(hash, _, writes)| {
@@ -494,7 +493,7 @@ impl Replica {
                 other => self.consider(contents, &other, &mut session.todo),
             }
         }
-        // Request again what did not fit the reply.
+        // Request the writes that did not fit in the reply again.
         let wanted = std::mem::take(&mut session.wanted);
         session.todo.extend(wanted.into_iter().map(Step::Want));
         if session.todo.is_empty() {
@@ -532,14 +531,14 @@ impl Replica {
         }
     }
 
-    /// Merges the version vector that the other side had at the start: this replica now has all those writes.
+    /// Merges the peer's version vector from the start of the session, since this replica now has all of those writes.
     fn finish(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, session: Session) {
         if session.about != Purpose::All {
             return;
         }
         self.judge.compared(&session.with, session.peer_state.unwrap_or(PeerState::Behind));
         let has_all = !self.leaves_out;
-        // The writes that were left out may be those of a session that still runs.
+        // The dropped writes may belong to a session that is still running.
         self.leaves_out &= self.anti_entropy.sessions.values().any(|other| other.about == Purpose::All);
         if has_all {
             for (writer, numbers) in session.seen.into_iter().flatten() {
@@ -559,7 +558,7 @@ impl Replica {
 
     // ---- the side that replies ----
 
-    /// Replies to a request. `None`: it is malformed.
+    /// Replies to a request. Returns `None` if the request is malformed.
     fn handle_request(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -576,7 +575,7 @@ impl Replica {
         let mut steps = VecDeque::new();
         for part in parts {
             match part {
-                // Taken before the contents, so that all that follows is at least as new.
+                // Read before the contents, so that everything that follows is at least as new.
                 Part::VersionVectorHashes(sums) => {
                     message.push(&Part::VersionVector(self.seen.others(&sums, WRITERS_AT_ONCE)));
                 }
@@ -607,7 +606,7 @@ impl Replica {
             }
         }
         write_steps(contents, &mut steps, &mut message, |_| ());
-        // Name what did not fit, so that the other side can request it.
+        // List the writes that did not fit, so that the peer can request them.
         let mut offered = Vec::new();
         for step in steps {
             match step {
@@ -625,7 +624,7 @@ impl Replica {
 
     // ---- both sides ----
 
-    /// Derives the next steps from the writes that the other side has or wants.
+    /// Derives the next steps from the writes that the peer has or wants.
     fn consider(&mut self, contents: &Contents, part: &Part, steps: &mut VecDeque<Step>) {
         match part {
             Part::Dots { span, refs: theirs } => {
@@ -645,8 +644,7 @@ impl Replica {
                 steps.extend(new.filter_map(|it| self.want(*it)));
             }
             Part::Want(refs) => {
-                // A write that was offered before this machine went back in time may be neither here nor
-                // deleted.
+                // A write that was offered before this machine was rolled back may be neither present nor deleted.
                 let is_gone = |it: &WriteRef| self.seen.has(it.dot) && !self.identity.is_reused(it.dot);
                 let answer = |it: &WriteRef| match find(contents, *it) {
                     Some(_) => Some(Step::Send(*it)),
@@ -658,8 +656,8 @@ impl Replica {
         }
     }
 
-    /// What to do about a write that only the other side has: request it, or tell that it was deleted.
-    /// `None`: its dot was used twice, and it is not known yet which write is meant.
+    /// Decides how to handle a write that only the peer has: request it, or report that it was deleted. Returns `None`
+    /// if its dot was reused and is still ambiguous.
     fn want(&self, it: WriteRef) -> Option<Step> {
         if self.identity.is_reused(it.dot) {
             return None;
@@ -668,7 +666,7 @@ impl Replica {
         Some(if is_gone { Step::Dead(it) } else { Step::Want(it) })
     }
 
-    /// Adds a write that only the other side had, or tells the other side that it was deleted.
+    /// Adds a write that only the peer had, or reports to the peer that it was deleted.
     fn take_compared(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -684,7 +682,7 @@ impl Replica {
         contents.watches.is_first_copy = false;
         if is_news {
             cx.counters().kv_changes_caught_up += 1;
-            // Gossip has no room for the age of a lease, so receivers would begin an old one anew.
+            // Gossip does not carry the age of a lease, so receivers would restart an old lease.
             let is_fresh = left.is_none_or(|left| self.lasts(cx.now(), &write).saturating_sub(left) < FRESH);
             if let Some(import) = self.imports.of(key) {
                 if is_fresh {
@@ -700,13 +698,13 @@ impl Replica {
         }
     }
 
-    /// Another replica says that a write was deleted.
+    /// Handles another replica's report that a write was deleted.
     fn accept_deletion(&mut self, contents: &mut Contents, it: WriteRef) {
         if self.identity.is_reused(it.dot) || !self.identity.accepts_end_of(it.dot) {
             return;
         }
         contents.watches.is_first_copy = !self.anti_entropy.is_complete;
-        // If it is not here, its dot may belong to another write.
+        // If the write is not present, its dot may belong to a different write.
         if let Some(key) = find(contents, it).map(|(key, _)| Arc::clone(key)) {
             self.remove(contents, &key, it.dot);
             if let Some(import) = self.imports.of(&key) {
@@ -743,14 +741,14 @@ impl Session {
         numbers.is_some_and(|numbers| numbers.has_all(&(dot.number..dot.number + 1)))
     }
 
-    /// Writes as many pending steps as fit one message.
+    /// Writes as many pending steps as fit in one message.
     fn write_next(&mut self, contents: &Contents, message: &mut Message) {
         let wanted = &mut self.wanted;
         write_steps(contents, &mut self.todo, message, |it| _ = wanted.insert(it));
     }
 }
 
-/// Writes steps into a message while there is room. `wants` is called for each write that is requested.
+/// Writes steps into a message until it is full. `wants` is called for each requested write.
 fn write_steps(
     contents: &Contents,
     steps: &mut VecDeque<Step>,
@@ -815,13 +813,13 @@ fn write_steps(
     }
 }
 
-/// Writes all keys between two hashes into a message, or where to continue.
+/// Writes the keys between two hashes into a message. If not all of them fit, records where to continue.
 fn copy(contents: &Contents, from: u64, until: u64, message: &mut Message, steps: &mut VecDeque<Step>) {
     if from > until {
         return;
     }
     for (hash, key, writes) in contents.within(from..=until) {
-        // Many short ones can be too long together.
+        // Many small writes can add up to more than the limit.
         let size = writes.iter().map(|write| write.what.len() + WRITE_BYTES).sum::<usize>();
         let is_long = size > TURN_BYTES_MAX;
         let (long, short): (Vec<&Write>, Vec<&Write>) =

@@ -1,4 +1,4 @@
-//! Commands from the application to the store, and the answers.
+//! Commands from the application to the store, and their results.
 //!
 //! Reads need no command: see [`super::View`].
 
@@ -19,9 +19,9 @@ pub enum KvCommand {
         /// Milliseconds since 1970.
         epoch: u64,
     },
-    /// Rows that an earlier process has persisted, ordered by key. They follow [`KvCommand::Begin`].
+    /// Rows persisted by a previous run, ordered by key. They follow [`KvCommand::Begin`].
     Restore {
-        /// Some of the rows.
+        /// One batch of rows.
         rows: Vec<(Bytes, Bytes)>,
     },
     /// Persist changes from now on, with [`crate::Output::Keep`].
@@ -33,7 +33,7 @@ pub enum KvCommand {
         /// The edits, in order.
         edits: Vec<Edit>,
     },
-    /// Ask for the [`Status`].
+    /// Request the [`Status`].
     Status,
 }
 
@@ -44,17 +44,17 @@ pub struct Edit {
     pub key: String,
     /// The operation.
     pub action: Action,
-    /// Compare-and-set: apply the edit only if the key has this [version](super::Entry::version); 0: only if
-    /// it does not exist.
+    /// Compare-and-set: apply the edit only if the key has this [version](super::Entry::version). 0 means that the key
+    /// must not exist.
     pub expects: Option<u64>,
-    /// The lease: the value expires after this time, at least a millisecond. `None`: never.
+    /// The lease: the value expires after this duration, which must be at least a millisecond. `None` never expires.
     pub lasts: Option<Duration>,
 }
 
 /// An operation on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Set a value, whatever the key was.
+    /// Set a value, regardless of the key's current type.
     Put(Bytes),
     /// Delete the key.
     Delete,
@@ -70,28 +70,28 @@ pub enum Action {
     RemoveField(String),
 }
 
-/// What a command is answered.
+/// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KvAnswer {
-    /// Done.
+    /// The command succeeded.
     Done,
-    /// To [`KvCommand::Write`]: the edits were applied.
+    /// Result of [`KvCommand::Write`]: the edits were applied.
     Written {
-        /// The write is durable once [`OnDisk::number`] has reached this. 0: there is no disk.
+        /// The write is durable once [`OnDisk::number`] has reached this number. 0 if there is no disk.
         number: u64,
         /// The new values of the counters, in the order of the edits.
         sums: Vec<i64>,
     },
-    /// To [`KvCommand::Write`]: a key has another version than expected. Nothing was applied.
+    /// Result of [`KvCommand::Write`]: a key did not have the expected version. Nothing was applied.
     Differs {
         /// The index of that edit.
         edit: u32,
     },
-    /// The answer to [`KvCommand::Status`].
+    /// Result of [`KvCommand::Status`].
     Status(Status),
 }
 
-/// The old name.
+/// Deprecated alias of `KvAnswer`.
 #[deprecated(note = "renamed to KvAnswer")]
 pub type Answer = KvAnswer;
 
@@ -101,9 +101,9 @@ pub type Answer = KvAnswer;
 pub struct Status {
     /// The number of keys.
     pub keys: u64,
-    /// Their size, as [`super::limits::BYTES_MAX`] counts it.
+    /// The total size of the keys and values, as [`super::limits::BYTES_MAX`] counts it.
     pub bytes: u64,
-    /// Concurrent values: each conflicts with another one that is still there.
+    /// The number of concurrent values that conflict with another live value.
     pub conflicts: u64,
     /// Writers in the version vector.
     pub writers: u64,
@@ -111,11 +111,11 @@ pub struct Status {
     pub watches: u64,
     /// Changes that are being gossiped.
     pub spreading: u64,
-    /// Whether this replica has caught up with another one since its start, or is alone.
+    /// Whether this replica is alone, or has caught up with a peer since it started.
     pub is_complete: bool,
-    /// Keys that are still to be copied from another member.
+    /// The number of keys left to copy from another member.
     pub to_come: u64,
-    /// For how many seconds other replicas have differed although nothing was written.
+    /// How long other replicas have differed although nothing was written, in seconds.
     pub differs: u64,
     /// Whether the disk accepts writes. True without a disk.
     pub is_kept: bool,
@@ -145,7 +145,7 @@ wire! {
     }
 }
 
-/// In milliseconds. 0 means that there is no lease, and nil one of no time.
+/// A lease in milliseconds. 0 encodes no lease, and nil a lease of zero length.
 struct Lease;
 
 impl Form<Option<Duration>> for Lease {
@@ -165,7 +165,7 @@ impl Form<Option<Duration>> for Lease {
 }
 
 impl KvCommand {
-    /// Encodes it for [`crate::Node::command_layer`].
+    /// Encodes the command for [`crate::Node::command_layer`].
     pub fn encode(&self) -> Bytes {
         wire::encode(self).into()
     }
@@ -173,17 +173,17 @@ impl KvCommand {
     /// Decodes a command.
     ///
     /// # Errors
-    /// When it is malformed.
+    /// Fails if the command is malformed.
     pub fn decode(command: &Bytes) -> Result<Self, DecodeError> {
         wire::decode(command)
     }
 }
 
 impl KvAnswer {
-    /// Decodes an answer of [`crate::Node::command_layer`].
+    /// Decodes a result of [`crate::Node::command_layer`].
     ///
     /// # Errors
-    /// When it is malformed.
+    /// Fails if the result is malformed.
     pub fn decode(answer: &[u8]) -> Result<Self, DecodeError> {
         Self::read(&mut Reader::new(answer), "answer")
     }

@@ -24,14 +24,14 @@ pub(crate) struct Contents {
     sums: HashTree,
     /// Leases, by the local time at which they expire.
     ending: CopyOnWrite<BTreeSet<(Time, Arc<str>, Dot)>>,
-    /// The same, by key and dot.
+    /// Expiry times of leases, by key and dot.
     ends: CopyOnWrite<BTreeMap<(Arc<str>, Dot), Time>>,
-    /// The time of this input, and the wall-clock time of time zero in milliseconds: the remaining time of
-    /// leases follows from them.
+    /// The time of the current input, and the wall-clock time of time zero in milliseconds. Together they determine the
+    /// remaining time of leases.
     pub(super) now: Time,
     pub(super) epoch: u64,
     bytes: u64,
-    /// Writes that are concurrent with the one before them.
+    /// The number of writes that are concurrent with their predecessor.
     clashes: usize,
     pub(crate) watches: Watches,
 }
@@ -49,7 +49,7 @@ fn cost(key: &str, write: &Write) -> u64 {
     (key.len() + write.what.len()) as u64 + WRITE_COST
 }
 
-/// Whether two neighbouring writes of one key are concurrent, and in conflict.
+/// Whether two adjacent writes to one key are concurrent and conflict.
 fn clash(pair: &[Write]) -> bool {
     let [before, after] = pair else { return false };
     let (kind, other) = (before.what.kind(), after.what.kind());
@@ -71,7 +71,7 @@ impl Contents {
         self.keys.len()
     }
 
-    /// Their size, as [`super::limits::BYTES_MAX`] counts it.
+    /// The total size of the keys and values, as [`super::limits::BYTES_MAX`] counts it.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -94,7 +94,7 @@ impl Contents {
         self.keys.get_key_value(key).map(|(key, writes)| self.shown(key, writes))
     }
 
-    /// A key as applications see it. The time at which it expires is that of this member's clock.
+    /// A key as applications see it. Its expiry time is on this member's clock.
     pub(crate) fn shown(&self, key: &Arc<str>, writes: &[Write]) -> Entry {
         let ends = |write: &Write| {
             let at = self.ends.get(&(Arc::clone(key), write.dot)).filter(|_| write.until > 0)?;
@@ -107,7 +107,7 @@ impl Contents {
         self.get(key).iter().any(|write| write.dot == dot)
     }
 
-    /// Keys from `start` on, in order.
+    /// Iterates over the keys in order, beginning at `start`.
     pub(crate) fn from<'a>(
         &'a self,
         start: Bound<&str>,
@@ -117,7 +117,7 @@ impl Contents {
 
     // ---- changes ----
 
-    /// Adds a write that is not there yet.
+    /// Adds a write that is not present yet.
     pub(crate) fn add(&mut self, key: &str, write: Write) {
         let hash = hash_of(key);
         if let Some(key) = self.hold(hash, key, write) {
@@ -169,7 +169,7 @@ impl Contents {
         let before = clashes_at(writes, at) + clashes_at(writes, at + 1);
         let write = writes.remove(at);
         let after = clashes_at(writes, at);
-        // Writes to one place are sorted by their age, and the newest one is shown.
+        // Writes to one slot are sorted by age, and the newest is visible.
         let is_hidden = write.what.kind() != Some(Kind::Counter)
             && writes.get(at).is_some_and(|next| next.what.place() == write.what.place());
         let is_empty = writes.is_empty();
@@ -194,7 +194,7 @@ impl Contents {
         Some(write)
     }
 
-    /// The oldest write of a slot that has too many concurrent ones.
+    /// The oldest write in a slot that has too many concurrent writes.
     pub(crate) fn surplus(&self, key: &str, what: &Payload) -> Option<Dot> {
         if what.kind() == Some(Kind::Counter) {
             return None;
@@ -216,7 +216,8 @@ impl Contents {
         }
     }
 
-    /// The remaining time of each write in milliseconds, 0 for those that are no leases. Empty if none is.
+    /// The remaining time of each write in milliseconds, or 0 for a write without a lease. Empty if no write has a
+    /// lease.
     pub(crate) fn left(&self, key: &Arc<str>, writes: &[Write]) -> Vec<u64> {
         if writes.iter().all(|write| write.until == 0) {
             return Vec::new();
@@ -233,7 +234,7 @@ impl Contents {
         self.ending.first().map(|(at, ..)| *at)
     }
 
-    /// Leases that have expired, at most `most`.
+    /// Returns up to `most` expired leases.
     pub(crate) fn ended(&self, now: Time, most: usize) -> Vec<(Arc<str>, Dot)> {
         let ended = self.ending.iter().take_while(|(at, ..)| *at <= now).take(most);
         ended.map(|(_, key, dot)| (Arc::clone(key), *dot)).collect()

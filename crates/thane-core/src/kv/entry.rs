@@ -14,17 +14,17 @@ use crate::digest::mix;
 pub struct Entry {
     /// The key.
     pub key: Arc<str>,
-    /// The value. Of concurrent ones it is the newest: the last writer wins.
+    /// The value. If there are concurrent values, this is the newest: the last writer wins.
     pub value: Value,
-    /// The other concurrent values, newest first. They stay until somebody writes the key again. For a map,
-    /// they have only the fields in conflict.
+    /// The other concurrent values, newest first. They remain until the key is written again. For a map, they contain
+    /// only the conflicting fields.
     pub others: Vec<Value>,
     /// Identifies this state of the key, for compare-and-set.
     pub version: u64,
     /// The time of the last write, in milliseconds since 1970 by the writer's clock.
     pub time: u64,
-    /// When the lease of the value expires, in milliseconds since 1970 by this member's clock. Elements and
-    /// fields may expire one by one; this is the last of them.
+    /// When the value's lease expires, in milliseconds since 1970 by this member's clock. Elements and fields may
+    /// expire individually; this is the latest of their expiry times.
     pub ends: Option<u64>,
 }
 
@@ -36,7 +36,7 @@ pub enum Value {
     Register(Bytes),
     /// A counter: the sum of what all members have added.
     Counter(i64),
-    /// A set of texts.
+    /// A set of strings.
     Set(BTreeSet<String>),
     /// A map of fields.
     Map(BTreeMap<String, Bytes>),
@@ -68,7 +68,7 @@ pub(crate) fn version(writes: &[Write]) -> u64 {
 }
 
 impl Entry {
-    /// `ends`: when the lease of a write expires.
+    /// Builds an entry. `ends` returns the time at which a write's lease expires.
     pub(crate) fn new(key: &Arc<str>, writes: &[Write], ends: impl Fn(&Write) -> Option<u64>) -> Self {
         let newest = writes.iter().max_by_key(|write| write.age());
         let kind = newest.and_then(|write| write.what.kind()).unwrap_or(Kind::Register);
@@ -91,7 +91,7 @@ impl Entry {
     }
 }
 
-/// Merges the writes of one kind into a value. The concurrent values that lose follow it.
+/// Merges the writes of one kind into a value. Also returns the concurrent values that lost.
 fn read(kind: Kind, writes: &[Write]) -> (Value, Vec<Value>) {
     let mut same: Vec<_> = writes.iter().filter(|write| write.what.kind() == Some(kind)).collect();
     match kind {

@@ -21,7 +21,7 @@ use crate::replication::Verdict;
 use crate::time::Time;
 
 const DAY: u64 = 86_400_000;
-/// The shortest lease.
+/// Minimum duration of a lease.
 const LASTS_MIN: Duration = Duration::from_millis(1);
 
 impl Command for KvCommand {
@@ -119,7 +119,7 @@ impl Replica {
         Ok(KvAnswer::Written { number, sums })
     }
 
-    /// Whether the edits can be applied one after the other.
+    /// Checks that the edits can be applied in sequence.
     fn check(&self, contents: &Contents, edits: &[Edit]) -> Result<(), Error> {
         let Terms { name: store, keys_max, bytes_max, value_bytes_max, .. } = self.scope.terms();
         // The kind and the number of parts of each key, after the edits so far.
@@ -211,7 +211,7 @@ impl Replica {
         Ok(())
     }
 
-    /// The change that an edit makes to a key. `None`: there is nothing to change.
+    /// Returns the change that an edit makes to a key, or `None` if it changes nothing.
     pub(super) fn change(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -231,7 +231,7 @@ impl Replica {
             Action::Put(value) => (Some(Payload::register(&value)), all()),
             Action::Delete => (None, all()),
             Action::Count(by) => {
-                // A PN-counter: each writer has its own sum, and the value is the sum of them.
+                // A PN-counter: each writer has its own subtotal, and the value is their sum.
                 let writer = self.identity.author.writer;
                 let ours = present.iter().find(|write| write.dot.writer == writer);
                 let before = ours.map_or(0, |write| write.what.count());
@@ -258,21 +258,21 @@ impl Replica {
         }
         let write = what.map(|what| {
             let time = self.next_time(cx.now());
-            // Counted from the write's own time, so that every replica knows the duration whatever its clock
-            // shows.
+            // Measured from the write's timestamp, so that every replica knows the duration regardless of its own
+            // clock.
             let until = lasts.map_or(0, |lasts| (time / 1000).saturating_add(milliseconds(lasts)));
             Write { dot: self.next_dot(cx), time, until, what }
         });
         Some(Change { key: Arc::from(key), write, replaces, prints: Vec::new() })
     }
 
-    /// The dot of a new write. Each process is a writer of its own, so no dot repeats, even if the disk is
+    /// Allocates the dot for a new write. Each process is a separate writer, so no dot repeats even if the disk is
     /// lost.
     pub(super) fn next_dot(&mut self, cx: &mut LayerContext<'_>) -> Dot {
         if self.identity.author.writer == 0 {
             let day = self.clock(cx.now()) / DAY;
             let random = u64::from(cx.random()) << 32 | u64::from(cx.random());
-            // Clones of one memory draw the same number, but hardly at the same time.
+            // Clones of one memory image draw the same random number, but are unlikely to do so at the same time.
             let chance =
                 mix(random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)) >> 16;
             self.identity.author.writer = day.min(u64::from(u16::MAX)) << 48 | chance;

@@ -1,4 +1,5 @@
-//! The bytes of the store's messages and commands, held by hashes: members of other versions and recordings have them.
+//! Pins the encoding of the store's messages and commands with hashes, because other releases and recordings depend on
+//! it.
 
 use std::time::Duration;
 

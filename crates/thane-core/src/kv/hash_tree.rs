@@ -1,14 +1,13 @@
-//! A hash tree (Merkle tree) over the keys, with which two replicas find what differs in few steps.
+//! A hash tree (Merkle tree) over the keys, which lets two replicas find their differences in a few steps.
 //!
-//! The leaves are ordered by the hashes of the keys. A range has all keys whose hashes have a common prefix,
-//! and 64 child ranges. Hashes are summed instead of hashed again, so that a write changes one number per
-//! level.
+//! The leaves are ordered by the hashes of the keys. A range contains all keys whose hashes have a common prefix, and
+//! has 64 child ranges. Hashes are summed instead of rehashed, so that a write changes one number per level.
 
 use std::ops::RangeInclusive;
 
 use thane_wire::wire::{Byte, wire};
 
-/// Children of each range.
+/// The number of children of each range.
 pub(crate) const PARTS: usize = 1 << BITS;
 const BITS: u32 = 6;
 /// The depth of the tree.
@@ -82,7 +81,7 @@ impl HashTree {
         }
     }
 
-    /// Whether so many keys need another level.
+    /// Whether this number of keys requires another level.
     pub(crate) fn is_coarse(&self, keys: usize) -> bool {
         keys >> (BITS as usize * self.levels.len()) > RECKONED_MAX
     }

@@ -1,16 +1,14 @@
-//! Detection of dots that were used twice, and recovery from it.
+//! Detection of and recovery from reused dots.
 //!
-//! A virtual machine that is restored to a snapshot of its memory reuses sequence numbers, and so does a
-//! clone that runs beside the original. Other replicas have seen these dots already, and would ignore the new
-//! writes.
+//! A virtual machine that is restored to a memory snapshot reuses sequence numbers, and so does a clone that runs
+//! alongside the original. Other replicas have already seen these dots, and would ignore the new writes.
 //!
-//! * Replicas remember a [fingerprint](print_of) of each recent write. When they compare, each sends a sample
-//!   of its own, and is told which of them are known with other contents.
-//! * A writer that learns of such a dot, or of a sequence number beyond its last one, continues under a new
-//!   writer id. It asks other members for the fingerprints that they know of the old id. From these follows
-//!   where the two histories diverge.
-//! * It writes again what it wrote since then, and forgets the old dots, so that it receives what other
-//!   replicas have under them.
+//! * Replicas remember a [fingerprint](print_of) of each recent write. In a comparison, each replica sends a sample of
+//!   its own fingerprints, and the peer reports any that it knows with different contents.
+//! * A writer that learns of such a dot, or of a sequence number beyond its latest, switches to a new writer ID. It
+//!   requests the fingerprints that other members know for the old ID, which show where the two histories diverge.
+//! * It then repeats the writes that it made after that point, and forgets the old dots, so that it receives the writes
+//!   that other replicas have under those dots.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,30 +25,30 @@ use crate::digest::mix;
 use crate::layer::LayerContext;
 use crate::notice::{self, Level};
 
-/// Own writes that are kept, to write them again if their dots were reused.
+/// Maximum number of local writes that are retained so that they can be repeated if their dots were reused.
 const OWN_MAX: usize = 8192;
-/// Bytes of their values.
+/// Maximum total size of the retained values, in bytes.
 const OWN_BYTES_MAX: usize = 16 << 20;
-/// Recent writes of all members whose fingerprints are kept.
+/// Maximum number of recent writes, from all members, whose fingerprints are kept.
 const PRINTS_MAX: usize = 1 << 15;
-/// Own fingerprints in each comparison.
+/// The number of local fingerprints in each comparison.
 const SAMPLE: usize = 6;
-/// Members that must tell their fingerprints, if there are so many: each may have missed some writes.
+/// The number of members that must report their fingerprints, if the cluster has enough. Each may have missed writes.
 const WITNESSES: usize = 3;
-/// Rounds of questions. Members of earlier versions know no fingerprints; then the writer relies on what it
-/// has heard.
+/// Maximum number of request rounds. Earlier releases keep no fingerprints, so the writer then relies on the reports
+/// that it has received.
 const ASKED_MAX: u32 = 3;
 /// Time between two rounds.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Replicas that must be equal before the correction of counters is complete.
+/// The number of replicas that must match before the correction of counters is complete.
 const SAME_MIN: u32 = 3;
 
-/// Stands for a write that was seen, but whose fingerprint is not known.
+/// Placeholder for a write that was seen, but whose fingerprint is unknown.
 const UNKNOWN: u64 = 0;
 /// The bits of a fingerprint that come from the key.
 const KEY: u64 = 0xffff_ffff_0000_0000;
 
-/// Distinguishes writes that have the same dot. `hash`: the hash of the key.
+/// Computes a fingerprint that distinguishes writes with the same dot. `hash` is the hash of the key.
 pub(super) fn print_of(hash: u64, write: &Write) -> u64 {
     let what = write.what.bytes();
     let beginning = thane_wire::gossip::digest(&what[..what.len().min(64)]);
@@ -87,7 +85,7 @@ impl Fingerprints {
     }
 }
 
-/// A recent write of this member.
+/// A recent write by this member.
 #[derive(Debug, Clone)]
 struct OwnWrite {
     key: Arc<str>,
@@ -98,7 +96,7 @@ struct OwnWrite {
     before: Option<(u64, i64)>,
 }
 
-/// A writer id, and what was written under it.
+/// A writer ID, and the writes made under it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Author {
     /// The writer id; 0 before the first write.
@@ -111,13 +109,12 @@ pub(super) struct Author {
     shared: u64,
     /// The number of the last write when digests were last sent.
     compared: u64,
-    /// Live writes that another replica has called deleted. It may have meant another write with the same
-    /// dot.
+    /// Live writes that another replica has reported as deleted. It may have meant a different write with the same dot.
     accused: BTreeSet<u64>,
 }
 
 impl Author {
-    /// These writes were replaced or deleted.
+    /// Records that these writes were replaced or deleted.
     fn replaced(&mut self, dots: &[Dot]) {
         for dot in dots.iter().filter(|dot| dot.writer == self.writer) {
             let replaced = self.recent.get_mut(&dot.number).and_then(|own| own.write.take());
@@ -147,8 +144,8 @@ impl Author {
         }
     }
 
-    /// Whether a dot has the id of this writer, and yet is none of its writes. `print`: the known
-    /// fingerprint, and which of its bits to compare.
+    /// Whether a dot has this writer's ID but is not one of its writes. `print` is the known fingerprint, with a mask
+    /// of the bits to compare.
     fn is_foreign(&self, dot: Dot, print: Option<(u64, u64)>) -> bool {
         let differs =
             |(print, known)| self.recent.get(&dot.number).is_some_and(|own| (own.print ^ print) & known != 0);
@@ -205,11 +202,11 @@ impl Author {
 #[derive(Debug, Clone)]
 struct ReusedWriter {
     author: Author,
-    /// Numbers that stand for other writes elsewhere.
+    /// Sequence numbers that identify different writes on other replicas.
     foreign: BTreeSet<u64>,
-    /// Numbers and fingerprints that other members have told.
+    /// Sequence numbers and fingerprints that other members have reported.
     known: BTreeSet<(u64, u64)>,
-    /// The members that have told them.
+    /// The members that have reported.
     heard: BTreeSet<Arc<str>>,
     asked: u32,
 }
@@ -218,36 +215,36 @@ struct ReusedWriter {
 pub(super) struct Identity {
     pub(super) author: Author,
     reused: Option<ReusedWriter>,
-    /// Own writes whose dots were reused, with short fingerprints. Deletions of them that are still on their
-    /// way must not hit the writes of the other process.
+    /// Local writes whose dots were reused, with short fingerprints. In-flight deletions of these writes must not
+    /// remove the other process's writes.
     given_up: BTreeMap<Dot, u32>,
     prints: Fingerprints,
-    /// Counters that were written again as a whole, with the part of the sum that both histories have.
+    /// Counters that were rewritten in full, with the part of the sum that both histories share.
     twice: BTreeMap<Arc<str>, (u64, i64)>,
-    /// How many replicas have been equal since then.
+    /// The number of replicas that have matched since then.
     same: u32,
     /// Disables the detection: a planted bug.
     pub(super) is_blind: bool,
 }
 
 impl Identity {
-    /// Whether a dot may stand for several writes, and it is not known yet for which.
+    /// Whether a dot is ambiguous: it may identify several writes, and the reuse is not resolved yet.
     pub(super) fn is_reused(&self, dot: Dot) -> bool {
         self.reused.as_ref().is_some_and(|ReusedWriter { author, .. }| {
             dot.writer == author.writer && dot.number > author.shared && dot.number <= author.last
         })
     }
 
-    /// Whether another replica should send its write of this dot although it was deleted here: it may be
-    /// another write.
+    /// Whether a peer should send its write with this dot although the dot was deleted here, since the write may
+    /// differ.
     pub(super) fn may_be_another(&self, dot: Dot) -> bool {
         let Author { writer, shared, recent, .. } = &self.author;
         let is_replaced = || recent.get(&dot.number).is_some_and(|own| own.write.is_none());
         !self.is_blind && dot.writer == *writer && dot.number > *shared && is_replaced()
     }
 
-    /// Whether to believe that a write was deleted. The first time it is not believed of an own write that
-    /// others may have mistaken for another one.
+    /// Whether to accept a report that a write was deleted. The first report is ignored for a local write that peers
+    /// may have confused with a different write.
     pub(super) fn accepts_end_of(&mut self, dot: Dot) -> bool {
         let Author { writer, shared, recent, accused, .. } = &mut self.author;
         let is_ours = dot.writer == *writer && dot.number > *shared;
@@ -264,14 +261,14 @@ impl Identity {
         self.prints.add(write.dot, print_of(hash, write));
     }
 
-    /// As [`Self::took`], for a write that was replaced before it arrived. `print`: its short fingerprint.
+    /// Like [`Self::took`], but for a write that was replaced before it arrived. `print` is its short fingerprint.
     pub(super) fn took_replaced(&mut self, hash: u64, dot: Dot, print: u32) {
         if print != 0 && self.print(dot).is_none() {
             self.prints.add(dot, hash & KEY | u64::from(print));
         }
     }
 
-    /// As [`Self::took`], for persisted writes, while there is room.
+    /// Like [`Self::took`], but for persisted writes, and only while there is capacity.
     pub(super) fn restored(&mut self, hash: u64, write: &Write) {
         if self.prints.order.len() < PRINTS_MAX {
             self.took(hash, write);
@@ -283,7 +280,7 @@ impl Identity {
         self.prints.all.get(&dot).copied()
     }
 
-    /// Own writes that another member has replaced need not be written again.
+    /// Records that another member replaced local writes, which therefore need not be repeated.
     pub(super) fn replaced(&mut self, change: &Change) {
         let authors = [Some(&mut self.author), self.reused.as_mut().map(|reused| &mut reused.author)];
         for author in authors.into_iter().flatten() {
@@ -296,17 +293,17 @@ impl Identity {
         }
     }
 
-    /// Whether this means an own write whose dot was reused.
+    /// Whether this dot and fingerprint identify a local write whose dot was reused.
     pub(super) fn is_given_up(&self, dot: Dot, print: u32) -> bool {
         print != 0 && self.given_up.get(&dot) == Some(&print)
     }
 
-    /// Whether the known write of this dot is the same one.
+    /// Whether this write matches the known write with the same dot.
     pub(super) fn took_this(&self, hash: u64, write: &Write) -> bool {
         self.is_blind || self.print(write.dot) == Some(print_of(hash, write))
     }
 
-    /// A sample of own fingerprints, for another replica to check: the latest ones, and some at random.
+    /// Returns a sample of local fingerprints for another replica to check: the latest, and some chosen at random.
     pub(super) fn sample(&self, cx: &mut LayerContext<'_>) -> Option<Part> {
         let Author { writer, recent, accused, .. } = &self.author;
         let (first, last) = (*recent.first_key_value()?.0, *recent.last_key_value()?.0);
@@ -317,7 +314,8 @@ impl Identity {
         Some(Part::Fingerprints { writer: *writer, prints: prints.collect() })
     }
 
-    /// The fingerprints that are known otherwise here, and the highest number if it is beyond those.
+    /// Returns the fingerprints that differ on this replica, and the highest sequence number if it exceeds the given
+    /// numbers.
     pub(super) fn objection(&self, writer: u64, prints: &[(u64, u64)]) -> Option<Part> {
         let known = |number| Some((number, *self.prints.all.get(&Dot { writer, number })?));
         let mut others: Vec<_> =
@@ -328,7 +326,7 @@ impl Identity {
         (!self.is_blind && !others.is_empty()).then_some(Part::Known { writer, prints: others })
     }
 
-    /// All fingerprints that are known of a writer. `highest`: the highest number in the version vector.
+    /// Returns all known fingerprints of a writer. `highest` is its highest number in the version vector.
     pub(super) fn known(&self, writer: u64, highest: u64) -> Part {
         let mut prints = self.prints.of(writer);
         if prints.last().is_none_or(|(number, _)| *number < highest) {
@@ -337,12 +335,12 @@ impl Identity {
         Part::Known { writer, prints }
     }
 
-    /// Digests of the present state are sent.
+    /// Records that digests of the current state were sent.
     pub(super) fn compares(&mut self) {
         self.author.compared = self.author.last;
     }
 
-    /// Another replica had the same digests.
+    /// Records that another replica had the same digests.
     pub(super) fn is_same(&mut self) {
         self.author.shared = self.author.shared.max(self.author.compared);
         self.author.accused.clear();
@@ -354,7 +352,7 @@ impl Identity {
 }
 
 impl Replica {
-    /// Applies an own change.
+    /// Applies a local change.
     pub(super) fn write(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, mut change: Change) {
         let (hash, present) = (hash_of(&change.key), contents.get(&change.key));
         let print = |(dot, print)| match present.iter().find(|it| it.dot == dot) {
@@ -369,7 +367,7 @@ impl Replica {
         self.apply(cx, contents, &change, None);
     }
 
-    /// Looks for dots of this writer that it has not written.
+    /// Looks for dots with this writer's ID that it did not write.
     pub(super) fn check_identity(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -384,7 +382,7 @@ impl Replica {
         if foreign.is_empty() {
             return;
         }
-        // Resolve an earlier reuse first, with what is known of it.
+        // Resolve an earlier reuse first, using the information available.
         self.rewrite_reused(cx, contents);
         cx.counters().kv_identities_renewed += 1;
         cx.notice(Level::Warn, notice::Subsystem::Serf, "kv_identity", || {
@@ -400,7 +398,7 @@ impl Replica {
         _ = cx.set_timer(timer::IDENTITY, Duration::ZERO);
     }
 
-    /// Asks random members for the fingerprints that they know of the reused id.
+    /// Requests the fingerprints that random members know for the reused ID.
     pub(super) fn ask_for_fingerprints(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         let Some(reused) = &mut self.identity.reused else { return };
         if reused.asked >= ASKED_MAX {
@@ -417,7 +415,7 @@ impl Replica {
         _ = cx.set_timer(timer::IDENTITY, PATIENCE);
     }
 
-    /// A member has told which fingerprints it knows.
+    /// Handles a member's report of the fingerprints that it knows.
     pub(super) fn handle_fingerprints(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -425,8 +423,7 @@ impl Replica {
         by: &Arc<str>,
         parts: &[Part],
     ) {
-        // One member alone may have missed what the other process wrote, and know what this one has written
-        // instead.
+        // A single member may have missed the other process's writes, and know only this process's writes.
         let enough = WITNESSES.min(cx.members().len().saturating_sub(1));
         for part in parts {
             let Part::Known { writer, prints } = part else { continue };
@@ -441,7 +438,7 @@ impl Replica {
         }
     }
 
-    /// Writes again, under the new id, what was written since the histories diverged.
+    /// Repeats, under the new ID, the writes made since the histories diverged.
     fn rewrite_reused(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         let Some(ReusedWriter { author, mut foreign, known, .. }) = self.identity.reused.take() else {
             return;
@@ -464,8 +461,8 @@ impl Replica {
             .iter()
             .map(|(number, own)| contents.has(&own.key, Dot { writer, number: *number }))
             .collect();
-        // Numbers that both processes have used. Replicas that missed the other write may have accepted ours,
-        // and others would call it deleted.
+        // Numbers that both processes have used. Replicas that missed the other write may have accepted ours, while the
+        // rest would report it as deleted.
         let is_taken = |number: u64| number <= end;
         // Forget these dots, so that other replicas can send their writes.
         for (number, own) in since.iter().filter(|(number, _)| is_taken(*number)) {
@@ -503,12 +500,12 @@ impl Replica {
             let change = Change { key: Arc::clone(&own.key), write: Some(write), replaces, prints };
             self.write(cx, contents, change);
         }
-        // Running sessions have left out the reused dots.
+        // Running sessions have skipped the reused dots.
         self.anti_entropy.break_off();
         self.anti_entropy.has_news(cx);
     }
 
-    /// Subtracts from counters what both histories have counted.
+    /// Subtracts from counters the amounts that both histories have counted.
     pub(super) fn correct_counters(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         if self.identity.twice.is_empty() {
             return;

@@ -1,45 +1,45 @@
 //! Limits of the store, for a member and for the network.
 
-/// Keys that members may write. From other replicas up to twice as many are accepted.
+/// Maximum number of keys that members may write. Up to twice as many are accepted from other replicas.
 pub const KEYS_MAX: usize = 1 << 20;
-/// Bytes of all keys and values, each with an overhead of [`WRITE_COST`]. From other replicas up to twice as
-/// many are accepted.
+/// Maximum total size of all keys and values in bytes, with an overhead of [`WRITE_COST`] each. Up to twice as much is
+/// accepted from other replicas.
 pub const BYTES_MAX: u64 = 1 << 30;
-/// The overhead of a value.
+/// The overhead charged for each value, in bytes.
 pub const WRITE_COST: u64 = 200;
-/// Bytes of a key.
+/// Maximum size of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 512;
-/// Bytes of an element of a set, and of the name of a field.
+/// Maximum size of a set element or a field name, in bytes.
 pub const NAME_BYTES_MAX: usize = 1024;
-/// Bytes of a value.
+/// Maximum size of a value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Elements of a set, or fields of a map.
+/// Maximum number of elements in a set, or fields in a map.
 pub const PARTS_MAX: usize = 4096;
-/// Parts of a counter: one for each process that has counted.
+/// Maximum number of parts in a counter. Each process that has changed the counter has one part.
 pub const COUNTER_PARTS_MAX: usize = 8 * PARTS_MAX;
-/// Concurrent values of one key. Beyond it the oldest are dropped.
+/// Maximum number of concurrent values for one key. Beyond this limit, the oldest are dropped.
 pub const CONFLICTS_MAX: usize = 8;
-/// Edits in one command.
+/// Maximum number of edits in one command.
 pub const EDITS_MAX: usize = 4096;
-/// Entries of the version vector. Beyond it the oldest are forgotten. Then deleted writes of these writers
-/// may come back from a member that was away.
+/// Maximum number of entries in the version vector. Beyond this limit, the oldest writers are forgotten, and their
+/// deleted writes may reappear when a member that was offline returns.
 pub const WRITERS_MAX: usize = 1 << 18;
-/// Open watches of one member.
+/// Maximum number of open watches on one member.
 pub const WATCHES_MAX: usize = 4096;
-/// Changed keys that wait for one watch. Beyond it the watch starts again from the present state.
+/// Maximum number of changed keys queued for one watch. Beyond this limit, the watch restarts from the current state.
 pub const CHANGES_WAITING_MAX: usize = 1 << 16;
-/// Bytes in one message of a session. A single value may exceed it.
+/// Maximum size of one session message, in bytes. A single value may exceed it.
 pub const TURN_BYTES_MAX: usize = 512 << 10;
-/// Ranges with fewer keys are compared key by key, larger ones by their hashes.
+/// Ranges with fewer keys than this are compared key by key; larger ranges are compared by hash.
 pub const LISTED_MAX: usize = 32;
-/// Long values that are fetched at the same time.
+/// Maximum number of large values that are fetched concurrently.
 pub const FETCHES_MAX: usize = 16;
 
-/// As [`KEYS_MAX`], for the store that cells share.
+/// Like [`KEYS_MAX`], but for the store that cells share.
 pub const SHARED_KEYS_MAX: usize = 1 << 16;
-/// As [`BYTES_MAX`], for the store that cells share.
+/// Like [`BYTES_MAX`], but for the store that cells share.
 pub const SHARED_BYTES_MAX: u64 = 16 << 20;
-/// As [`VALUE_BYTES_MAX`], for the store that cells share.
+/// Like [`VALUE_BYTES_MAX`], but for the store that cells share.
 pub const SHARED_VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// Like [`KEYS_MAX`], but for the system store.

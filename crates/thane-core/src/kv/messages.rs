@@ -1,7 +1,7 @@
 //! The wire format of the store: messages in packets, in state exchanges, and in anti-entropy sessions.
 //!
-//! A message has the name of its sender, and parts. Parts of unknown kinds are skipped, so later versions can
-//! add some.
+//! A message consists of the sender's name and a list of parts. Unknown parts are skipped, so later releases can add
+//! new kinds.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub(crate) struct Digests {
     pub(crate) seen: u64,
 }
 
-/// Identifies a change in gossip: the dot of its write, or the first one that it deletes.
+/// Identifies a change in gossip: the dot of its write, or of the first write that it deletes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ChangeId {
     pub(crate) dot: Dot,
@@ -43,8 +43,8 @@ pub(crate) struct Change {
     pub(crate) write: Option<Write>,
     /// The writes that it replaces or deletes.
     pub(crate) replaces: Vec<Dot>,
-    /// A short [fingerprint](super::identity) of each of these, or 0; empty from members of earlier versions.
-    /// The dot alone is not enough if its writer was set back and has used it twice.
+    /// A short [fingerprint](super::identity) of each replaced write, or 0. Earlier releases leave this empty. The dot
+    /// alone is ambiguous if its writer was rolled back and reused it.
     pub(crate) prints: Vec<u32>,
 }
 
@@ -58,9 +58,9 @@ pub(crate) struct WriteRef {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Part {
     // ---- in packets ----
-    /// A change, and over how many hops it has come.
+    /// A change, and the number of hops that it has traveled.
     Change { hops: u32, change: Change },
-    /// The sender has this change. If it is too long for a packet, `hash` is the hash of its key.
+    /// The sender has this change. If it is too large for a packet, `hash` is the hash of its key.
     Notice { hops: u32, id: ChangeId, hash: Option<u64> },
     /// Requests a change.
     Ask(ChangeId),
@@ -70,8 +70,8 @@ pub(crate) enum Part {
     Same,
     /// The digests differ, and these are the sender's.
     Differ(Digests),
-    /// Fingerprints of the sender's own writes, by number. The receiver objects to those that it knows
-    /// otherwise. In a session, it tells all that it knows of this writer.
+    /// Fingerprints of the sender's own writes, by number. The receiver objects to any that differ from its records. In
+    /// a session, it returns all fingerprints that it knows for this writer.
     Fingerprints { writer: u64, prints: Vec<(u64, u64)> },
     /// Fingerprints of a writer's writes, as the sender knows them.
     Known { writer: u64, prints: Vec<(u64, u64)> },
@@ -88,9 +88,9 @@ pub(crate) enum Part {
     Dots { span: HashRange, refs: Vec<WriteRef> },
     /// Requests all keys between two hashes.
     Copy { from: u64, until: u64 },
-    /// The number of keys that are left between two hashes.
+    /// The number of keys remaining between two hashes.
     Left { from: u64, until: u64, keys: u64 },
-    /// The range did not fit, and is to be compared again.
+    /// The range did not fit, and must be compared again.
     Later(HashRange),
     /// Requests writes.
     Want(Vec<WriteRef>),
@@ -145,7 +145,8 @@ impl Change {
     }
 }
 
-/// A change is the last field of its part. Members of earlier versions read pairs there, and ignore an odd field at the end: the fingerprints.
+/// A change is the last field of its part. Earlier releases read pairs there, and ignore the unpaired trailing field
+/// that holds the fingerprints.
 impl Wire for Change {
     fn values(&self) -> usize {
         2 + 2 * self.replaces.len() + usize::from(!self.prints.is_empty())
@@ -185,7 +186,7 @@ impl Wire for Change {
     }
 }
 
-/// A key that is [possible](is_key).
+/// A [valid](is_key) key.
 struct Key;
 
 impl Form<Arc<str>> for Key {
@@ -199,7 +200,7 @@ impl Form<Arc<str>> for Key {
     }
 }
 
-/// `N` hashes in [short](SHORT).
+/// `N` [truncated](SHORT) hashes.
 struct ShortHashes<const N: usize>;
 
 impl<const N: usize> Form<Vec<u64>> for ShortHashes<N> {
@@ -232,12 +233,12 @@ impl Message {
         Self { bytes }
     }
 
-    /// Appends a part, whatever its size.
+    /// Appends a part, regardless of its size.
     pub(crate) fn push(&mut self, part: &Part) {
         wire::write_part(part, &mut self.bytes);
     }
 
-    /// Whether it has reached the size of one turn.
+    /// Whether the message has reached the size limit for one turn.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes.len() >= TURN_BYTES_MAX
     }
@@ -265,7 +266,7 @@ pub(crate) fn read(message: &[u8]) -> Result<(&str, Vec<Part>), DecodeError> {
     Ok((by, wire::read_parts(r)?))
 }
 
-/// Whether a text is a valid key.
+/// Whether a string is a valid key.
 pub(crate) fn is_key(key: &str) -> bool {
     (1..=KEY_BYTES_MAX).contains(&key.len()) && !key.chars().any(char::is_control)
 }
@@ -318,11 +319,11 @@ mod tests {
             message.push(part);
         }
         let mut bytes = message.into_bytes();
-        // Of a later version.
+        // A part from a later release.
         Writer::rpc(&mut bytes).array(2).uint(200_u8).str("news");
         assert_eq!(read(&bytes), Ok(("ada", parts)));
         for cut in 0..bytes.len() {
-            // Whole parts may be missing, but never the end of one.
+            // Whole parts may be missing, but a truncated part must not decode.
             let _may_be_shorter = read(&bytes[..cut]);
         }
     }

@@ -15,7 +15,7 @@ use crate::layer::LayerContext;
 use crate::notice::{self, Level};
 use crate::replication::{Commits, Journal, Notices, VERSION_ROW};
 
-/// With more unwritten changes than this, anti-entropy waits for the disk, unless that has failed.
+/// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has failed.
 const BEHIND: usize = 8192;
 const NOTICES: Notices = Notices { what: "the store", failed: "kv_disk", recovered: "kv_disk_again" };
 
@@ -26,15 +26,16 @@ mod row {
     pub(super) const WRITE: u8 = b'w';
 }
 
-/// The version vector is written after all writes that it covers. So a replica that crashed never mistakes a
-/// write that it had not persisted for a deleted one.
+/// The version vector is written after all writes that it covers, so a replica that crashed never mistakes an
+/// unpersisted write for a deleted write.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
-    /// All writes of this key. Single ones would pile up in the backlog while a disk fails and a key changes often.
+    /// All writes of this key. Individual writes would pile up in the backlog if a key changes often while the disk
+    /// fails.
     Writes(Arc<str>),
-    /// A write of this key, which may be gone. A set may have thousands that have not changed.
+    /// One write of this key, which may since have been removed. A set may have thousands of other, unchanged writes.
     Write(Arc<str>, Dot),
-    /// What was seen of this writer.
+    /// This writer's entry in the version vector.
     Seen(u64),
 }
 
@@ -51,7 +52,7 @@ impl Persistence {
         self.journal.changed(item);
     }
 
-    /// A restored row is obsolete.
+    /// Marks a restored row as obsolete.
     pub(super) fn is_over(&mut self, key: &str, dot: Dot) {
         self.journal.restored_outdated(Item::Writes(key.into()));
         self.journal.restored_outdated(Item::Seen(dot.writer));
@@ -61,13 +62,13 @@ impl Persistence {
         self.journal.changed(|| Item::Seen(writer));
     }
 
-    /// The number to wait for until a command is durable. A command without changes does not advance it,
-    /// since no record would follow.
+    /// Returns the record number at which a command is durable. A command without changes does not advance it, since no
+    /// record would follow.
     pub(super) fn number_of(&mut self, has_changed: bool) -> u64 {
         self.commits.number_of(self.journal.is_on() && has_changed)
     }
 
-    /// The failure to report until the disk is tried again, so that nobody waits for that.
+    /// The failure to report until the write is retried, so that callers do not wait for the retry.
     pub(super) fn failure(&self) -> Option<OnDisk> {
         Some(self.commits.progress(Some(self.journal.failure()?)))
     }
@@ -82,7 +83,7 @@ impl Persistence {
     }
 }
 
-/// What the rows of all writes of a key begin with. Keys have no control characters, so a zero byte ends them.
+/// The prefix of the rows of a key's writes. Keys contain no control characters, so a zero byte terminates them.
 fn writes_prefix(key: &str) -> Vec<u8> {
     [&[row::WRITE], key.as_bytes(), &[0]].concat()
 }
@@ -99,7 +100,7 @@ fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
 }
 
 impl Replica {
-    /// Persist changes from now on.
+    /// Persists changes from now on.
     pub(super) fn enable_persistence(&mut self) {
         self.persistence.journal.turn_on();
     }
@@ -137,7 +138,7 @@ impl Replica {
         }
     }
 
-    /// A record was written, or has failed.
+    /// Handles the result of writing a record.
     pub(super) fn record_written(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
         let persistence = &mut self.persistence;
         if persistence.journal.written(cx, result, &NOTICES).is_some() {
@@ -189,7 +190,7 @@ impl Replica {
                     return Ok(());
                 }
                 (found, write) => {
-                    // Forget its dot. Otherwise this replica would call the write deleted, and others would
+                    // Forget its dot. Otherwise this replica would report the write as deleted, and its peers would
                     // delete it too.
                     match found {
                         Some((_, Dot { writer, number })) => self.seen.forget(writer, number..number + 1),
@@ -198,7 +199,7 @@ impl Replica {
                     write.err().unwrap_or(DecodeError::Malformed("its key does not match its row"))
                 }
             },
-            // A row of a later version, which this version can ignore.
+            // A row from a later release, which this release can ignore.
             _ => return Ok(()),
         };
         let row = String::from_utf8_lossy(key).into_owned();

@@ -1,7 +1,7 @@
 //! A replica of the store: its version vector, the merging of changes, and gossip.
 //!
-//! A write is applied unless the version vector has its dot. A write whose dot was seen and that is not there
-//! was replaced or deleted, and is never applied again.
+//! A write is applied unless the version vector contains its dot. A write that was seen but is no longer present was
+//! replaced or deleted, and is never applied again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use crate::replication::{Encoded, Judge, PATIENCE, Rumor, Rumors};
 use crate::stop::{self, Turn};
 use crate::time::Time;
 
-/// Changes up to this size are gossiped whole. Longer ones are announced, and fetched.
+/// Maximum size of a change that is gossiped in full. Larger changes are announced, and then fetched.
 const WHOLE_MAX: usize = 1024;
-/// Bytes that a packet has beside a change.
+/// A packet's overhead in addition to the change, in bytes.
 const BESIDE: usize = 24 + crate::config::NAME_BYTES_MAX;
 /// Timestamps that are further ahead than this do not advance the clock. In microseconds.
 const AHEAD_MAX: u64 = 3600 * 1_000_000;
-/// Leases that expire in one input.
+/// Maximum number of leases that expire in one input.
 const ENDED_MAX: usize = 4096;
 
 /// A change that is being gossiped.
@@ -39,7 +39,7 @@ const ENDED_MAX: usize = 4096;
 pub(super) struct News {
     id: ChangeId,
     hash: u64,
-    /// `None`: it is too long for gossip.
+    /// `None` if the change is too large for gossip.
     change: Option<Change>,
     size: usize,
 }
@@ -70,7 +70,7 @@ pub(super) struct Replica {
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,
     pub(super) persistence: Persistence,
-    /// Some writes were refused since the store is full.
+    /// Some writes were rejected because the store is full.
     pub(super) leaves_out: bool,
 }
 
@@ -87,18 +87,17 @@ impl Replica {
         self.epoch = shown.saturating_sub(milliseconds(now.since_start()));
     }
 
-    /// The timestamp of a new write: a hybrid of wall clock and logical clock, later than all that were seen.
+    /// Returns the timestamp for a new write: a hybrid of wall clock and logical clock, later than any seen so far.
     pub(super) fn next_time(&mut self, now: Time) -> u64 {
         self.latest = (self.latest + 1).max(self.clock(now).saturating_mul(1000)).min(TIME_MAX);
         self.latest
     }
 
-    /// The duration of a lease: from the timestamp of its write to its expiry. Both are of the writer's
-    /// clock, so it does not matter whether that is right.
+    /// The duration of a lease, from its write's timestamp to its expiry. Both come from the writer's clock, so that
+    /// clock does not need to be correct.
     pub(super) fn lasts(&self, now: Time, write: &Write) -> Duration {
         let whole = write.until.saturating_sub(write.time / 1000);
-        // Members of earlier versions derive the expiry from the wall clock, and the timestamp from the
-        // logical one.
+        // Earlier releases derive the expiry from the wall clock, but the timestamp from the logical clock.
         Duration::from_millis(if whole > 0 { whole } else { write.until.saturating_sub(self.clock(now)) })
     }
 
@@ -110,7 +109,7 @@ impl Replica {
         }
     }
 
-    /// Removes expired leases. Each replica does so by itself, since time passes at the same rate for all.
+    /// Removes expired leases. Each replica does this independently, since time passes at the same rate for all.
     pub(super) fn end(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         let ended = contents.ended(cx.now(), ENDED_MAX);
         if !ended.is_empty() {
@@ -128,7 +127,7 @@ impl Replica {
         self.seen.has(dot) || contents.has(key, dot)
     }
 
-    /// Removes a write that was replaced or deleted. True if that is news.
+    /// Removes a write that was replaced or deleted. Returns true if this replica did not know that yet.
     pub(super) fn remove(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> bool {
         let was_there = contents.remove(key, dot).is_some();
         if was_there {
@@ -137,7 +136,7 @@ impl Replica {
         self.mark_seen(dot) || was_there
     }
 
-    /// Adds a dot to the version vector. True if it is new.
+    /// Adds a dot to the version vector. Returns true if it is new.
     pub(super) fn mark_seen(&mut self, dot: Dot) -> bool {
         let is_news = self.seen.add(dot);
         if is_news {
@@ -146,8 +145,8 @@ impl Replica {
         is_news
     }
 
-    /// Applies a write unless it was seen before; true if it is news. `is_covered`: the version vector that
-    /// has its dot is merged later. `left`: the remaining time of a lease, if the sender has given it.
+    /// Applies a write unless it was seen before, and returns true if it is new. `is_covered` means that a version
+    /// vector containing its dot is merged later. `left` is the remaining time of a lease, if the sender provided it.
     pub(super) fn add(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -215,8 +214,8 @@ impl Replica {
             return;
         }
         if write.until > 0 {
-            // Only the wall clock tells how much time has passed. If it is wrong, the lease still lasts no
-            // longer than its whole duration.
+            // Only the wall clock shows how much time has passed. Even if it is wrong, the lease lasts no longer than
+            // its full duration.
             let left = Duration::from_millis(write.until.saturating_sub(self.clock(now)));
             if left.is_zero() {
                 self.expired_while_down(key, dot);
@@ -233,8 +232,8 @@ impl Replica {
         contents.restore(key, write);
     }
 
-    /// A lease has expired while this member was down, if its clock is right. If it is wrong, other replicas
-    /// still have the lease, and must not be told that it was deleted.
+    /// Handles a lease that, by this member's clock, expired while it was down. If the clock is wrong, other replicas
+    /// still have the lease, so it must not be reported to them as deleted.
     fn expired_while_down(&mut self, key: &str, dot: Dot) {
         self.persistence.is_over(key, dot);
         // With too many gaps in the version vector, its first entries would be forgotten.
@@ -257,7 +256,7 @@ impl Replica {
         }
     }
 
-    /// Applies a change, and gossips it if it is news. `by`: who sent it, and over how many hops it has come.
+    /// Applies a change, and gossips it if it is new. `by` is the sender and the number of hops traveled.
     pub(super) fn apply(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -272,7 +271,7 @@ impl Replica {
             // The dot was seen with another write, or the write was deleted before it arrived.
             let Dot { writer, number } = write.dot;
             if let (Some(print), Some((author, 1))) = (self.identity.print(write.dot), by) {
-                // The author has reused a dot. Once it knows, it writes the change again.
+                // The author has reused a dot. Once it learns that, it repeats the change.
                 send_part(cx, author, &Part::Known { writer, prints: vec![(number, print)] });
             }
             return;
@@ -326,7 +325,7 @@ impl Replica {
         self.anti_entropy.has_news(cx);
     }
 
-    /// Drops pending gossip: it belongs to a state from before the machine was set back.
+    /// Drops pending gossip, which belongs to the state from before the machine was rolled back.
     pub(super) fn forget_news(&mut self) {
         self.rumors = Rumors::default();
     }
@@ -336,17 +335,17 @@ impl Replica {
         self.rumors.begin(cx, &Arc::new(news), rule, by, hops);
     }
 
-    /// Whether a write was made before this member began. Gossip may still spread it.
+    /// Whether a write was made before this member started. Gossip may still be spreading it.
     pub(super) fn is_older(&self, write: &Write) -> bool {
         write.time / 1000 < self.epoch
     }
 
-    /// Whether a long write was announced, and is being fetched.
+    /// Whether a large write was announced and is being fetched.
     pub(super) fn is_asked_for(&self, dot: Dot) -> bool {
         self.rumors.is_requested(&ChangeId { dot, deletes: false })
     }
 
-    /// An announced long write has arrived: announce it to others.
+    /// Announces a large write to other members once it has been fetched.
     pub(super) fn was_fetched(&mut self, cx: &mut LayerContext<'_>, hash: u64, dot: Dot, size: usize) {
         let id = ChangeId { dot, deletes: false };
         if let Some(hops) = self.rumors.arrived(&id) {
@@ -354,7 +353,7 @@ impl Replica {
         }
     }
 
-    /// A round of gossip, to a few random members.
+    /// Runs a round of gossip to a few random members.
     pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
         let header = Message::by(&cx.own_name()).into_bytes();
         let copies = self.rumors.round(cx, header, |news, turn, hops| {
@@ -418,7 +417,7 @@ impl Replica {
         Heard::ForUsAlone
     }
 
-    /// Requests an announced change, unless it is here or was requested already.
+    /// Requests an announced change, unless it is present or was already requested.
     fn handle_notice(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -452,7 +451,7 @@ impl Replica {
 pub(super) fn send_part(cx: &mut LayerContext<'_>, to: &str, part: &Part) {
     let mut message = Message::by(&cx.own_name());
     message.push(part);
-    // The member may have gone, or the limit of this input is reached. The request is repeated later.
+    // The member may be gone, or this input's packet limit may be reached. The request is repeated later.
     _ = cx.send(to, &message.into_bytes());
 }
 

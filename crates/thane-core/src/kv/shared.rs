@@ -1,8 +1,7 @@
 //! The shared store: a second instance of the store, whose replicas span all [cells](crate::cells) of a fleet.
 //!
-//! Within a cell it replicates as the first one does. Between cells, the layer of cells opens a stream and hands
-//! it over for a session of anti-entropy. Changes that such a session brings are new to the whole cell, so they
-//! are gossiped.
+//! Within a cell, it replicates like the ordinary store. Between cells, the cells layer opens a stream and hands it
+//! over for an anti-entropy session. Changes from such a session are new to the whole cell, so they are gossiped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,9 +21,9 @@ use crate::layer::LayerContext;
 use crate::output::StreamId;
 use crate::replication::PeerState;
 
-/// Shared keys that begin so are the directory of cells. Applications may read and delete them.
+/// Shared keys with this prefix form the directory of cells. Applications may read and delete them.
 pub const DIRECTORY_PREFIX: &str = "cells/";
-/// Keys of one message from another cell that are gossiped. Anti-entropy is cheaper for the rest.
+/// Maximum number of keys to gossip from one message from another cell. Anti-entropy is cheaper for the rest.
 const IMPORTS_MAX: usize = 256;
 
 /// The members that replicate a store.
@@ -100,7 +99,7 @@ impl Imports {
         self.changes = self.is_from_other_cell(stream).then(BTreeMap::new);
     }
 
-    /// Where to note a change to this key, if it is to be gossiped.
+    /// Returns the slot that records a change to this key, if the change should be gossiped.
     pub(super) fn of(&mut self, key: &Arc<str>) -> Option<&mut Import> {
         let changes = self.changes.as_mut().filter(|it| it.len() < IMPORTS_MAX || it.contains_key(key))?;
         Some(changes.entry(Arc::clone(key)).or_default())
@@ -115,7 +114,7 @@ impl Replica {
             let deletion = added.is_empty().then_some(None);
             for write in added.into_iter().map(Some).chain(deletion) {
                 let replaces = std::mem::take(&mut removed);
-                // Receivers would take this member for the author of a change without hops.
+                // With a hop count of zero, receivers would mistake this member for the author.
                 self.gossip(
                     cx,
                     &Change { key: Arc::clone(&key), write, replaces, prints: Vec::new() },
@@ -139,12 +138,12 @@ impl Kv {
         self.replica.digests(&self.view.read())
     }
 
-    /// Whether this replica has caught up with another one since its start.
+    /// Whether this replica has caught up with a peer since it started.
     pub(crate) fn has_caught_up(&self) -> bool {
         !self.replica.anti_entropy.is_new()
     }
 
-    /// A replica in this cell of the fleet has the same contents.
+    /// Records that a replica in the given cell has the same contents.
     pub(crate) fn caught_up(&mut self, cx: &mut LayerContext<'_>, cell: &str) {
         self.replica.anti_entropy.complete();
         self.with(cx, |replica, _, _| replica.judge.compared(cell, PeerState::Current));
@@ -168,7 +167,7 @@ impl Kv {
         self.with(cx, |replica, cx, contents| replica.begin_on(cx, contents, stream, cell));
     }
 
-    /// Writes a key of the directory, also if the store is full.
+    /// Writes a directory key, even if the store is full.
     pub(crate) fn put_lease(&mut self, cx: &mut LayerContext<'_>, key: &str, value: Bytes, lasts: Duration) {
         self.with(cx, |replica, cx, contents| {
             let put = Action::Put(value);

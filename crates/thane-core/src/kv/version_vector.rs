@@ -1,7 +1,7 @@
 //! The version vector of a replica: the dots (writer, number) that it has seen.
 //!
-//! With it, deletions need no tombstones. A write that another replica has, and whose dot was seen but which
-//! is not here, was deleted.
+//! It makes tombstones unnecessary: if a peer has a write whose dot was seen here but which is no longer present, the
+//! write was deleted.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use crate::copy_on_write::CopyOnWrite;
 use crate::digest::mix;
 use crate::interval_set::{GAPS_MAX, IntervalSet};
 
-/// Replicas compare their vectors in so many parts.
+/// The number of parts in which replicas compare their vectors.
 pub(crate) const PARTS: usize = 64;
 
 #[derive(Debug, Clone)]
@@ -28,8 +28,8 @@ impl Default for VersionVector {
     }
 }
 
-/// A hash of a range of one writer's numbers. Hashes of adjacent ranges add up to that of their union, so
-/// adding one dot changes the sum by the dot's own hash.
+/// Hashes a range of one writer's numbers. Hashes of adjacent ranges add up to the hash of their union, so adding a dot
+/// changes the sum by that dot's hash.
 fn digest(writer: u64, range: &Range<u64>) -> u64 {
     let bound = |number: u64| mix(mix(writer) ^ number);
     bound(range.end).wrapping_sub(bound(range.start))
@@ -50,7 +50,7 @@ impl VersionVector {
         self.by_writer.get(&dot.writer).is_some_and(|seen| seen.has_all(&numbers))
     }
 
-    /// Changes the entry of a writer. True if it is different afterwards.
+    /// Changes a writer's entry. Returns true if it is different afterward.
     fn change(&mut self, writer: u64, change: impl FnOnce(&mut IntervalSet)) -> bool {
         let seen = self.by_writer.entry(writer).or_default();
         let before = digest_of_all(writer, seen);
@@ -59,8 +59,8 @@ impl VersionVector {
         self.has_changed(writer, after.wrapping_sub(before))
     }
 
-    /// Updates the hashes after the entry of a writer has changed by `by`. False if the change was undone,
-    /// since the entry had too many gaps.
+    /// Updates the hashes after a writer's entry has changed by `by`. Returns false if the change was undone because
+    /// the entry had too many gaps.
     fn has_changed(&mut self, writer: u64, mut by: u64) -> bool {
         if let Some(seen) = self.by_writer.get_mut(&writer) {
             // Forgotten dots count as unseen, and their writes are accepted again.
@@ -78,7 +78,7 @@ impl VersionVector {
         by != 0
     }
 
-    /// True if it is new.
+    /// Adds a dot. Returns true if it is new.
     pub(crate) fn add(&mut self, dot: Dot) -> bool {
         if self.has(dot) {
             return false;
@@ -89,7 +89,7 @@ impl VersionVector {
         self.has_changed(dot.writer, by)
     }
 
-    /// True if some of it is new.
+    /// Adds a set of a writer's numbers. Returns true if any of them is new.
     pub(crate) fn add_all(&mut self, writer: u64, numbers: &IntervalSet) -> bool {
         self.change(writer, |seen| numbers.ranges().iter().cloned().for_each(|it| seen.add(it)))
     }
@@ -129,7 +129,7 @@ impl VersionVector {
         self.sums.iter().copied().fold(0, u64::wrapping_add)
     }
 
-    /// The entries of the parts whose hashes differ: whole parts, until there are `many` entries.
+    /// Returns the entries of the parts whose hashes differ, adding whole parts until there are `many` entries.
     pub(crate) fn others(&self, sums: &[u64], many: usize) -> Vec<(u64, IntervalSet)> {
         let differs = |part: usize| sums.get(part) != Some(&(self.sums[part] & SHORT));
         let mut count = [0; PARTS];

@@ -15,12 +15,12 @@ use crate::freshness::Freshness;
 use crate::replication::{Published, Verdict};
 use crate::time::Time;
 
-/// Entries that are read under one lock.
+/// Maximum number of entries read while holding the lock once.
 const AT_ONCE: usize = 256;
 
-/// Read access to the replica of one member. Clones are cheap.
+/// Read access to one member's replica. Clones are cheap.
 ///
-/// Only [`super::Kv`] writes to it. Readers block it for a moment, so nothing here holds the lock for long.
+/// Only [`super::Kv`] writes to it. Readers briefly block the writer, so no method holds the lock for long.
 #[derive(Debug, Clone, Default)]
 pub struct View {
     contents: Arc<RwLock<Contents>>,
@@ -71,7 +71,7 @@ impl View {
         self.len() == 0
     }
 
-    /// Entries with this prefix, ordered by key: at most `most`, and only those behind `after`.
+    /// Returns up to `most` entries with this prefix, ordered by key, starting after the key `after`.
     pub fn list(&self, prefix: &str, after: Option<&str>, most: usize) -> Vec<Entry> {
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
@@ -82,8 +82,8 @@ impl View {
         entries.map(|(key, writes)| contents.shown(key, writes)).collect()
     }
 
-    /// All entries with this prefix, ordered by key. They are read in batches, so concurrent changes may be
-    /// included or not.
+    /// Returns all entries with this prefix, ordered by key. They are read in batches, so concurrent changes may or may
+    /// not be included.
     pub fn all(&self, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
         let (view, prefix) = (self.clone(), prefix.to_owned());
         let mut read = VecDeque::new();
@@ -118,13 +118,14 @@ impl View {
         Duration::from_millis(ends.saturating_sub(contents.epoch)).saturating_sub(now.since_start())
     }
 
-    /// The present entries with this prefix, and then each change. `None` if there are too many watches.
+    /// Watches the current entries with this prefix, and then each change. Returns `None` if there are too many
+    /// watches.
     pub fn watch(&self, prefix: &str) -> Option<Watch> {
         self.begin_watch(prefix, Wanted::All)
     }
 
-    /// Only the changes of keys with this prefix, without the present entries, and without those that this
-    /// member copies when it joins. `None` if there are too many watches.
+    /// Watches only the changes to keys with this prefix, omitting the current entries and the entries that this member
+    /// copies when it joins. Returns `None` if there are too many watches.
     pub fn watch_changes(&self, prefix: &str) -> Option<Watch> {
         self.begin_watch(prefix, Wanted::News)
     }
@@ -145,7 +146,7 @@ impl View {
         })
     }
 
-    /// The node has stopped: watches end.
+    /// Ends all watches, because the node has stopped.
     pub fn close(&self) {
         self.change().watches.end();
     }
@@ -154,32 +155,33 @@ impl View {
 /// An update from a [`Watch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Update {
-    /// The present value of a key.
+    /// The current value of a key.
     Is(Entry),
     /// The key was deleted, or has expired.
     Gone(Arc<str>),
-    /// All present entries have been sent. Changes follow.
+    /// All current entries have been sent. Changes follow.
     Complete,
-    /// The watch was too slow, and has missed changes. All present entries follow again, up to
-    /// [`Update::Complete`]; keys that are not among them are gone.
+    /// The watch was too slow, and missed changes. All current entries follow again, up to [`Update::Complete`]; any
+    /// key that is not among them was deleted.
     Again,
 }
 
-/// A stream of the present entries, and then of changes.
+/// A stream of the current entries, followed by changes.
 #[derive(Debug)]
 pub struct Watch {
     view: View,
     number: u64,
     prefix: String,
     read: VecDeque<Update>,
-    /// The present entries are still being sent.
+    /// The current entries are still being sent.
     tells_state: bool,
-    /// The last key that was sent of them.
+    /// The key of the last such entry that was sent.
     after: Option<Arc<str>>,
 }
 
 impl Watch {
-    /// The next update; `None` when the node has stopped. If there is none yet, the task is woken later.
+    /// Polls for the next update, which is `None` once the node has stopped. If no update is ready, the task is woken
+    /// later.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
         loop {
             if let Some(update) = self.read.pop_front() {

@@ -15,7 +15,7 @@ pub(crate) struct Watches {
     all: BTreeMap<u64, Waiting>,
     /// The node has stopped.
     pub(crate) are_over: bool,
-    /// The present changes come from the first copy after joining.
+    /// The current changes come from the first copy after joining.
     pub(crate) is_first_copy: bool,
 }
 
@@ -41,7 +41,7 @@ struct Waiting {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Changed {
     Keys(Vec<Arc<str>>),
-    /// The queue has overflown: read all keys again.
+    /// The queue has overflowed, so all keys must be read again.
     TooMany,
 }
 
@@ -65,12 +65,13 @@ impl Watches {
         self.wake(key, !self.is_first_copy);
     }
 
-    /// A write was removed whose value a newer one hides: the key still has the same value, and only the conflict is over.
+    /// Handles the removal of a write that a newer write was hiding. The key's value is unchanged; only the conflict
+    /// ends.
     pub(crate) fn conflict_ended(&mut self, key: &str) {
         self.wake(key, false);
     }
 
-    /// Only those who watch the key wake up.
+    /// Wakes only the watches that cover the key.
     fn wake(&mut self, key: &str, is_news: bool) {
         let wants = |it: &&mut Waiting| key.starts_with(&it.prefix) && (it.wanted == Wanted::All || is_news);
         for waiting in self.all.values_mut().filter(wants) {

@@ -16,7 +16,7 @@ use crate::interval_set::NUMBER_MAX;
 pub struct Dot {
     /// The process that wrote it: the day on which it started, and 48 random bits.
     pub writer: u64,
-    /// The sequence number among the writes of this writer, from 1 on.
+    /// The sequence number among this writer's writes, starting at 1.
     pub number: u64,
 }
 
@@ -43,7 +43,7 @@ pub enum Kind {
     Register,
     /// A counter: a sum to which members add.
     Counter,
-    /// A set of texts.
+    /// A set of strings.
     Set,
     /// A map of fields.
     Map,
@@ -60,7 +60,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// The latest timestamp that is accepted, in microseconds since 1970: thousands of years from now.
+/// Maximum accepted timestamp, in microseconds since 1970: thousands of years from now.
 pub(crate) const TIME_MAX: u64 = 1 << 57;
 
 const REGISTER: u8 = 0;
@@ -103,7 +103,7 @@ impl Payload {
         Self::of(FIELD, &[&(name.len() as u16).to_be_bytes(), name.as_bytes(), value])
     }
 
-    /// `None` for a kind of a later version.
+    /// `None` for a kind from a later release.
     pub(crate) fn kind(&self) -> Option<Kind> {
         match self.0.first() {
             Some(&REGISTER) => Some(Kind::Register),
@@ -125,8 +125,8 @@ impl Payload {
         }
     }
 
-    /// The slot of the key that it writes to. Writes to one slot replace each other, except for counters, of
-    /// which each writer has its own.
+    /// The slot within the key that the write targets. Writes to one slot replace each other, except in counters, where
+    /// each writer has its own.
     pub(crate) fn place(&self) -> &[u8] {
         match self.0.first() {
             Some(&ELEMENT) => &self.0,
@@ -187,9 +187,9 @@ impl Wire for Payload {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Write {
     pub(crate) dot: Dot,
-    /// The timestamp, in microseconds since 1970, later than all that its writer had seen.
+    /// The timestamp, in microseconds since 1970. It is later than any timestamp that its writer had seen.
     pub(crate) time: u64,
-    /// When the lease expires, in milliseconds since 1970; 0: never.
+    /// When the lease expires, in milliseconds since 1970; 0 if it never does.
     pub(crate) until: u64,
     pub(crate) what: Payload,
 }
@@ -252,7 +252,7 @@ mod tests {
         ] {
             assert!(read(&Payload(bytes.into())).is_err(), "{bytes:?}");
         }
-        // Of a later version.
+        // A kind from a later release.
         assert_eq!(read(&Payload(b"\x09new"[..].into())).unwrap().what.kind(), None);
     }
 }
