@@ -1,4 +1,4 @@
-//! The text of snapshots: read as Serf reads it, written so that Serf reads it, whole or cut off anywhere.
+//! The snapshot format: read as Serf reads it and written so that Serf can read it, whether complete or truncated.
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::collections::BTreeMap;
@@ -36,13 +36,13 @@ fn peer(name: &str, last: u8) -> Peer {
     Peer { name: name.into(), addr: ([10, 0, 0, last], 7946).into() }
 }
 
-/// Appends what waits to the file.
+/// Appends the pending records to the file.
 fn append(log: &mut SnapshotLog, file: &mut Vec<u8>) {
     file.extend_from_slice(log.to_append());
     log.appended();
 }
 
-/// What Serf would take from a file, with clocks as [`Marks`].
+/// The state that Serf would read from a file, with clocks as [`Marks`].
 fn as_serf(file: &[u8]) -> (BTreeMap<String, String>, Marks) {
     let Replay { alive, clock, event_clock, query_clock, .. } = replay(file, false);
     (
@@ -98,13 +98,13 @@ fn a_clock_near_the_end_of_the_numbers_is_not_believed() {
     );
     assert_eq!(found.absurd, ["clock: 18446744073709551615", "# incarnation: 4294967295"]);
     assert_eq!(found.log.restored("").marks, Marks { event: 5, declined: 5, ..Marks::default() });
-    // The true clock is lower, and counts for Serf too, which takes the last line.
+    // The true clock is lower. It applies to Serf too, which uses the last line.
     let mut log = found.log;
     log.record(Record::Marks(Marks { member: 3, event: 5, query: 0, incarnation: 2, ..Marks::default() }));
     assert_eq!(log.to_append(), b"clock: 3\n# incarnation: 2\n");
 }
 
-/// A life with all kinds of records.
+/// A run that writes every kind of record.
 fn life() -> (SnapshotLog, Vec<u8>) {
     let mut log = log_of(b"");
     let mut file = Vec::new();
@@ -143,7 +143,7 @@ fn serf_reads_what_is_written_and_so_do_we() {
     assert_eq!(alive.keys().collect::<Vec<_>>(), ["e", "own"]);
     assert_eq!(marks, Marks { member: 2, event: 7, query: 1, incarnation: 0, ..Marks::default() });
     let expected = Restored {
-        // No event is told: of those up to the clock nothing is known but that.
+        // No individual events are listed, so only the clock is known about earlier events.
         marks: Marks { incarnation: 2, declined: 7, ..marks },
         lost: Vec::new(),
         alive: vec![peer("e", 5)],
@@ -156,7 +156,7 @@ fn serf_reads_what_is_written_and_so_do_we() {
     assert_eq!(as_serf(&log.compacted()), as_serf(&file));
 }
 
-/// Issue: a node may be killed at any moment, in the middle of a write.
+/// A node may be killed at any moment, even in the middle of a write.
 #[test]
 fn a_file_cut_off_anywhere_says_what_its_whole_lines_said() {
     let (_, file) = life();
@@ -166,7 +166,7 @@ fn a_file_cut_off_anywhere_says_what_its_whole_lines_said() {
         assert_eq!(found.whole_bytes, whole);
         assert_eq!(found.skipped_count, 0);
         assert_eq!(found.log.restored("own"), log_of(&file[..whole]).restored("own"), "cut at {cut}");
-        // And the next life goes on in it.
+        // The next run continues in the same file.
         let mut log = found.log;
         let mut next = file[..whole].to_vec();
         log.record(Record::Alive(peer("new", 9)));
@@ -200,7 +200,7 @@ fn garbage_before_and_after_costs_only_itself() {
     }
 }
 
-/// Differs from Serf, whose node takes old events again after it left and came back.
+/// Differs from Serf, which delivers old events again after a node leaves and returns.
 #[test]
 fn whoever_leaves_forgets_the_others_and_not_what_it_has_seen() {
     let (mut log, mut file) = life();
@@ -304,7 +304,7 @@ fn after_lost_records_the_whole_state_sets_things_right() {
     assert_eq!(restored.seen, state.seen);
 }
 
-/// Members that failed and were forgotten are looked for in the next life too.
+/// The next run also searches for members that failed and were forgotten.
 #[test]
 fn the_lost_are_remembered_until_they_are_found() {
     let (mut log, mut file) = life();
@@ -319,7 +319,7 @@ fn the_lost_are_remembered_until_they_are_found() {
     assert_eq!(restored.lost, [peer("e", 5), peer("f", 6)]);
     assert_eq!(log.restored("own"), restored);
     assert_eq!(log_of(&log.compacted()).restored("own"), restored);
-    // One comes back, the other is told to have left.
+    // One member returns, and the other is reported to have left.
     log.record(Record::Alive(peer("f", 7)));
     log.record(Record::Gone("e".into()));
     append(&mut log, &mut file);
@@ -327,7 +327,7 @@ fn the_lost_are_remembered_until_they_are_found() {
         let restored = log.restored("own");
         assert_eq!((restored.alive, restored.lost), (vec![peer("f", 7)], vec![]));
     }
-    // Whoever leaves looks for nobody.
+    // A node that leaves stops searching.
     log.record(Record::Lost(peer("f", 7)));
     log.record(Record::Leave);
     append(&mut log, &mut file);
@@ -347,7 +347,7 @@ fn seen(ltime: u64, name: &str) -> SeenEvent {
     SeenEvent::of(ltime, name, b"")
 }
 
-/// A life in which events were delivered: 4 and 6, and 5 not yet; before that, 3 and all below were declined.
+/// A run that delivered events 4 and 6, but not yet 5, after declining 3 and below.
 fn life_with_events() -> (SnapshotLog, Vec<u8>) {
     let mut log = log_of(b"");
     let mut file = Vec::new();
@@ -377,7 +377,7 @@ fn events_are_remembered_one_by_one() {
     assert_eq!(SeenEvent::of(1, "", b"").digest, 0xaf64_724c_8602_eb6e);
 }
 
-/// Serf tells no events: of those of its own life nothing is known but the clock.
+/// Serf does not list events, so only the clock is known after a run under Serf.
 #[test]
 fn after_a_life_under_serf_all_up_to_its_clock_counts_as_seen() {
     let (_, mut file) = life_with_events();
@@ -385,14 +385,14 @@ fn after_a_life_under_serf_all_up_to_its_clock_counts_as_seen() {
     let restored = log_of(&file).restored("");
     assert_eq!(restored.marks, Marks { event: 9, declined: 9, ..Marks::default() });
     assert!(restored.seen.is_empty());
-    // And so it stays in the life after it.
+    // The same holds in the following run.
     let mut log = log_of(&file);
     log.record(Record::Seen(seen(11, "d")));
     append(&mut log, &mut file);
     let restored = log_of(&file).restored("");
     assert_eq!(restored.marks, Marks { event: 11, declined: 9, ..Marks::default() });
     assert_eq!(restored.seen, [seen(11, "d")]);
-    // Even if other lines come first, before there is any event to tell.
+    // This holds even if other lines are written before the first event.
     let mut file = b"event-clock: 9\n".to_vec();
     let mut log = log_of(&file);
     log.record(Record::Marks(Marks { member: 5, event: 9, declined: 9, ..Marks::default() }));
@@ -405,7 +405,7 @@ fn after_a_life_under_serf_all_up_to_its_clock_counts_as_seen() {
     assert_eq!(restored.seen, [seen(11, "d")]);
 }
 
-/// What reaches a node while it leaves is delivered, so whoever comes back from a leave must know of it, one by one.
+/// Events that reach a leaving node are delivered, so a node that rejoins must remember each of them.
 #[test]
 fn events_that_are_delivered_during_a_leave_are_remembered_for_a_rejoin() {
     let mut log = SnapshotLog::replay(b"", true).log;
@@ -419,7 +419,7 @@ fn events_that_are_delivered_during_a_leave_are_remembered_for_a_rejoin() {
     let restored = SnapshotLog::replay(&file, true).log.restored("");
     assert_eq!(restored.marks, Marks { event: 4, ..Marks::default() });
     assert_eq!(restored.seen, [seen(1, "before"), seen(4, "during")], "2 and 3 are still to come");
-    // Without a rejoin all of that is the past.
+    // Without a rejoin, all of them count as history.
     let restored = log_of(&file).restored("");
     assert_eq!((restored.marks.event, restored.marks.declined), (4, 4));
 }
@@ -459,7 +459,7 @@ fn a_thousand_events_are_told_one_by_one_and_all_before_them_at_once() {
     assert_eq!(log_of(&text).restored(""), restored);
 }
 
-/// More events of one Lamport time than are told one by one, some of them in the file already.
+/// One Lamport time has more events than can be listed individually, and some are already in the file.
 #[test]
 fn a_time_that_is_given_up_is_declined_as_a_whole() {
     let mut log = log_of(b"");

@@ -1,4 +1,4 @@
-//! Nodes that start again with what they had written down, on a network under the tests' control.
+//! Nodes that restart from their snapshots, on a network that the tests control.
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 #[path = "node/net.rs"]
@@ -19,7 +19,7 @@ use thane_wire::serf::{PushPullState, SerfMessage};
 use self::net::{Net, lan};
 use self::support::{Bench, addr, addr_of, ms, quiet};
 
-/// Stops a node without a word and starts it again with what it would have written down.
+/// Kills a node, and restarts it with the snapshot that it would have written.
 fn restart(net: &mut Net, at: usize) -> Restored {
     let written = net.nodes[at].node.to_restore();
     start_with(net, at, written.clone());
@@ -50,7 +50,7 @@ fn fire(net: &mut Net, at: usize, name: &str) {
     net.pump();
 }
 
-/// SF-692: a node that comes back hears of what it missed, not of all that the cluster remembers.
+/// SF-692: a restarted node receives the events that it missed, not every event that the cluster remembers.
 #[test]
 fn sf_692_a_restarted_node_takes_what_it_missed_and_nothing_twice() {
     let mut net = Net::joined(3);
@@ -69,7 +69,8 @@ fn sf_692_a_restarted_node_takes_what_it_missed_and_nothing_twice() {
     assert_eq!(net.nodes[2].node.marks().event, 2);
 }
 
-/// SF-465: a join at the start, which declines history, comes before the rejoin or after it; what was missed is no history.
+/// SF-465: a startup join that declines history may come before or after the rejoin. Missed events do not count as
+/// history.
 #[test]
 fn sf_465_a_join_at_the_start_does_not_decline_what_was_missed() {
     let mut net = Net::joined(3);
@@ -80,7 +81,7 @@ fn sf_465_a_join_at_the_start_does_not_decline_what_was_missed() {
     net.run(ms(30_000));
     fire(&mut net, 0, "missed");
     net.run(ms(2_000));
-    // The members that the snapshot names do not answer, so that only the join finds the cluster.
+    // The members in the snapshot do not respond, so only the join finds the cluster.
     let nowhere = |peer: &Peer| Peer { name: peer.name.clone(), addr: addr("127.0.9.9:7946") };
     let alive = written.alive.iter().map(nowhere).collect();
     start_with(&mut net, 2, Restored { alive, ..written.clone() });
@@ -89,7 +90,7 @@ fn sf_465_a_join_at_the_start_does_not_decline_what_was_missed() {
     assert!(net.run_until(ms(5_000), |net| net.all_see(3)));
     assert_eq!(user_events(&net, 2), ["missed"]);
 
-    // Whoever has left on purpose joins like somebody new.
+    // A node that left deliberately joins like a new member.
     net.down.insert(2);
     start_with(&mut net, 2, Restored { marks: written.marks, ..Restored::default() });
     let (now, peer) = (net.now, net.addr(0));
@@ -99,7 +100,7 @@ fn sf_465_a_join_at_the_start_does_not_decline_what_was_missed() {
     assert!(user_events(&net, 2).is_empty());
 }
 
-/// A member that is back for long joins another cluster like anybody.
+/// A member that restarted long ago joins another cluster like any other member.
 #[test]
 fn the_past_of_another_cluster_is_declined_also_after_a_restart() {
     let mut net = Net::joined_with([lan(0), lan(1)]);
@@ -118,8 +119,8 @@ fn the_past_of_another_cluster_is_declined_also_after_a_restart() {
     assert!(user_events(&net, 1).is_empty(), "{:?}", user_events(&net, 1));
 }
 
-/// SF-448: events of one burst arrive in any order, and two may bear one Lamport time. Whoever stops after the later one has not
-/// seen the earlier.
+/// SF-448: events in a burst arrive in any order, and two may share a Lamport time. A node that stops after the later
+/// event may not have seen the earlier event.
 #[test]
 fn sf_448_events_that_overtook_others_do_not_hide_them_after_a_restart() {
     let mut net = Net::joined(3);
@@ -136,14 +137,14 @@ fn sf_448_events_that_overtook_others_do_not_hide_them_after_a_restart() {
     assert!(net.run_until(ms(5_000), |net| net.all_see(3)));
     net.run(ms(60_000));
     assert_eq!(user_events(&net, 2), ["first"]);
-    // And the life after that knows what both have seen.
+    // The following run knows the events of both earlier runs.
     restart(&mut net, 2);
     assert!(net.run_until(ms(5_000), |net| net.all_see(3)));
     net.run(ms(60_000));
     assert_eq!(user_events(&net, 2), [""; 0]);
 }
 
-/// SF-465: what an earlier life has seen is known before the first peer speaks, whoever speaks first.
+/// SF-465: the events of a previous run are known before any peer's first message arrives.
 #[test]
 fn sf_465_a_peer_that_speaks_first_brings_nothing_twice() {
     let mut net = Net::joined(3);
@@ -161,8 +162,8 @@ fn sf_465_a_peer_that_speaks_first_brings_nothing_twice() {
     assert_eq!(user_events(&net, 2), ["missed"]);
 }
 
-/// SF-465: whether old events are wanted is asked of a join. A node that comes back to its own cluster has missed some, and takes
-/// them, however its own search and a join without replay fall together.
+/// SF-465: each join specifies whether old events are wanted. A node that returns to its own cluster receives the
+/// events that it missed, however its rejoin and a join without replay interleave.
 #[test]
 fn sf_465_a_join_without_replay_does_not_cost_what_a_restarted_node_missed() {
     for join_first in [false, true] {
@@ -185,7 +186,7 @@ fn sf_465_a_join_without_replay_does_not_cost_what_a_restarted_node_missed() {
     }
 }
 
-/// SF-465: while a join without replay is under way, a peer that gets there first brings no history either.
+/// SF-465: while a join without replay is in progress, history is also declined from a peer that connects first.
 #[test]
 fn sf_465_history_is_declined_whoever_brings_it_during_the_join() {
     let mut net = Net::joined_with([lan(0), lan(1)]);
@@ -193,7 +194,7 @@ fn sf_465_history_is_declined_whoever_brings_it_during_the_join() {
     net.run(ms(2_000));
     net.nodes.push(Bench::seeded(lan(2), 102));
     let now = net.now;
-    // Of the two addresses the first does not answer for a while: a stream to it stays open.
+    // The first of the two addresses does not respond for a while, so a stream to it stays open.
     let silent = addr("127.0.9.9:7946");
     let joiner = &mut net.nodes[2];
     joiner.now = now;
@@ -208,13 +209,13 @@ fn sf_465_history_is_declined_whoever_brings_it_during_the_join() {
     assert_eq!(user_events(&net, 2), ["news"]);
 }
 
-/// Members that join their seeds again and again, to be sure, lose no event that is on its way to them.
+/// Members that rejoin their seeds periodically, as a precaution, do not lose events that are in flight.
 #[test]
 fn a_join_within_the_own_cluster_declines_nothing() {
     let mut net = Net::joined(3);
     net.run(ms(2_000));
     let now = net.now;
-    // So far only its sender has it: the packets to the third are lost.
+    // Only the sender has it so far, because packets to the third node are lost.
     net.no_udp.insert(net.addr(2));
     net.nodes[0].node.user_event(now, "news", b"", false).unwrap();
     net.run(ms(100));
@@ -225,7 +226,7 @@ fn a_join_within_the_own_cluster_declines_nothing() {
     assert_eq!(user_events(&net, 2), ["news"]);
 }
 
-/// What a join declined as history is not history that the next life takes.
+/// Events that a join declined as history stay declined in the next run.
 #[test]
 fn events_that_were_declined_once_stay_declined() {
     let mut net = Net::new([lan(0), lan(1)]);
@@ -255,7 +256,7 @@ fn queries_that_were_taken_are_not_taken_again() {
     assert!(!net.nodes[1].events.iter().any(|event| matches!(event, Event::Query(_))));
 }
 
-/// ML-311: whoever restarts is heard at once, though its peers hold it for dead under its last incarnation.
+/// ML-311: a restarted node is accepted immediately, although its peers consider it dead at its last incarnation.
 #[test]
 fn ml_311_a_restarted_node_goes_on_above_its_last_incarnation() {
     let mut net = Net::joined(2);
@@ -288,7 +289,7 @@ fn a_node_that_was_alone_for_a_day_finds_those_it_knew_when_they_return() {
     net.run(ms(24 * 3_600_000));
     assert!(net.nodes[2].noticed("rejoin_failed"));
     assert!(net.nodes[2].done.is_empty(), "nobody waits for these attempts");
-    // The pauses grow: a day has 43,200 of two seconds.
+    // The delay grows: a fixed delay of two seconds would give 43,200 attempts a day.
     let dials = net.nodes[2].node.counters().streams_dialed;
     assert!((700..5_000).contains(&dials), "{dials}");
     start_with(&mut net, 0, Restored::default());
@@ -311,7 +312,7 @@ fn the_dead_among_those_it_knew_do_not_keep_a_node_from_its_cluster() {
     assert!(net.nodes[1].noticed("rejoined"));
 }
 
-/// SF-333: members that had failed are known too, when nobody else is there.
+/// SF-333: failed members are remembered too, in case no other member is left.
 #[test]
 fn sf_333_a_node_finds_a_member_that_had_failed() {
     let mut net = Net::joined(2);
@@ -324,7 +325,7 @@ fn sf_333_a_node_finds_a_member_that_had_failed() {
     assert!(net.run_until(ms(60_000), |net| net.all_see(2)));
 }
 
-/// Times short enough for a partition to outlast them.
+/// Timeouts short enough for a partition to outlast them.
 fn forgetful(at: usize) -> Config {
     Config { reconnect_timeout: ms(60_000), ..lan(at) }
 }
@@ -347,7 +348,7 @@ fn sf_605_the_halves_of_a_partition_find_each_other_after_they_have_forgotten_ea
     assert!(net.run_until(ms(1_200_000), |net| net.all_see(4)));
 }
 
-/// SF-605: the same, when every node was started anew while the cluster was divided.
+/// SF-605: the same, when every node was restarted during the partition.
 #[test]
 fn sf_605_the_halves_find_each_other_even_if_all_were_restarted_meanwhile() {
     let mut net = Net::joined_with((0..4).map(forgetful));
@@ -368,7 +369,7 @@ fn sf_605_the_halves_find_each_other_even_if_all_were_restarted_meanwhile() {
     assert!(net.run_until(ms(1_200_000), |net| net.all_see(4)));
 }
 
-/// An address may have gone to a member of another cluster meanwhile.
+/// The address may since have been reused by a member of another cluster.
 #[test]
 fn whoever_has_taken_the_address_of_a_lost_member_is_left_alone() {
     let mut net = Net::joined_with((0..2).map(forgetful));
@@ -385,7 +386,7 @@ fn whoever_has_taken_the_address_of_a_lost_member_is_left_alone() {
     assert!(net.nodes[1].noticed("ping_for_another"), "it was asked by name");
 }
 
-/// Machines come and go in one cluster: a member at the address of a lost one does not hear of it.
+/// Machines come and go within a cluster. A member that reuses a lost member's address is not contacted about it.
 #[test]
 fn a_lost_member_whose_address_has_gone_to_another_is_no_longer_looked_for() {
     let mut net = Net::joined_with((0..2).map(forgetful));
@@ -403,7 +404,7 @@ fn a_lost_member_whose_address_has_gone_to_another_is_no_longer_looked_for() {
     assert_eq!(net.nodes[0].node.stats().members, 2);
 }
 
-/// Whoever has lost more than it can remember forgets those that it lost first, and asks all others in turn.
+/// A node that has lost more members than it can remember forgets the oldest, and contacts the rest in turn.
 #[test]
 fn the_memory_for_lost_members_is_bounded() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -448,7 +449,7 @@ fn a_node_that_leaves_stops_looking() {
     assert_eq!(net.nodes[0].node.local().state, State::Left);
 }
 
-/// A machine that was renamed finds itself in what it wrote down under its old name.
+/// A renamed machine finds its old name in its snapshot.
 #[test]
 fn a_node_under_a_new_name_does_not_take_itself_for_its_cluster() {
     let mut net = Net::new([lan(0), lan(1)]);
@@ -463,7 +464,7 @@ fn a_node_under_a_new_name_does_not_take_itself_for_its_cluster() {
     assert!(net.run_until(ms(60_000), |net| net.all_see(2)), "it goes on looking for the other");
 }
 
-/// An address that leads back to ourselves although it is not the one we announce.
+/// An address that leads back to this node, although it is not the advertised address.
 #[test]
 fn an_exchange_with_ourselves_ends_no_search() {
     let mut bench = Bench::new(lan(0));
@@ -484,7 +485,8 @@ fn an_exchange_with_ourselves_ends_no_search() {
     assert!(!bench.dials.is_empty(), "it goes on looking");
 }
 
-/// What a node writes down anew while it looks for its cluster names those that it looks for.
+/// A snapshot that is rewritten while the node searches for its cluster still lists the members that it is searching
+/// for.
 #[test]
 fn members_that_are_looked_for_are_written_down_until_they_are_found() {
     let mut bench = Bench::new(lan(0));
@@ -522,8 +524,8 @@ fn a_peer_of_ours_is_known_by_either_form_of_an_address() {
     }
 }
 
-/// A join may hang on a dead address while the cluster goes on. Somebody whom a member of ours introduces meanwhile is one of ours, though
-/// its own list names nobody whom we know.
+/// A join may hang on a dead address while the cluster keeps running. A node that a known member introduces meanwhile
+/// belongs to this cluster, even if its own list contains no known member.
 #[test]
 fn sf_465_whoever_a_member_introduces_during_a_join_brings_news() {
     for by_a_member in [true, false] {

@@ -1,4 +1,4 @@
-//! What a coordinate client promises beyond the recorded runs.
+//! The guarantees of a coordinate client beyond the recorded runs.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
@@ -53,7 +53,7 @@ fn impossible_round_trips_are_refused() {
     client.update(&mut LatencyFilter::default(), &peer, Duration::ZERO, &mut || 0.0).unwrap();
 }
 
-/// Serf: `client_test.go`, `TestClient_NaN_Defense`; the bounds are ours.
+/// Serf: `client_test.go`, `TestClient_NaN_Defense`; the bounds are Thane's.
 #[test]
 fn coordinates_that_no_working_member_has_are_refused() {
     let mut client = client(3);
@@ -82,7 +82,8 @@ fn coordinates_that_no_working_member_has_are_refused() {
     client.update(&mut LatencyFilter::default(), &dubious, ms(250), &mut || 0.0).unwrap();
 }
 
-/// A liar within the bounds: 30 s away in every direction. Serf is thrown as far as the lie goes.
+/// A false coordinate within the bounds: 30 s away in every dimension. It displaces a Serf node in proportion to the
+/// lie.
 #[test]
 fn one_update_moves_by_no_more_than_an_honest_one_could() {
     let mut client = client(8);
@@ -93,7 +94,7 @@ fn one_update_moves_by_no_more_than_an_honest_one_could() {
 }
 
 proptest! {
-    /// Whatever peers say, and however often: we stay somewhere that other members accept, and nothing panics.
+    /// No sequence of peer coordinates causes a panic, or moves this node to a coordinate that other members reject.
     #[test]
     fn no_peer_can_make_our_coordinate_unusable(
         observations in proptest::collection::vec(

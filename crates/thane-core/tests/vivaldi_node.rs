@@ -1,4 +1,4 @@
-//! Coordinates in a node: what its acks carry, what it learns from those of others, and what it forgets.
+//! Coordinates in a node: what its acks carry, what it learns from its peers' acks, and what it forgets.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
@@ -21,7 +21,7 @@ struct Bench {
     node: Node,
     now: Time,
     codec: Codec,
-    /// To whom, and each message of the packets.
+    /// Each message sent, with its destination.
     sent: Vec<(SocketAddr, Vec<u8>)>,
     notices: Vec<Notice>,
 }
@@ -88,7 +88,7 @@ impl Bench {
         self.collect();
     }
 
-    /// Waits for the next ping to the peer and gives its sequence number.
+    /// Waits for the next ping to the peer, and returns its sequence number.
     fn next_ping(&mut self) -> u32 {
         for _ in 0..1000 {
             let pings = std::mem::take(&mut self.sent).into_iter().find_map(|(to, message)| {
@@ -105,7 +105,7 @@ impl Bench {
         panic!("the peer is never probed");
     }
 
-    /// Answers the next ping after this long.
+    /// Acknowledges the next ping after this delay.
     fn answer(&mut self, after: Duration, payload: Option<&[u8]>) {
         let seq = self.next_ping();
         let at = self.now + after;
@@ -175,7 +175,7 @@ fn an_ack_carries_our_coordinate_and_a_direct_one_moves_us() {
     assert!((ms(79)..ms(81)).contains(&estimate), "after many round trips of 80 ms: {estimate:?}");
 }
 
-/// What becomes of each payload and round trip that Serf was recorded with.
+/// Checks the outcome for each payload and round-trip time in Serf's recording.
 #[test]
 fn payloads_and_round_trips_are_taken_as_recorded() {
     let recorded = include_str!("vectors/vivaldi/payloads.json");
@@ -200,7 +200,7 @@ fn payloads_and_round_trips_are_taken_as_recorded() {
         bench.answer(rtt, Some(&payload));
         let [rejected, unreadable, zero] =
             ["coordinate_rejected", "coordinate_unreadable", "coordinate_zero_rtt"].map(|c| bench.counter(c));
-        // Differs from Serf: out of bounds, see `vivaldi`.
+        // Differs from Serf: Thane rejects these as out of bounds; see `vivaldi`.
         let refused_by_us = ["negative_height", "negative_error"].contains(&name);
         listed += usize::from(refused_by_us);
         let accepted = case["accepted"].as_bool().unwrap() && !refused_by_us;
@@ -226,7 +226,7 @@ fn payloads_and_round_trips_are_taken_as_recorded() {
 #[test]
 fn only_a_direct_answer_in_time_is_measured() {
     let mut bench = Bench::with_peer(|_| {});
-    // The others are asked after 500 ms; from then on nobody knows which way an answer came.
+    // Relays are contacted after 500 ms, after which the path of an ack is unknown.
     bench.answer(ms(501), Some(&payload(&somewhere())));
     assert_eq!((bench.counter("probes_answered"), bench.node.cached_coordinate("peer")), (1, None));
     bench.answer(ms(10), None);

@@ -1,4 +1,4 @@
-//! Coordinates against recorded runs of Serf's own library, bit for bit.
+//! Coordinates, checked bit for bit against recorded runs of Serf's own library.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
@@ -42,7 +42,7 @@ fn client(config: &Value) -> VivaldiClient {
     VivaldiClient::new(config).unwrap()
 }
 
-/// Equal in every bit, except that 0 and -0 are one number.
+/// Asserts bitwise equality, except that 0 equals -0.
 fn assert_same(got: &Coordinate, wanted: &Coordinate, what: &str) {
     let parts = |c: &Coordinate| {
         let all = c.vec.iter().chain([&c.error, &c.adjustment, &c.height]);
@@ -110,8 +110,8 @@ fn distances_both_ways() {
     eprintln!("compat: Vivaldi: distances | cases={0} same={0} listed=0", cases.len());
 }
 
-/// Serf takes a coordinate with a negative height, a huge adjustment or an error that is none, and is thrown far away by it. Until
-/// the first of these the results are Serf's; each of them is refused here and moves nothing.
+/// Serf accepts a coordinate with a negative height, a huge adjustment or an invalid error, which displaces it far. The
+/// results match Serf's up to the first such input. Thane rejects each of them without moving.
 #[test]
 fn boundary_inputs_as_serf_until_it_would_be_thrown_away() {
     let recorded: Value = serde_json::from_str(include_str!("vectors/vivaldi/edge_cases.json")).unwrap();
@@ -230,7 +230,7 @@ impl Simulation {
         eprintln!("compat: Vivaldi: simulated {shape}, {field} | cases={nodes} same={nodes} listed=0");
     }
 
-    /// Average and greatest relative error over all pairs.
+    /// Average and maximum relative error over all pairs.
     fn errors(&self) -> (f64, f64) {
         let (mut sum, mut worst, mut pairs) = (0.0, 0.0_f64, 0);
         for i in 0..self.clients.len() {
@@ -281,13 +281,13 @@ fn two_halves_with_a_gap_between() {
     simulate("halves", include_str!("vectors/vivaldi/perf_split_short.json"));
 }
 
-/// Serf: `performance_test.go`, `TestPerformance_Split`. Its draws are not recorded, so the outcome is not the recorded one: with
-/// other draws Serf's code ends between these limits.
+/// Serf: `performance_test.go`, `TestPerformance_Split`. Its random draws were not recorded, so the outcome differs
+/// from the recording. With other draws, Serf's code ends up within these limits.
 #[test]
 fn two_halves_for_as_long_as_serf_runs_them() {
     let mut recorded: Value = serde_json::from_str(include_str!("vectors/vivaldi/perf_split.json")).unwrap();
     let draws = count(&recorded["random_draws_count"]) * 2;
-    // A multiplicative generator (MINSTD): its draws lie in [0, 1).
+    // A multiplicative generator (MINSTD) with values in [0, 1).
     let mut state = 1_u64;
     let drawn = (0..draws).map(|_| {
         state = state * 48_271 % 2_147_483_647;
@@ -334,7 +334,7 @@ fn gravity_keeps_the_cluster_near_the_origin() {
     {
         client.set(coordinate(start)).unwrap();
     }
-    // Distance of the middle of the box around all nodes from the origin.
+    // The distance from the origin to the center of the nodes' bounding box.
     let off_centre = |simulation: &Simulation| {
         let middle = |axis: usize| {
             let values = simulation.clients.iter().map(|client| client.coordinate().vec[axis]);

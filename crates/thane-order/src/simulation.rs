@@ -1,5 +1,6 @@
-//! Deterministic simulation: voters and publishers in virtual time, with a network that loses, delays, duplicates and partitions, and disks that lose what was
-//! not flushed. A checker compares the history with the guarantees of a total order.
+//! Deterministic simulation of voters and publishers in virtual time. The network drops, delays and duplicates messages
+//! and can be partitioned, and disks lose unflushed writes. A checker verifies the history against the guarantees of
+//! total order.
 
 mod disks;
 mod freshness;
@@ -26,7 +27,7 @@ use self::views::NON_VOTERS;
 use crate::member::PlantedBug;
 use crate::types::{VoterRequest, VoterResponse};
 
-/// The first voters.
+/// The initial voters.
 const VOTERS: [&str; 3] = ["a", "b", "c"];
 /// All members that can become voters.
 const MEMBERS: [&str; 4] = ["a", "b", "c", "d"];
@@ -92,7 +93,7 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
             world.start(name);
         }
         12 | 13 => {
-            // A voter that is far behind gets a snapshot. The power fails at any write of it.
+            // A voter that is far behind receives a snapshot. The power can fail during any write of the snapshot.
             world.crash(name);
             tokio::time::sleep(while_it_lasts).await;
             world.disk(name).fail_after(rng.below(10));
@@ -118,7 +119,7 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
             world.start(&leader);
         }
         16 | 17 => {
-            // The members without a vote still reach this voter. Long cuts make its replica stale.
+            // Non-voters can still reach this voter. A long partition makes its replica stale.
             if what == 16 {
                 world.cut(&[name], &MEMBERS);
             }
@@ -165,8 +166,8 @@ async fn leader(world: &Arc<World>) -> Option<(String, Vec<Voter>)> {
     None
 }
 
-/// Whether three voters or more have the whole log, and no change of them is half done. Only then may one of them lose its disk: a change that leaves two
-/// voters needs both to end.
+/// Whether at least three voters have the whole log, and no membership change is in progress. Only then may a voter
+/// lose its disk, because a change that leaves two voters needs both to complete.
 async fn is_whole(world: &Arc<World>) -> bool {
     let has_all = |it: &Voter| {
         let is_settled = world.disk(&it.name).voter_sets() == 1;
@@ -205,7 +206,7 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
     (wanted, wrong)
 }
 
-/// Sends an operator's command to all members, until the leader has answered.
+/// Sends an operator's command to all members until the leader responds.
 async fn change(world: &Arc<World>, change: Change) {
     let question = Question::Change(change).encode();
     for member in world.members() {
@@ -219,7 +220,7 @@ async fn change(world: &Arc<World>, change: Change) {
     }
 }
 
-/// Injects faults one after the other. Returns whether the voters must recover from them.
+/// Injects faults in sequence. Returns whether the voters must recover from them.
 async fn any_faults(world: &Arc<World>) -> bool {
     let mut rng = SimRng::new(world.seed, "faults", 0);
     let mut may_lose_a_disk = true;
@@ -230,7 +231,7 @@ async fn any_faults(world: &Arc<World>) -> bool {
     true
 }
 
-/// All voters lose their disks at once. The members' topics still have the messages.
+/// All voters lose their disks simultaneously. The members' topics still have the messages.
 async fn all_disks_lost(world: &Arc<World>) -> bool {
     tokio::time::sleep(FAULTS / 3).await;
     // The last committed messages reach the topics.
@@ -249,7 +250,7 @@ async fn all_disks_lost(world: &Arc<World>) -> bool {
     false
 }
 
-/// Cuts the leader off while writes wait for slow disks, and so long that a snapshot replaces their entries.
+/// Isolates the leader while writes wait for slow disks, for long enough that a snapshot replaces their entries.
 async fn leaders_cut_off(world: &Arc<World>) -> bool {
     let slow = |extra| MEMBERS.iter().for_each(|it| world.disk(it).slow(extra));
     for _ in 0..3 {
@@ -318,7 +319,8 @@ fn in_virtual_time<T>(story: impl Future<Output = T>) -> T {
     runtime.expect("a runtime starts").block_on(story)
 }
 
-/// The seeds to run: random ones, `THANE_SEEDS=1000` for so many, `THANE_SEEDS=1@12345` for one, which also prints what happens.
+/// The seeds to run, random by default. `THANE_SEEDS=1000` sets their number, and `THANE_SEEDS=1@12345` runs a single
+/// seed and prints its events.
 fn seeds(default: u64) -> std::ops::Range<u64> {
     let given = std::env::var("THANE_SEEDS").unwrap_or_default();
     let (count, base) =
@@ -329,7 +331,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     base..base + count.parse().unwrap_or(default)
 }
 
-/// Runs all seeds on all processors, until `looks` finds something in one.
+/// Runs all seeds on all CPUs, until `looks` finds a problem in one of them.
 fn simulate_all<T: Send>(
     seeds: std::ops::Range<u64>,
     bug: Bug,
@@ -484,7 +486,7 @@ fn a_voter_that_ended_between_two_writes_of_an_earlier_version_returns() {
     assert!(!in_virtual_time(returns(Bug::KeepsHalfAState)));
 }
 
-/// Starts three voters that have committed a message. The other members do not run yet.
+/// Starts three voters and commits a message. The other members are not running yet.
 async fn three_voters(bug: Bug) -> (Arc<World>, Publisher) {
     let world = World::new(1, bug, &["a", "b", "c", "d", "e"]);
     for it in VOTERS.into_iter().chain(NON_VOTERS) {
@@ -505,7 +507,7 @@ fn a_leader_that_removed_itself_and_failed_gives_the_others_its_vote() {
             let world = Arc::clone(&world);
             async move { change(&world, Change::Remove("b".to_owned())).await }
         });
-        // Until only its own disk has the entry that ends the change.
+        // Wait until the entry that completes the change is on its own disk only.
         for sets in [2, 1] {
             while world.disk("b").voter_sets() != sets {
                 tokio::time::sleep(Duration::from_micros(100)).await;
@@ -540,7 +542,7 @@ fn voters_refuse_the_requests_of_whoever_is_no_voter() {
                 );
             }
         }
-        // A voter cannot pass for another one either.
+        // Nor can a voter impersonate another voter.
         for request in requests(50, disk_of_a)
             .iter()
             .filter(|it| matches!(it, VoterRequest::Vote(_) | VoterRequest::AppendEntries(_)))
@@ -561,7 +563,7 @@ fn voters_refuse_the_requests_of_whoever_is_no_voter() {
 
 #[test]
 fn a_voter_that_was_away_follows_voters_that_it_has_not_heard_of() {
-    // The voters that it knows vouch for the new one, or have all been replaced.
+    // The voters that it knows either vouch for the new voter, or have all been replaced.
     for are_replaced in [false, true] {
         in_virtual_time(async {
             let (world, mut publisher) = three_voters(Bug::None).await;

@@ -1,4 +1,4 @@
-//! Round trips between members, as the library tells them.
+//! Round-trip times between members, as the library reports them.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 

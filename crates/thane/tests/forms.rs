@@ -1,4 +1,5 @@
-//! Addresses in every form in which programs have them. Most of this is for the compiler: what it accepted before, it must accept.
+//! Every form in which applications pass addresses. This is mostly a compile test: code that compiled before must still
+//! compile.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
@@ -9,7 +10,7 @@ use std::sync::Arc;
 
 use thane::{Builder, JoinError, JoinReport, Node, Replay};
 
-/// A type of somebody's own, which can become text and can be looked at as text.
+/// An application's own type, which can be converted to a string and borrowed as a string.
 #[derive(Clone)]
 struct Host(String);
 
@@ -25,7 +26,7 @@ impl AsRef<str> for Host {
     }
 }
 
-// What programs wrap around the library, with the bounds that it had.
+// Wrappers that applications write around the library, using its earlier trait bounds.
 
 fn bound_to(addr: impl Into<String>) -> Builder {
     Node::builder().bind(addr).advertise("10.0.0.1")
@@ -57,7 +58,7 @@ fn own_addresses_are_taken_in_all_forms() {
         Node::builder().bind(Host(text.clone())),
         bound_to("127.0.0.1:0"),
         Some(text.clone()).into_iter().fold(Node::builder(), Builder::bind),
-        // New.
+        // A newer form.
         Node::builder().bind(SocketAddr::from(([127, 0, 0, 1], 0))),
         Node::builder().bind((Ipv4Addr::LOCALHOST, 0)),
         Node::builder().bind((IpAddr::from([127, 0, 0, 1]), 0)),
@@ -114,7 +115,7 @@ async fn others_are_joined_in_all_forms() {
     assert_eq!(node.join([] as [&str; 0]).await.unwrap().contacted, 0);
     assert_eq!(node.join(None::<&str>).await.unwrap().contacted, 0);
 
-    // New: a single one, and those that are no text.
+    // Newer forms: a single address, and types other than strings.
     one(node.join(&*text).await);
     one(node.join(&text).await);
     one(node.join(text.clone()).await);
@@ -130,7 +131,7 @@ async fn others_are_joined_in_all_forms() {
     one(node.join(("localhost".to_owned(), port)).await);
     one(node.join(other.advertise_addr()).await);
     one(node.join(other.local_member().await.addr).await);
-    // An address without a port stands for our own port there, where nobody else is.
+    // An address without a port uses this node's port, on which nothing listens at that address.
     let failed = node.join(Ipv6Addr::LOCALHOST).await.unwrap_err();
     assert!(failed.to_string().contains(&format!("[::1]:{}", node.local_addr().port())), "{failed}");
     node.set_seeds(addr).await;

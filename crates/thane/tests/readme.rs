@@ -1,4 +1,4 @@
-//! The sample of README.md: the same text, and it does what people want of a service.
+//! The example in README.md matches the source, and behaves as a service should.
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
@@ -57,7 +57,7 @@ fn the_sample_runs_without_its_seed_says_what_is_wrong_and_ends_at_once_when_tol
     let mut first = Sample::start();
     let mut lines = BufReader::new(first.0.stdout.take().unwrap()).lines().map_while(Result::ok);
     let is_up = lines.any(|line| line == "web-1 is at 127.0.0.1:7948");
-    // Somebody else on this machine may have its port. Then the first fails like the second.
+    // Another process on this machine may hold its port, in which case the first instance fails like the second.
     let mut second = Sample::start();
     let errors = second.errors();
     assert_eq!(second.0.wait().unwrap().code(), Some(1));
@@ -74,6 +74,6 @@ fn the_sample_runs_without_its_seed_says_what_is_wrong_and_ends_at_once_when_tol
     let killed = Command::new("kill").arg(first.0.id().to_string()).status().unwrap();
     assert!(killed.success());
     assert_eq!(first.0.wait().unwrap().code(), Some(0), "TERM is handled");
-    // A second is what it takes; a busy machine may need more.
+    // It normally takes a second, but a busy machine may need longer.
     assert!(told.elapsed() < Duration::from_secs(5), "{:?}", told.elapsed());
 }

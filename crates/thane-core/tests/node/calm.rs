@@ -1,4 +1,4 @@
-//! What a node does not do: waking for nothing, and telling others what they know.
+//! A quiet node: it neither wakes needlessly nor sends members what they already know.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ fn a_node_with_nothing_to_gossip_is_not_woken_for_it() {
         wakes += 1;
     }
     assert!(wakes <= 15, "{wakes} in ten seconds, of which ten to look for somebody to probe");
-    // The rounds go on being counted, as a metric of Serf's name has it: up to the last input, at most a second ago.
+    // Rounds are still counted, for Serf's metric, up to the last input, which was at most a second ago.
     let counted = node.counters().gossip_rounds - rounds;
     assert!((45..=55).contains(&counted), "{counted} rounds in ten seconds");
 }
@@ -65,8 +65,8 @@ fn who_joins_with_a_cluster_of_its_own_tells_it_of_the_other() {
     assert!(told, "gossip tells both clusters, long before their next state exchange");
 }
 
-/// A node that only exchanges state: every 3,000 s, for the first time after more than 600 s, and out of turn after 100 to 200 s. It has heard of these
-/// members at once.
+/// A node that only exchanges state: every 3,000 s, starting after more than 600 s, with an unscheduled exchange after
+/// 100 to 200 s. It has learned of all these members in one batch.
 fn one_that_knows(others: u8) -> Bench {
     let new = |seed| {
         let config =
@@ -88,7 +88,7 @@ fn record(number: u8) -> Vec<u8> {
     encode_record(&format!("m{number}"), 1, addr_of(number), NodeStateKind::Alive, &VERSIONS)
 }
 
-/// How many exchanges begin before the next one could be late.
+/// Counts the exchanges that begin before the next exchange could be late.
 fn exchanges(bench: &mut Bench) -> usize {
     bench.dials.clear();
     bench.run(ms(200_000));
@@ -115,7 +115,7 @@ fn an_exchange_out_of_turn_that_fails_is_made_up_for() {
         Config { push_pull_interval: ms(3_000_000), probe_interval: ms(0), ..quiet("a", addr_of(1)) };
     let mut bench = Bench::new(config);
     bench.push(true, &(2..5).map(record).collect::<Vec<_>>());
-    // The ordinary one may be the first.
+    // The scheduled exchange may come first.
     let out_of_turn = exchanges(&mut bench);
     assert!((2..=9).contains(&out_of_turn), "nobody answers, and others are asked: {out_of_turn}");
     let asked = bench.dials.iter().map(|(_, to)| *to).collect::<BTreeSet<_>>();
@@ -143,6 +143,6 @@ fn exchanges_out_of_turn_are_few_whatever_comes() {
         bench.push(false, &[record(number)]);
         begun += exchanges(&mut bench);
     }
-    // In the 6,000 s there was one ordinary exchange: eight for it, eight for the one to come.
+    // The 6,000 s include one scheduled exchange. It allows eight more, and so does the upcoming exchange.
     assert!((9..=17).contains(&begun), "{begun}");
 }

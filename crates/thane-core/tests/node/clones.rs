@@ -1,4 +1,4 @@
-//! A virtual machine that is resumed twice from one image of its memory: two lives that were one until then.
+//! A virtual machine that is resumed twice from one memory image, giving two runs with a shared history.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,18 @@ use thane_wire::packet::Checksum;
 use super::net::Net;
 use super::support::{Bench, addr_of, alive, codec_of, ms, ping, quiet};
 
-/// What happened before the image was made, and after it.
+/// The number of steps before and after the image was taken.
 const BEFORE: u32 = 40;
 const AFTER: u32 = 200;
-/// Where the nonce is in a sealed packet, and in a stream: behind the version; there the frame's type and length come before it.
+/// The nonce's offset in an encrypted packet and in a stream. It follows the version, which in a stream follows the
+/// frame's type and length.
 const PACKET_NONCE: usize = 1;
 const STREAM_NONCE: usize = 6;
 
-/// A nonce and all that was sealed with it, in the lives of one node.
+/// Everything that was encrypted with each nonce, across all runs of one node.
 type Sealed = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
 
-/// Lives once, and notes what it seals. `life` is what the world does differently after the image.
+/// Runs the node once, and records what it encrypts. `life` varies the inputs after the image.
 fn live(life: u32, entropy: impl Fn(u32) -> Option<Entropy>, sealed: &mut Sealed) -> usize {
     let config =
         Config { keyring: Keyring::new([Key::new(&[7; 32]).unwrap()]), ..Config::lan("a", addr_of(1)) };
@@ -69,7 +70,7 @@ fn live(life: u32, entropy: impl Fn(u32) -> Option<Entropy>, sealed: &mut Sealed
     count
 }
 
-/// Nonces that two lives used for different bytes.
+/// Counts the nonces that two runs used for different bytes.
 fn repeated(first: impl Fn(u32) -> Option<Entropy>, second: impl Fn(u32) -> Option<Entropy>) -> usize {
     let mut sealed = Sealed::new();
     let count = live(1, first, &mut sealed) + live(2, second, &mut sealed);
@@ -89,9 +90,9 @@ fn two_lives_of_one_image_never_seal_different_bytes_with_one_nonce() {
         }
     };
     assert_eq!(repeated(fresh(1), fresh(2)), 0);
-    // A system that was not told that it was resumed gives both lives the same for a while.
+    // A system that does not know that it was resumed gives both runs the same entropy for a while.
     assert_eq!(repeated(fresh(1), fresh(1)), 0);
-    // This is what it protects from.
+    // This is the failure that fresh entropy prevents.
     assert!(repeated(|_| None, |_| None) > 50);
 }
 
@@ -107,7 +108,7 @@ fn a_question_of_another_life_is_another_question() {
             node.handle_entropy(Entropy([entropy; 16]));
         }
         node.handle(Time::ZERO, input);
-        // Gossip brings it to b.
+        // Gossip delivers it to b.
         let mut packets = Vec::new();
         for _ in 0..20 {
             node.handle_timeout(node.poll_timeout());
@@ -128,7 +129,8 @@ fn a_question_of_another_life_is_another_question() {
     assert_ne!(ask(Some(1)), ask(Some(2)));
 }
 
-/// A node sends so many events, is set back to before the first of them, and sends `name`. Returns what each of the three nodes delivers then.
+/// A node sends `events` events, is rolled back to before the first, and sends `name`. Returns the events that each of
+/// the three nodes then delivers.
 fn send_after_going_back(events: u64, name: &str) -> [Vec<String>; 3] {
     let config = |at: u8| Config { gossip_interval: ms(200), ..quiet(&format!("n{at}"), addr_of(at + 1)) };
     let started = |at: u8| {

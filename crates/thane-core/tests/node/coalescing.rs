@@ -1,4 +1,4 @@
-//! Coalescing of concurrent user events: several members send one name at the same moment, and none of them is lost.
+//! Coalescing of concurrent user events: when several members send the same name simultaneously, no event is lost.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use thane_core::{CoalesceConfig, CoalescedEvent, Coalescer, Periods};
 use super::net::Net;
 use super::support::ms;
 
-/// Payloads of the events that a handler at the first member runs for, after members have sent theirs at these times.
+/// Returns the payloads that a handler on the first member receives after the members send events at the given times.
 fn handled(sent: &[(u64, usize, &str)]) -> Vec<String> {
     let mut net = Net::joined(7);
     net.run(ms(5_000));
@@ -35,7 +35,7 @@ fn handled(sent: &[(u64, usize, &str)]) -> Vec<String> {
     told.map(payload).collect()
 }
 
-/// As with Serf, whose gossip is slower than they are.
+/// Matches Serf, where gossip is slower than the senders.
 #[test]
 fn events_that_several_members_send_at_the_same_moment_are_all_handled() {
     for apart in [0, 1, 10, 30, 150] {
@@ -52,7 +52,7 @@ fn the_newest_event_replaces_earlier_ones_of_its_sender_and_those_that_its_sende
     assert_eq!(handled(&[(0, 1, "v1"), (1, 1, "v2"), (2, 1, "v3")]), ["v3"]);
     assert_eq!(handled(&[(0, 1, "v1"), (1000, 2, "v2")]), ["v2"]);
     assert_eq!(handled(&[(0, 1, "v1"), (10, 2, "w1"), (20, 1, "v2")]), ["v2"]);
-    // Whoever is last is heard in any case.
+    // The last event is always delivered.
     assert_eq!(handled(&[(0, 1, "v1"), (10, 1, "v2"), (20, 2, "w")]), ["v2", "w"]);
     assert_eq!(handled(&[(0, 1, "same"), (10, 2, "other"), (20, 3, "same")]), ["same", "other"]);
 }

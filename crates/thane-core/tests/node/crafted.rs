@@ -1,4 +1,5 @@
-//! Crafted and malformed packets and streams: what a real node made of them, and that those it drops change nothing here.
+//! Crafted and malformed packets and streams: compares this node with a real Go node, and checks that dropped input
+//! changes nothing.
 
 use std::collections::BTreeMap;
 
@@ -32,13 +33,13 @@ fn receiver(row: &Value) -> Bench {
     };
     let peer = Config { skip_inbound_label_check: false, ..config.clone() };
     let mut bench = Bench::new(config);
-    // What the node sends has its label, whether or not a proxy takes the labels from what it receives.
+    // The node labels its output, whether or not a proxy strips the labels from its input.
     bench.codec = super::support::codec_of(&peer);
     bench.clear();
     bench
 }
 
-/// The recorded node had no Serf on top; see the transitions.
+/// The recorded node ran without Serf; see `transitions.rs`.
 fn with_serf(hexed: &str) -> Vec<u8> {
     let six = hexed.replace("a356736ea6010502000000", "a356736ea6010502020502");
     unhex(&six.replace("a356736ea7010502000000", "a356736ea7010502020502"))
@@ -53,14 +54,15 @@ fn packets_have_the_effects_that_they_had_on_a_real_node() {
     for row in rows(PACKETS) {
         let id = text(&row["id"]);
         let Some(effect) = effects.get(id) else { continue };
-        // That those to drop change nothing is shown by `packets_that_must_be_dropped_change_nothing`.
+        // `packets_that_must_be_dropped_change_nothing` covers the packets that must be dropped.
         if row["verdict"] == "drop" {
             let nothing = effect["replies"] == json!([]) && effect["events"] == json!([]);
             assert_eq!(nothing, !TAKEN_BY_A_REAL_NODE.contains(&id), "{id}");
             *(if nothing { &mut same } else { &mut otherwise }) += 1;
             continue;
         }
-        // See `the_two_forms_of_our_own_address_are_no_conflict`; and who holds our name elsewhere is asked whether it lives.
+        // See `the_two_forms_of_our_own_address_are_no_conflict`. A node that claims our name elsewhere is pinged
+        // first.
         if ["alive-self-mapped", "alive-self-addr"].contains(&id) {
             otherwise += 1;
             continue;
@@ -87,7 +89,7 @@ fn packets_have_the_effects_that_they_had_on_a_real_node() {
         let got: Vec<(String, String)> = bench
             .take_messages()
             .into_iter()
-            // An answer takes a statement about ourselves along, which the recorded node had sent already.
+            // A response piggybacks a statement about this node, which the recorded node had already sent.
             .filter(|(_, message)| message[0] != 4)
             .map(|(to, message)| (to.to_string(), hex(&message)))
             .collect();
@@ -98,11 +100,12 @@ fn packets_have_the_effects_that_they_had_on_a_real_node() {
     eprintln!("compat: effects of crafted packets | cases={cases} same={same} listed={otherwise}");
 }
 
-/// What a real node takes and ours drops: padding of which only the last byte is looked at, and 300 layers.
+/// Input that a Go node accepts but Thane drops: padding that is valid only in its last byte, and 300 levels of
+/// nesting.
 const TAKEN_BY_A_REAL_NODE: [&str; 3] =
     ["neg-enc-v0-pad0", "neg-enc-v0-pad-garbage", "neg-nested-compound-300"];
 
-/// Statements that a real node believes and ours does not: unknown versions, unusable addresses, no name.
+/// Statements that a Go node accepts but Thane rejects: unknown versions, unusable addresses, or no name.
 fn decided_otherwise(id: &str) -> bool {
     id.starts_with("alive-vsn-len") && !["6", "7"].iter().any(|len| id.ends_with(len))
         || ["alive-vsn-nil", "alive-addr-empty", "alive-addr-3", "alive-addr-5", "alive-name-empty"]
@@ -118,7 +121,7 @@ fn the_two_forms_of_our_own_address_are_no_conflict() {
     assert_eq!((counters.name_conflicts, counters.refutations), (0, 1), "what it claims is answered instead");
 }
 
-/// What a node is and knows, but for counters.
+/// The node's state, excluding counters.
 fn standing(bench: &mut Bench) -> String {
     let members: Vec<_> = bench.node.members().collect();
     format!("{:?} {members:?} {:?}", bench.node.stats(), bench.node.life_state())
@@ -151,7 +154,8 @@ fn packets_that_must_be_dropped_change_nothing() {
     assert!(dropped > 60, "{dropped}");
 }
 
-/// Streams of all verdicts, whole and byte by byte: the reply is of the right kind, and only good exchanges change anything.
+/// Sends streams of every verdict, whole and byte by byte. The reply has the right kind, and only valid exchanges
+/// change the state.
 #[test]
 fn streams_get_the_reply_that_they_deserve() {
     for row in rows(STREAMS) {
@@ -188,14 +192,15 @@ fn streams_get_the_reply_that_they_deserve() {
             if !["accept", "member"].contains(&verdict) {
                 assert_eq!(standing(&mut bench), before, "{id}");
             }
-            // A stream that waits is given up in time.
+            // An idle stream times out.
             bench.run(super::support::ms(10_001));
             assert!(bench.closed.contains(&stream), "{id}");
         }
     }
 }
 
-/// `tcp-neg-vsn-incompat`, `tcp-neg-vsn-dead-incompat` and others: the reply is sent, and what does not fit is left out.
+/// `tcp-neg-vsn-incompat`, `tcp-neg-vsn-dead-incompat` and others: the reply is sent, and incompatible members are
+/// skipped.
 #[test]
 fn members_with_unfitting_versions_are_left_out_of_an_exchange_alone() {
     use thane_wire::gossip::NodeStateKind::{Alive, Dead};

@@ -1,4 +1,5 @@
-//! The application's say: who is admitted, who is told of a conflict, how long the gone are remembered.
+//! The application's delegate: admission of members, conflict notifications, and how long departed members are
+//! remembered.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::support::{
     Bench, VERSIONS, addr_of, alive, alive_with, dead, encode_record, ms, quiet, suspect, user,
 };
 
-/// Writes down what it is asked, admits nobody whose name begins with a cross, and forgets members as it is told.
+/// Records its calls, rejects members whose names begin with `x`, and forgets members after the configured time.
 #[derive(Debug, Default)]
 struct Scribe {
     asked: Mutex<Vec<String>>,
@@ -80,12 +81,12 @@ fn an_announcement_is_put_to_the_application_and_a_veto_ignores_it() {
     assert_eq!(bench.node.counters().members_refused, 1);
     let told = bench.notices.iter().find(|notice| notice.kind == "member_refused").unwrap();
     assert_eq!(told.text, "refused to admit x: x is a stranger");
-    // It is asked again each time, stale or not, but never about ourselves.
+    // The delegate is called for every announcement, stale or not, but never for this node.
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.tell(&alive("a", 7, addr_of(1)));
     assert_eq!(scribe.take(), ["b:alive"]);
     assert_eq!(bench.node.counters().refutations, 1, "what is said of us is answered as ever");
-    // Many refusals are a few lines in the log.
+    // Many rejections produce only a few log lines.
     bench.notices.clear();
     for _ in 0..1000 {
         bench.tell(&alive("x", 1, addr_of(3)));
@@ -94,7 +95,7 @@ fn an_announcement_is_put_to_the_application_and_a_veto_ignores_it() {
     assert!(bench.notices.len() <= 20, "{} notices", bench.notices.len());
 }
 
-/// memberlist: `state.go`, aliveNode: with a delegate, what has no versions is ignored.
+/// memberlist: `state.go`, aliveNode: with a delegate, an announcement without versions is ignored.
 #[test]
 fn an_announcement_without_versions_is_ignored() {
     let scribe = Scribe::new();
@@ -152,7 +153,7 @@ fn what_the_application_sees_is_what_was_said() {
     assert_eq!(bench.node.members().count(), 2);
 }
 
-/// The other side is told; nothing is taken over, not even what would have been admitted by itself.
+/// The peer receives the reason. No member is merged, not even a member that would be admitted on its own.
 #[test]
 fn a_join_that_is_vetoed_by_the_other_side_fails_with_its_reason() {
     let scribe = Scribe::new();
@@ -170,7 +171,7 @@ fn a_join_that_is_vetoed_by_the_other_side_fails_with_its_reason() {
     assert_eq!(names(&bench), ["a"]);
     assert_eq!(bench.node.counters().merges_refused, 1);
     assert!(bench.noticed("stream_failed"));
-    // And as the joining side reads it.
+    // The same from the joining side.
     let mut net = Net::new([watched(lan(0), &scribe), Config { name: "x1".into(), ..lan(1) }]);
     net.join(1, 0);
     net.run(ms(10_000));
@@ -194,7 +195,7 @@ fn a_join_that_our_own_application_vetoes_fails_with_its_reason() {
     };
     assert_eq!(failed[0].error, ExchangeError::Vetoed(Veto::new("x0 is a stranger")));
     assert_eq!(failed[0].to_string(), "Failed to join 127.0.0.1:7946: x0 is a stranger");
-    // The other side took us in when we called; what it then says about itself is ignored.
+    // The peer admitted this node during the join; its later announcements are ignored.
     assert_eq!(names(&net.nodes[1]), ["n1"]);
     assert!(net.nodes[1].node.counters().members_refused > 0);
 }
@@ -212,13 +213,13 @@ fn the_application_is_told_who_claims_whose_name() {
         scribe.take(),
         ["b:alive", "b at 127.0.0.2:7946 or 127.0.0.3:7946", "a at 127.0.0.1:7946 or 127.0.0.9:7946"]
     );
-    // Who is not admitted conflicts with nobody.
+    // A member that is not admitted causes no conflict.
     bench.tell(&alive("x", 2, addr_of(9)));
     assert_eq!(scribe.take(), ["x:alive"]);
     assert_eq!(bench.node.counters().name_conflicts, 2);
 }
 
-/// Serf: `serf.go`, reap, `ReconnectTimeoutOverride`: asked for the failed and for those that left.
+/// Serf: `serf.go`, reap, `ReconnectTimeoutOverride`: applies to both failed and departed members.
 #[test]
 fn the_application_says_how_long_the_gone_are_remembered() {
     let scribe = Scribe::new();

@@ -1,4 +1,5 @@
-//! The parts of the detector, each on and off: every switch makes the difference that it is named for, and no other.
+//! The detector's options, each enabled and disabled. Every option must have the effect that its name implies, and no
+//! other.
 
 use thane_core::{Config, Detector, State};
 use thane_wire::gossip::Message;
@@ -51,7 +52,7 @@ fn only_lha_probe_keeps_a_health_score_and_asks_for_nacks() {
         bench.run(ms(500));
         let nacks: Vec<bool> = asked(&mut bench).iter().map(|(_, _, nack)| *nack).collect();
         assert_eq!(nacks, [detector.lha_probe; 3], "{detector:?}");
-        // With a score of 1 a probe takes twice its time.
+        // With a score of 1, a probe takes twice as long.
         bench.run(ms(500));
         let wanted = if detector.lha_probe { State::Alive } else { State::Suspect };
         assert_eq!(state(&bench, target), wanted, "{detector:?}: after one interval");
@@ -80,7 +81,7 @@ fn only_lha_suspicion_waits_for_confirmations_and_passes_them_on() {
 #[test]
 fn only_the_buddy_system_tells_a_suspect_with_the_ping() {
     for detector in CONSTRUCTORS {
-        // Looking for oneself tells it too, before any probe.
+        // An unscheduled check would also notify the member, before any probe.
         let detector = Detector { look_for_yourself: false, ..detector };
         let mut bench = knowing(with(detector), &[VERSIONS]);
         bench.tell(&suspect("b", 1, "x"));

@@ -1,4 +1,4 @@
-//! Exchanges of state that begin with a digest: what is said, what comes of it, and who is told everything instead.
+//! State exchanges that begin with a digest: their messages, their results, and which peers get the full state instead.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use thane_wire::stream::encode_talk;
 use super::net::{Net, lan};
 use super::support::{Bench, addr_of, ms, suspect};
 
-/// Nodes that hear of each other in exchanges only, once they have met.
+/// Nodes that, once joined, learn about each other only through state exchanges.
 fn silent(at: usize) -> Config {
     Config { gossip_interval: ms(0), probe_interval: ms(0), push_pull_interval: ms(1000), ..lan(at) }
 }
@@ -18,7 +18,7 @@ fn counters(net: &Net, at: usize) -> Counters {
     net.nodes[at].node.counters()
 }
 
-/// Exchanges that the nodes have made together, those in which nothing differed, and the bytes that they took.
+/// Totals for all nodes: exchanges, exchanges that found no difference, and bytes.
 fn exchanges(net: &Net) -> (u64, u64, u64) {
     let all = (0..net.nodes.len()).map(|at| counters(net, at));
     all.fold((0, 0, 0), |(made, same, bytes), one| {
@@ -48,7 +48,7 @@ fn who_knows_the_same_says_so_in_a_few_bytes() {
 fn what_differs_is_told_and_nothing_else() {
     let mut net = Net::joined_with((0..12).map(silent));
     net.run(ms(20_000));
-    // The last one hears nothing for a while.
+    // The last node receives nothing for a while.
     net.cut_off = vec![addr_of(12)];
     net.nodes[0].node.user_event(net.now, "deploy", b"v2", false).unwrap();
     net.nodes[1].node.set_tags(net.now, [("role".to_owned(), "web".to_owned())].into()).unwrap();
@@ -66,7 +66,7 @@ fn what_differs_is_told_and_nothing_else() {
     assert!(differing <= 2, "{differing} exchanges in which something differed");
 }
 
-/// Whoever joins without history declines what came before, but brings what it told itself while it was alone.
+/// A node that joins without replay declines earlier events, but contributes the events that it sent while alone.
 #[test]
 fn history_reaches_those_who_want_it_through_those_who_do_not() {
     let mut net = Net::new((0..3).map(silent));
@@ -102,7 +102,7 @@ fn an_accusation_is_told_to_the_accused() {
     assert!(net.nodes[0].node.member("n1").unwrap().incarnation > 1);
 }
 
-/// As after a pause: the answer comes when nobody waits for it any more.
+/// As after a pause, the response arrives when the initiator is no longer waiting.
 #[test]
 fn who_gives_up_an_exchange_is_no_trouble_for_the_other() {
     let mut bench = Bench::new(silent(1));

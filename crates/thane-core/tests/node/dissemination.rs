@@ -1,4 +1,4 @@
-//! Gossip: to whom it goes, how often, what fits into a packet, and how often full state is exchanged.
+//! Gossip: its recipients, its frequency, the contents of a packet, and the frequency of full state exchanges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ fn gossiper() -> Config {
     Config { gossip_interval: ms(100), retransmit_mult: 4, ..quiet("a", addr_of(1)) }
 }
 
-/// Nothing left to gossip, nothing seen.
+/// Drains pending gossip and clears the outputs.
 fn settled(mut bench: Bench) -> Bench {
     bench.take_gossip();
     bench.clear();
@@ -33,7 +33,7 @@ fn receivers(bench: &mut Bench) -> Vec<SocketAddr> {
 
 #[test]
 fn the_dead_are_gossiped_to_for_a_while_and_those_who_left_never() {
-    // Whether the member is gone by its own word, how long ago, and whether it hears gossip.
+    // Whether the member left voluntarily, how long ago, and whether it receives gossip.
     let window = 30_000;
     for (who, after, hears) in
         [("c", window - 1000, true), ("c", window + 1000, false), ("b", 0, false), ("b", 1000, false)]
@@ -56,7 +56,7 @@ fn the_dead_are_gossiped_to_for_a_while_and_those_who_left_never() {
     }
 }
 
-/// What is new goes out at once, and to others a moment later; the rest of its transmissions are left to the rounds.
+/// An update is sent immediately, and to more members a moment later. Its remaining transmissions wait for the rounds.
 #[test]
 fn news_go_out_in_waves_and_never_more_often_than_in_rounds() {
     let mut bench = Bench::new(Config { gossip_interval: ms(200), ..gossiper() });
@@ -76,7 +76,7 @@ fn news_go_out_in_waves_and_never_more_often_than_in_rounds() {
     assert_eq!(receivers(&mut bench).len(), 2, "thirty members: eight transmissions in all");
 }
 
-/// Whoever passes news on leaves out the member that told it.
+/// A member that forwards an update skips the member that sent it.
 #[test]
 fn nobody_is_told_what_it_said() {
     for seed in 0..20 {
@@ -95,7 +95,7 @@ fn nobody_is_told_what_it_said() {
     }
 }
 
-/// Gossip is faster than the answer to a join, which says where history ends.
+/// Gossip can overtake the response to a join, which defines where history ends.
 #[test]
 fn who_joins_without_history_gets_none_by_gossip() {
     for (replay, heard) in [(Replay::Ignore, 0), (Replay::Old, 1)] {
@@ -106,21 +106,21 @@ fn who_joins_without_history_gets_none_by_gossip() {
             .encode(&mut event);
         bench.tell_from(addr_of(2), &user(&event));
         assert_eq!(bench.node.counters().user_events_delivered, heard, "{replay:?}");
-        // Nobody answered: it is alone, and hears whoever speaks to it.
+        // No seed responded, so the node is alone and accepts gossip from any sender.
         bench.run(ms(60_000));
         bench.tell_from(addr_of(2), &user(&event));
         assert_eq!(bench.node.counters().user_events_delivered, 1, "{replay:?}");
     }
 }
 
-/// Whoever told one thing need not know the other that waits beside it.
+/// The sender of one update may not know the other updates in the queue.
 #[test]
 fn whoever_told_the_latest_still_hears_what_came_before() {
     let mut bench = Bench::new(Config { gossip_interval: ms(200), ..gossiper() });
     for n in 2..=4 {
         bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
     }
-    // A wave has just gone out: the next is a moment away.
+    // A wave has just been sent, so the next wave is a moment away.
     let mut bench = settled(bench);
     let event = |name| {
         let mut event = Vec::new();
@@ -166,7 +166,7 @@ fn gossip_rides_on_pings_and_acks_and_counts_as_sent() {
     assert_eq!(bench.node.stats().membership_queue, 0);
 }
 
-/// memberlist's own messages go first in a packet, but not so that nothing else ever goes out.
+/// memberlist's own messages go first in a packet, but must not starve other messages.
 #[test]
 fn users_messages_are_not_starved_by_a_restless_cluster() {
     let mut bench = Bench::new(gossiper());
@@ -182,8 +182,8 @@ fn users_messages_are_not_starved_by_a_restless_cluster() {
 
 // ---- sizes ----
 
-/// Packets of every kind under every setting stay within the configured size (plus the checksum, which is not counted, as in
-/// memberlist), and have no more parts than every generation reads.
+/// Packets of every kind stay within the configured size under every setting (the checksum is not counted, as in
+/// memberlist), and have no more parts than every release can read.
 #[test]
 fn no_packet_is_too_large_or_has_too_many_parts() {
     let keyring = Keyring::new([Key::new(&[1; 32]).unwrap()]);
@@ -261,7 +261,7 @@ fn a_checksum_goes_to_those_who_know_it() {
 
 // ---- full state ----
 
-/// memberlist: `state.go`, pushPullTrigger; one exchange an interval up to 32 members, then rarer.
+/// memberlist: `state.go`, pushPullTrigger; one exchange per interval up to 32 members, then less often.
 #[test]
 fn exchanges_become_rarer_as_the_cluster_grows() {
     for (members, wanted) in [(2, 20), (32, 20), (33, 10), (64, 10), (65, 6)] {
@@ -269,7 +269,7 @@ fn exchanges_become_rarer_as_the_cluster_grows() {
         for n in 2..=members {
             bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
         }
-        // The one that so many newcomers are worth is no ordinary one.
+        // Skip the unscheduled exchange that this many newcomers trigger.
         bench.run(ms(1_000));
         bench.dials.clear();
         bench.run(ms(200_000));
@@ -283,7 +283,7 @@ fn exchanges_go_to_live_members_only() {
     let mut bench = Bench::new(Config {
         push_pull_interval: ms(1000),
         reconnect_interval: ms(3_600_000),
-        // It would look at the suspect as well.
+        // The default detector would also check the suspect.
         detector: Detector::lifeguard(),
         ..quiet("a", addr_of(1))
     });
@@ -328,7 +328,7 @@ fn a_queue_is_cut_to_its_limit() {
         let number = |field: &str| row[field].as_u64().unwrap() as usize;
         let (mut members, limit) = (number("members"), number("limit"));
         if number("min_queue_depth") == 0 {
-            // Their number does not count; thousands of them would take long and show nothing else.
+            // The exact number is irrelevant, and thousands would only slow the test down.
             members = members.min(9);
         }
         // A node is always a member of its own cluster.
@@ -360,7 +360,7 @@ fn a_queue_is_cut_to_its_limit() {
 
 // ---- user events ----
 
-/// Recorded largest payloads that Serf takes.
+/// The largest payloads that Serf was recorded to accept.
 #[test]
 fn the_largest_user_event_is_serfs() {
     let all: serde_json::Value = serde_json::from_str(include_str!("../vectors/serf/small.json")).unwrap();
@@ -452,7 +452,8 @@ fn queued_statements_are_what_was_heard() {
     assert_eq!(bench.take_gossip()[0], dead("b", 3, "d"));
 }
 
-/// Differs from Serf: between two looks at the queues' depth, a flood of messages fills them to twice that depth, not the memory.
+/// Differs from Serf: between two depth checks, a flood of messages fills a queue to at most twice its limit, instead
+/// of exhausting memory.
 #[test]
 fn a_flood_of_messages_stays_within_its_limit_between_two_looks() {
     let mut bench = Bench::new(Config { max_queue_depth: 50, ..quiet("a", addr_of(1)) });

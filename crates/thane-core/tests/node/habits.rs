@@ -1,4 +1,4 @@
-//! What memberlist does as a habit and no recording shows: defaults, when things begin, who is chosen, what is told to whom.
+//! memberlist behavior that no recording shows: defaults, start times, peer selection, and the contents of messages.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -61,7 +61,7 @@ fn the_presets_are_memberlists() {
     }
 }
 
-// ---- beginnings ----
+// ---- startup ----
 
 /// memberlist: `state.go`, schedule: each activity begins after a random part of its interval.
 #[test]
@@ -91,7 +91,7 @@ fn nodes_that_start_together_do_not_act_together() {
     }
 }
 
-/// An answer is accepted from whoever knows the number, so it must not be guessed.
+/// An ack is accepted from any sender that knows the sequence number, so the number must be unpredictable.
 #[test]
 fn the_numbers_of_pings_begin_anywhere() {
     let first = |seed| {
@@ -108,7 +108,7 @@ fn the_numbers_of_pings_begin_anywhere() {
     assert!(numbers.last().unwrap() - numbers.first().unwrap() > u32::MAX / 2, "{numbers:?}");
 }
 
-// ---- who is chosen ----
+// ---- peer selection ----
 
 #[test]
 fn the_dead_and_those_who_left_are_neither_probed_nor_asked_to_probe() {
@@ -135,7 +135,7 @@ fn the_dead_and_those_who_left_are_neither_probed_nor_asked_to_probe() {
     assert!(!asked.is_empty() && asked.is_subset(&living), "{asked:?}");
 }
 
-/// memberlist: `util_test.go`, `TestKRandomNodes`: of eight with two to choose from, exactly those two.
+/// memberlist: `util_test.go`, `TestKRandomNodes`: if two of eight members are eligible, exactly those two are chosen.
 #[test]
 fn of_few_who_can_be_chosen_none_is_missed() {
     for seed in 0..20 {
@@ -160,9 +160,9 @@ fn of_few_who_can_be_chosen_none_is_missed() {
     }
 }
 
-// ---- what is told ----
+// ---- messages ----
 
-/// Differs from memberlist: there the last message of a burst comes first.
+/// Differs from memberlist, which delivers the last message of a burst first.
 #[test]
 fn messages_of_one_packet_are_delivered_in_their_order() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -173,7 +173,7 @@ fn messages_of_one_packet_are_delivered_in_their_order() {
     assert_eq!(bench.take_events(), ["user:e1@1", "user:e2@2", "user:e3@3", "user:e4@4", "user:e5@5"]);
 }
 
-/// Differs from memberlist: there pings and their answers go without one.
+/// Differs from memberlist, which sends pings and acks without a checksum.
 #[test]
 fn pings_and_their_answers_bear_a_checksum_for_those_who_know_it() {
     for (versions, knows) in [(VERSIONS, true), ([1, 4, 2, 2, 5, 5], false)] {
@@ -197,7 +197,7 @@ fn pings_and_their_answers_bear_a_checksum_for_those_who_know_it() {
     }
 }
 
-/// Differs from memberlist: it queues the refutation under its address, beside what it said of itself before.
+/// Differs from memberlist, which queues the refutation under its address, alongside its earlier announcement.
 #[test]
 fn of_what_we_say_about_ourselves_only_the_newest_waits() {
     let mut bench = Bench::new(Config { retransmit_mult: 1, ..quiet("a", addr_of(1)) });
@@ -211,7 +211,7 @@ fn of_what_we_say_about_ourselves_only_the_newest_waits() {
     assert_eq!(Alive::decode(&message[1..]).unwrap().incarnation, 3);
 }
 
-/// What some members cannot read is not passed on: of version bytes there are six or more, or none.
+/// An announcement that some members cannot read is not forwarded: it must have at least six version bytes, or none.
 #[test]
 fn an_announcement_with_a_few_version_bytes_is_refused_even_of_a_known_member() {
     for length in 0..=8 {
@@ -240,7 +240,7 @@ fn a_record_in_an_unknown_state_is_passed_over() {
 
 // ---- streams ----
 
-/// A ping over a stream is answered with the bare number, though packets carry our coordinate.
+/// The ack to a TCP ping has only the sequence number, although UDP acks carry the coordinate.
 #[test]
 fn a_ping_over_a_stream_is_answered_without_payload_and_one_for_another_not_at_all() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -272,13 +272,14 @@ fn a_user_message_over_a_stream_is_taken_like_one_in_a_packet_and_an_empty_one_i
     assert_eq!(bench.take_events(), [""; 0]);
 }
 
-// ---- memberlist's open wounds ----
+// ---- memberlist's open issues ----
 
-/// ML-311: a member that starts again at incarnation 1 is held for dead at a higher one by peers that it never talks to.
+/// ML-311: a member restarts at incarnation 1, while peers that it never contacts consider it dead at a higher
+/// incarnation.
 #[test]
 fn ml_311_a_restarted_member_that_remembers_nothing_is_told_and_speaks_up() {
     let mut net = Net::joined(3);
-    // A long life: its incarnation is far above that with which it will start again.
+    // Raise its incarnation far above the value with which it will restart.
     for _ in 0..5 {
         let incarnation = net.nodes[2].node.local().incarnation;
         net.nodes[2].tell(&suspect("n2", incarnation, "x"));
@@ -292,7 +293,7 @@ fn ml_311_a_restarted_member_that_remembers_nothing_is_told_and_speaks_up() {
     net.nodes[2].now = net.now;
     net.nodes[2].node.handle_timeout(net.now);
     net.down.clear();
-    // It has joined nobody: all that n1 hears is one announcement, as gossip would bring it.
+    // It has not joined any member, so n1 receives just one announcement, as gossip would deliver it.
     net.nodes[1].tell(&alive("n2", 1, addr_of(3)));
     assert_eq!(net.nodes[1].node.member("n2").unwrap().state, State::Dead);
     assert!(net.run_until(ms(1_000), |net| net.nodes[2].node.local().incarnation > last), "it was told");
@@ -300,7 +301,7 @@ fn ml_311_a_restarted_member_that_remembers_nothing_is_told_and_speaks_up() {
     assert!(net.run_until(ms(20_000), |net| net.all_see(3)));
 }
 
-/// ML-312: what a peer still believes of a member that we have forgotten does not bring it back.
+/// ML-312: a peer's stale view of a member that this node has forgotten does not bring the member back.
 #[test]
 fn ml_312_nobody_returns_from_the_dead_by_hearsay() {
     let config = Config { probe_interval: ms(1000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) };
@@ -317,12 +318,12 @@ fn ml_312_nobody_returns_from_the_dead_by_hearsay() {
     assert_eq!(bench.take_events(), [""; 0]);
     assert_eq!(bench.node.member("b").unwrap().state, State::Forgotten);
     assert_eq!(bench.table().len(), 1, "and is not told to others");
-    // Its own word, with a newer number, does.
+    // The member's own announcement with a higher incarnation does.
     bench.tell(&alive("b", 6, addr_of(2)));
     assert_eq!(bench.take_events(), ["join:b"]);
 }
 
-/// After a leave the node goes on with its work for others, until it is shut down.
+/// After a leave, the node keeps working for other members until it is shut down.
 #[test]
 fn a_node_that_has_left_still_gossips_and_relays() {
     let mut net = Net::joined(3);

@@ -1,4 +1,4 @@
-//! A driver whose packets do not leave: what waits for it, what goes on, and what is made up for.
+//! A driver that cannot send packets: which activities wait, which continue, and which catch up later.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use thane_core::{Config, Detector, State};
 use super::probing::{ack, asked, knowing, next_ping, prober, state};
 use super::support::{Bench, VERSIONS, addr_of, ms, quiet, suspect};
 
-/// A probe has begun whose ping the driver cannot send.
+/// Starts a probe whose ping the driver cannot send.
 fn pinging_into_a_full_socket(detector: Detector) -> (Bench, SocketAddr, u32) {
     let mut bench = knowing(Config { detector, ..prober() }, &[VERSIONS; 4]);
     let probes = bench.node.counters().probes;
@@ -91,7 +91,8 @@ fn our_own_rules_conclude_nothing_from_what_was_missed() {
     assert_eq!(state(&bench, addr_of(4)), State::Dead, "and no more than that");
 }
 
-/// A process that is stopped often finds its socket full first: the same time is lost in both ways, and given back once.
+/// A stopped process often finds its socket full first. Both mechanisms then see the same lost time, which must be
+/// credited only once.
 #[test]
 fn a_pause_while_packets_do_not_leave_is_given_back_once() {
     for held_first in [true, false] {
@@ -117,7 +118,8 @@ fn a_pause_while_packets_do_not_leave_is_given_back_once() {
     }
 }
 
-/// memberlist opens the stream while its packets are stuck, and gives it up when it could not be served; ours waits for better times.
+/// memberlist opens the stream while its packets are stuck, and abandons it if it cannot be served. Thane postpones the
+/// exchange.
 #[test]
 fn exchanges_of_state_go_on_by_the_plain_rules_and_are_made_up_for_by_ours() {
     for (detector, dials) in [(Detector::lifeguard(), [3, 0]), (Detector::thane(), [0, 1])] {

@@ -1,4 +1,4 @@
-//! Layers: what reaches them, what they may do, and what the node does not let them do.
+//! Layers: their inputs, their permitted actions, and the limits that the node enforces.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,11 +15,11 @@ use super::support::{Bench, addr_of, encode, ms, quiet};
 
 const NUMBER: u8 = 50;
 
-/// Does what it is told to, and tells what happens to it.
+/// A layer that executes the test's commands and reports its inputs.
 #[derive(Debug, Default)]
 struct Puppet {
     heard: BTreeSet<Vec<u8>>,
-    /// What it says to the next member.
+    /// The message for the next member.
     whisper: Option<Vec<u8>>,
 }
 
@@ -116,7 +116,7 @@ fn with_puppet(config: Config, seed: u64) -> Bench {
     Bench::with_layers(config, seed, vec![Box::new(Puppet::default())])
 }
 
-/// So many members; those at these places have the layer.
+/// A cluster of `count` members, in which the members at the indexes `puppets` run the layer.
 fn cluster(count: usize, puppets: &[usize]) -> Net {
     let node = |at: usize| {
         let (config, seed) = (lan(at), at as u64);
@@ -137,7 +137,7 @@ fn command(bench: &mut Bench, now: Time, command: &str) -> Result<String, Comman
     answer.map(|answer| String::from_utf8(answer.to_vec()).unwrap())
 }
 
-/// What a command is refused with.
+/// Returns the error with which a command is rejected.
 fn refusal(bench: &mut Bench, what: &str) -> String {
     let now = bench.now;
     match command(bench, now, what) {
@@ -155,7 +155,7 @@ fn what_is_spread_reaches_all_that_have_the_layer_and_nobody_else() {
     command(&mut net.nodes[0], now, "spread tea").unwrap();
     net.run(ms(1000));
     for at in 0..9 {
-        // Whoever spreads it hears it from the others, too.
+        // The sender also receives its own message from the other members.
         let expected: &[&str] = if puppets.contains(&at) { &["heard tea"] } else { &[] };
         let heard: Vec<&String> = net.nodes[at].told.iter().filter(|it| it.starts_with("heard")).collect();
         assert_eq!(heard, expected, "n{at}");
@@ -211,7 +211,7 @@ fn a_record_is_written_before_the_layer_goes_on() {
     bench.told.clear();
     bench.node.handle_kept(now, NUMBER, 0, Ok(()));
     bench.node.handle_kept(now, NUMBER, 1, Err("the disk is full".into()));
-    // Nobody wants to hear of these.
+    // No layer is waiting for these results.
     bench.node.handle_kept(now, NUMBER, 1, Ok(()));
     bench.node.handle_kept(now, 33, 0, Ok(()));
     bench.collect();

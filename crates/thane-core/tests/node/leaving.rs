@@ -1,4 +1,4 @@
-//! A goodbye and the intent that makes it a leave: they travel together, and either alone is enough.
+//! A leave message and its leave intent travel together, and either is sufficient on its own.
 
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use thane_wire::serf::{Leave, PushPullState, SerfMessage};
 
 use super::support::{Bench, VERSIONS, addr_of, alive, dead, encode_record, ms, ping, quiet, suspect, user};
 
-/// Node `a` in a cluster with `b` and `c`, with nothing left to say.
+/// Node `a` in a cluster with `b` and `c`, with no pending gossip.
 fn bench() -> Bench {
-    // What others are told waits for the rounds, so that it can be looked at.
+    // Gossip waits for the rounds, so that the test can inspect it.
     let detector = Detector { spread_at_once: false, ..Detector::default() };
     let config = Config { gossip_interval: ms(100), retransmit_mult: 2, detector, ..quiet("a", addr_of(1)) };
     with_names(config, "b")
@@ -35,7 +35,7 @@ fn of(bench: &Bench, name: &str) -> Member {
     bench.node.member(name).unwrap()
 }
 
-/// The messages of each packet that was sent since the last look and is sent within `span`.
+/// The messages of each packet sent since the last call or within `span`.
 fn packets(bench: &mut Bench, span: Duration) -> Vec<Vec<Vec<u8>>> {
     bench.run(span);
     let packets = std::mem::take(&mut bench.sent).into_iter();
@@ -43,7 +43,8 @@ fn packets(bench: &mut Bench, span: Duration) -> Vec<Vec<Vec<u8>>> {
     packets.map(|(_, packet)| open(packet).iter().map(|message| message.to_vec()).collect()).collect()
 }
 
-/// Those of these packets that tell others of a death or a goodbye. The dead `b` itself hears only that we hold it for dead.
+/// Keeps the packets that announce a death or a leave to other members. The dead `b` itself only learns that this node
+/// considers it dead.
 fn telling(packets: Vec<Vec<Vec<u8>>>) -> Vec<Vec<Vec<u8>>> {
     let tells = |messages: &Vec<Vec<u8>>| messages.iter().any(|message| message[0] == 5);
     packets.into_iter().filter(|messages| tells(messages) && *messages != [dead("b", 1, "a")]).collect()
@@ -134,7 +135,7 @@ fn a_goodbye_whose_intent_is_late_or_lost_is_a_leave() {
     assert_eq!(bench.take_events(), ["join:b"]);
 }
 
-/// The members' half of an exchange is read before the half with the intents.
+/// The memberlist half of an exchange is read before the half with the intents.
 #[test]
 fn a_leave_learned_in_an_exchange_is_a_leave_and_passed_on_as_one() {
     let mut bench = bench();
@@ -156,7 +157,7 @@ fn a_leave_learned_in_an_exchange_is_a_leave_and_passed_on_as_one() {
     assert_eq!(told, vec![vec![leave("b", 9), dead("b", 1, "b"), leave("b", 9)]; 2]);
 }
 
-/// An intent of the same Lamport time that does not say so would keep others from erasing the member.
+/// An intent with the same Lamport time but without the prune flag would keep other members from erasing the member.
 #[test]
 fn an_order_to_erase_a_member_is_not_overtaken_by_an_intent_without_it() {
     let erase = |name, ltime| {

@@ -1,4 +1,4 @@
-//! Tests of one whole node, and of a few together, through the interface that a driver uses.
+//! Tests of one complete node, and of small clusters, through the driver's interface.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 

@@ -1,11 +1,11 @@
-//! What a node measures for those who ask: times by its own clock, sizes of messages.
+//! A node's optional measurements: durations on its own clock, and message sizes.
 
 use thane_core::{Config, Measure, Node};
 
 use super::net::{Net, lan};
 use super::support::ms;
 
-/// What was measured of one kind since the last call.
+/// Returns the measurements of one kind since the last call.
 fn taken(node: &mut Node, wanted: Measure) -> Vec<f64> {
     let taken = node.take_measurements();
     assert_eq!(taken.missed, 0);

@@ -1,4 +1,4 @@
-//! A member that comes back under its name at another address, and two machines that share a name.
+//! A member that returns under the same name at another address, and two machines that share a name.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use thane_wire::gossip::NodeStateKind;
 use super::net::{Net, lan};
 use super::support::{Bench, VERSIONS, addr_of, alive, dead, encode_record, ms, quiet, short};
 
-/// A node of the name of node `of`, at an address of its own, that joins node 0. Gives its place.
+/// Starts a node with the name of node `of` at a new address, and joins it to node 0. Returns its index.
 fn recreate(net: &mut Net, of: usize) -> usize {
     let at = net.nodes.len();
     let name = format!("n{of}");
@@ -20,7 +20,7 @@ fn recreate(net: &mut Net, of: usize) -> usize {
     at
 }
 
-/// Whether all that run hold this name for alive there.
+/// Whether all running nodes consider this name alive at this address.
 fn all_find(net: &Net, name: &str, at: SocketAddr) -> bool {
     (0..net.nodes.len()).filter(|node| !net.down.contains(node)).all(|node| {
         net.nodes[node].node.member(name).is_some_and(|it| it.addr == at && it.status == Status::Alive)
@@ -31,7 +31,7 @@ fn nobody_stopped(net: &Net) -> bool {
     net.nodes.iter().all(|bench| bench.stops.is_empty())
 }
 
-/// With the library's settings, by which time alone never frees the name of a dead member.
+/// Uses the library's defaults, under which a dead member's name never expires.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_recreated_at_another_address_is_back_within_seconds() {
@@ -67,7 +67,7 @@ fn a_member_recreated_at_another_address_is_back_within_seconds() {
     }
 }
 
-/// Nobody is told that the member is back where it no longer is.
+/// No event reports the member as back at its old address.
 #[test]
 fn no_event_names_the_address_that_was_left() {
     for dead_ms in [200, 15_000] {
@@ -106,7 +106,7 @@ fn of_two_living_machines_of_one_name_the_one_that_was_there_stays() {
     }
 }
 
-/// A machine that stood still while its name passed on comes to a clear end, and the new one is not disturbed.
+/// A machine that was paused while its name was taken over stops cleanly, without disturbing the new holder.
 #[test]
 fn a_paused_holder_learns_that_its_name_is_taken() {
     for count in [3, 5, 12] {
@@ -128,7 +128,8 @@ fn a_paused_holder_learns_that_its_name_is_taken() {
     }
 }
 
-/// The newcomer hears nothing of the old one, which all others reach. The name passes on once, and then one of the two stops.
+/// The newcomer cannot reach the old holder, but all other members can. The name changes hands once, and then one of
+/// the two stops.
 #[test]
 fn a_name_does_not_go_to_and_fro() {
     for count in [4, 8] {
@@ -148,7 +149,8 @@ fn a_name_does_not_go_to_and_fro() {
     }
 }
 
-/// A node that announces another address than in its earlier life, and is reached at both, does not take itself for a rival.
+/// A node that advertises a different address than in its previous run, and is reachable at both, does not mistake
+/// itself for a rival.
 #[test]
 fn an_old_address_of_our_own_is_no_rival() {
     let mut bench = Bench::new(quiet("self", addr_of(1)));
@@ -167,7 +169,8 @@ fn an_old_address_of_our_own_is_no_rival() {
     assert!(bench.node.local().incarnation > 4);
 }
 
-/// What passes a name on in one packet or list frees it, also of a member that is dead; apart, the two do not.
+/// A leave message and a new address in the same packet or list free the name, even if the member is dead. Sent
+/// separately, they do not.
 #[test]
 fn a_goodbye_and_a_new_address_belong_together() {
     let (old, new) = (addr_of(2), addr_of(22));

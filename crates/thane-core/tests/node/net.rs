@@ -1,4 +1,4 @@
-//! A few nodes on a network without delay, over which the tests have full control.
+//! A few nodes on a zero-latency network that the tests control completely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,10 +9,10 @@ use thane_core::{Config, Replay, Status, StreamFailure, StreamId, Time};
 
 use super::support::{Bench, addr_of, ms};
 
-/// Nodes by their place; node `i` has the address [`addr_of`]`(i + 1)` unless its configuration says otherwise.
+/// Nodes by index; node `i` has the address [`addr_of`]`(i + 1)` unless its configuration says otherwise.
 pub(crate) struct Net {
     pub(crate) nodes: Vec<Bench>,
-    /// Nodes that have stopped: no packet, no stream, no time.
+    /// Stopped nodes, which get no packets, streams or timeouts.
     pub(crate) down: BTreeSet<usize>,
     /// Addresses whose packets are lost, both ways.
     pub(crate) no_udp: BTreeSet<SocketAddr>,
@@ -20,7 +20,7 @@ pub(crate) struct Net {
     pub(crate) silent: BTreeSet<SocketAddr>,
     /// Two addresses whose packets to each other are lost.
     pub(crate) lost_between: Option<(SocketAddr, SocketAddr)>,
-    /// Addresses that reach each other and nobody else, by packet or stream.
+    /// Addresses that can reach only each other, by packet or stream.
     pub(crate) cut_off: Vec<SocketAddr>,
     /// All packets delivered or lost: from, to, bytes.
     pub(crate) packets: Vec<(SocketAddr, SocketAddr, Vec<u8>)>,
@@ -28,7 +28,7 @@ pub(crate) struct Net {
     pub(crate) now: Time,
 }
 
-/// A LAN node with the name of its place: `n0`, `n1`, ...
+/// A LAN node named after its index: `n0`, `n1`, ...
 pub(crate) fn lan(at: usize) -> Config {
     Config::lan(format!("n{at}"), addr_of(at as u8 + 1))
 }
@@ -53,7 +53,7 @@ impl Net {
         }
     }
 
-    /// So many LAN nodes that have all joined the first one and know each other.
+    /// Returns `count` LAN nodes that have joined the first node and know each other.
     pub(crate) fn joined(count: usize) -> Self {
         Self::joined_with((0..count).map(lan))
     }
@@ -62,7 +62,7 @@ impl Net {
         Self::new(configs).all_join()
     }
 
-    /// All join the first one.
+    /// Joins all nodes to the first node.
     pub(crate) fn all_join(self) -> Self {
         let mut net = self;
         let count = net.nodes.len();
@@ -84,7 +84,7 @@ impl Net {
         self.pump();
     }
 
-    /// Whether each running node holds so many members for alive.
+    /// Whether each running node considers `count` members alive.
     pub(crate) fn all_see(&self, count: usize) -> bool {
         let alive =
             |bench: &Bench| bench.node.members().filter(|member| member.status == Status::Alive).count();
@@ -95,7 +95,7 @@ impl Net {
         self.nodes[at].node.member(name).map(|member| member.status)
     }
 
-    /// Delivers until nobody has anything to say.
+    /// Delivers messages until no node has any left to send.
     pub(crate) fn pump(&mut self) {
         loop {
             let mut idle = true;
@@ -146,7 +146,7 @@ impl Net {
         busy
     }
 
-    /// Nodes that listen at an address. (Two may bear the same name, never the same address.)
+    /// The node that listens at an address. Two nodes may share a name, but never an address.
     fn at_address(&self, addr: SocketAddr) -> Option<usize> {
         (0..self.nodes.len()).find(|at| self.addr(*at) == addr && !self.down.contains(at))
     }
@@ -169,7 +169,7 @@ impl Net {
             self.links.insert((peer, theirs), (at, stream));
             self.nodes[at].node.handle_stream_connected(self.now, stream);
         } else {
-            // A machine without the program refuses; nobody hears from one that is cut off.
+            // A machine without a running node refuses the connection; a partitioned machine does not respond.
             let failure = if self.apart(from, to) {
                 StreamFailure::TimedOut("no answer".into())
             } else {
@@ -180,12 +180,12 @@ impl Net {
         self.nodes[at].collect();
     }
 
-    /// Lets time pass, waking each node when it asks for it.
+    /// Advances time, waking each node at its deadlines.
     pub(crate) fn run(&mut self, span: Duration) {
         self.run_until(span, |_| false);
     }
 
-    /// Lets time pass until something holds; false if it does not within `span`.
+    /// Advances time until the condition holds. Returns false if it does not hold within `span`.
     pub(crate) fn run_until(&mut self, span: Duration, holds: impl Fn(&Self) -> bool) -> bool {
         let end = self.now + span;
         loop {

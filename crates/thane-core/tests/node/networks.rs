@@ -1,4 +1,4 @@
-//! Members with addresses on several networks: over which one they are reached, and what those do who know of none.
+//! Members with addresses on several networks: which address is used, and how members without networks behave.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use thane_wire::tags::{self, Tags};
 use super::net::{Net, lan};
 use super::support::{Bench, VERSIONS, addr, addr_of, alive_with, encode, ms, quiet};
 
-/// The address of the n-th member on the network `site`; [`addr_of`] is what it announces.
+/// The address of the n-th member on the network `site`; [`addr_of`] is its advertised address.
 fn on_site(n: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, n], 7946))
 }
@@ -28,19 +28,19 @@ fn on_both() -> Config {
     }
 }
 
-/// What a member announces that is on these networks.
+/// The metadata of a member that is on these networks.
 fn meta(networks: &str) -> Vec<u8> {
     tags::encode(&Tags::from([(NETWORKS_TAG.to_owned(), networks.to_owned())]))
 }
 
-/// Says that the n-th member is alive and on these networks.
+/// Announces that the n-th member is alive and on these networks.
 fn announce(bench: &mut Bench, name: &str, n: u8, incarnation: u32, networks: &str) {
     bench.tell(&alive_with(name, incarnation, addr_of(n), &meta(networks), &VERSIONS));
     bench.take_gossip();
     bench.clear();
 }
 
-/// Runs until a ping has left; to whom, and with which address for the answer.
+/// Runs until a ping is sent. Returns its destination and its reply address.
 fn next_ping(bench: &mut Bench) -> (SocketAddr, Vec<u8>, u16) {
     for _ in 0..10_000 {
         for (to, message) in bench.take_messages() {
@@ -77,7 +77,7 @@ fn whoever_is_on_no_network_of_ours_is_reached_at_the_address_that_it_announces(
         announce(&mut bench, "b", 2, 1, networks);
         assert_eq!(next_ping(&mut bench).0, addr_of(2), "{networks:?}");
     }
-    // And a node that is on none pays no heed to the tag.
+    // A node without networks ignores the tag.
     let mut bench = Bench::new(Config { networks: Vec::new(), ..on_both() });
     announce(&mut bench, "b", 2, 1, "site=10.0.0.2:7946");
     let (to, source, port) = next_ping(&mut bench);
@@ -103,7 +103,7 @@ fn a_member_that_changes_its_networks_is_reached_elsewhere_from_then_on() {
         announce(&mut bench, "b", 2, incarnation, networks);
         assert_eq!(bench.node.member("b").unwrap().reached_at(), expected, "{networks:?}");
     }
-    // Its return from death is an announcement like any other.
+    // Its return after a failure is an ordinary announcement.
     bench.run(ms(30_000));
     assert_ne!(bench.node.member("b").unwrap().state, State::Alive, "nobody answered");
     announce(&mut bench, "b", 2, 9, "site=10.0.0.7:7946");
@@ -118,7 +118,7 @@ fn of_several_common_networks_the_one_that_we_name_first_is_taken() {
     assert_eq!(next_ping(&mut bench).0, addr_of(102));
 }
 
-/// The requester knows the target only by the address that it announces.
+/// The requester knows the target only by its advertised address.
 #[test]
 fn a_relay_reaches_the_target_over_the_network_that_it_shares_with_it() {
     let mut bench = Bench::new(Config { probe_interval: ms(3_600_000), ..on_both() });
@@ -126,7 +126,7 @@ fn a_relay_reaches_the_target_over_the_network_that_it_shares_with_it() {
     let (ip, len) = ip_bytes(addr_of(2).ip());
     for (target, node, expected) in [
         (&ip[..len], "b", on_site(2)),
-        // Another address than the one we know is the requester's affair.
+        // If the requester gives an address that the relay does not know, the relay uses it as given.
         (&[127, 0, 0, 77][..], "b", addr_of(77)),
         (&[127, 0, 0, 77][..], "nobody", addr_of(77)),
     ] {
@@ -147,7 +147,7 @@ fn a_relay_reaches_the_target_over_the_network_that_it_shares_with_it() {
     }
 }
 
-/// It names the address that it announces, as whoever knows of no networks does.
+/// The ping names the advertised address, as pings from members without networks do.
 #[test]
 fn a_ping_of_a_member_on_our_network_is_answered_there() {
     let mut bench = Bench::new(Config { probe_interval: ms(3_600_000), ..on_both() });
@@ -191,7 +191,7 @@ fn gossip_exchanges_and_answers_take_the_network_too() {
         ..on_both()
     });
     announce(&mut bench, "b", 2, 1, "site=10.0.0.2:7946");
-    // An answer to a question of b, which names the address that b announces.
+    // A response to a query from b, which names b's advertised address.
     let mut asker =
         Bench::new(Config { networks: networks(&[("site", on_site(2))]), ..quiet("b", addr_of(2)) });
     announce(&mut asker, "a", 1, 1, "");
@@ -235,7 +235,7 @@ fn networks_that_nobody_could_use_are_refused_together() {
     assert_eq!(wrong.unwrap_err()[0].value, "17");
 }
 
-/// Whoever leaves its address out of a ping is on several networks: only the way that the ping took is known to work.
+/// A sender that omits its address from a ping is on several networks, and only the ping's own path is known to work.
 #[test]
 fn a_ping_that_names_no_address_is_answered_where_it_came_from() {
     let mut bench = Bench::new(Config { probe_interval: ms(3_600_000), ..on_both() });
@@ -259,7 +259,7 @@ fn a_member_is_meant_by_the_networks_that_it_announces() {
     }
 }
 
-/// Two sites that both call their network `site`: each member is reached by the other one at the address that it announces, and nowhere else.
+/// Two sites that both call their network `site`. Each member can reach the other only at its advertised address.
 fn two_sites() -> Net {
     let site = |at: usize| Config { networks: networks(&[("site", on_site(at as u8 + 1))]), ..lan(at) };
     let mut net = Net::new((0..2).map(site));
@@ -293,7 +293,7 @@ fn a_member_that_is_silent_on_the_network_of_the_same_name_is_reached_where_it_a
     assert_eq!(net.nodes[0].node.counters().ways_changed, 1);
 }
 
-/// A line that loses packets now and then is no reason to leave it.
+/// Occasional packet loss is no reason to abandon a network.
 #[test]
 fn a_network_that_has_worked_is_left_only_when_several_probes_in_a_row_find_it_silent() {
     let mut bench = Bench::new(on_both());

@@ -1,4 +1,4 @@
-//! Probes: who is asked, what an answer or its absence means, and what it does to the node's own health.
+//! Probes: which members are contacted, what an ack or its absence means, and the effect on the node's health score.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::support::{
     Bench, VERSIONS, addr, addr_of, alive, alive_with, encode, ms, ping, quiet, short, suspect,
 };
 
-/// Node `a` with nothing but probes: one a second, with half a second for a direct answer.
+/// Node `a`, which only probes: once a second, allowing half a second for a direct ack.
 pub(crate) fn prober() -> Config {
     Config { probe_interval: ms(1000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) }
 }
@@ -28,7 +28,7 @@ pub(crate) fn knowing(config: Config, versions: &[[u8; 6]]) -> Bench {
     bench
 }
 
-/// Runs until the next ping has left: its target and sequence number.
+/// Runs until the next ping is sent. Returns its target and sequence number.
 pub(crate) fn next_ping(bench: &mut Bench) -> (SocketAddr, u32) {
     for _ in 0..20_000 {
         let found =
@@ -48,7 +48,7 @@ pub(crate) fn ack(seq: u32) -> Vec<u8> {
     encode(&Message::Ack(Ack { seq, payload: None }))
 }
 
-/// Indirect pings that have been sent: to whom, for which sequence number, and whether a nack is wanted.
+/// The indirect pings sent so far: the relay, the sequence number, and whether a nack is requested.
 pub(crate) fn asked(bench: &mut Bench) -> Vec<(SocketAddr, u32, bool)> {
     let requests = bench.take_messages().into_iter();
     requests
@@ -151,19 +151,19 @@ fn the_last_answer_is_kept_with_its_time_way_and_round_trip() {
     bench.run(ms(40));
     bench.tell(&ack(seq));
     let answer = bench.node.last_answer("b").unwrap();
-    // The ping left within the last millisecond of the search for it.
+    // The ping was sent during the last millisecond of the wait for it.
     let is_about = |rtt: Option<Duration>, wanted: u64| {
         rtt.is_some_and(|rtt| rtt >= ms(wanted) && rtt <= ms(wanted + 1))
     };
     assert!(is_about(answer.rtt, 40) && answer.way == AnswerWay::Direct, "{answer:?}");
-    // Late, when others might have been asked: no round trip can be told from it.
+    // A late ack may have come through a relay, so it yields no round-trip time.
     let (_, seq) = next_ping(&mut bench);
     bench.run(ms(600));
     bench.tell(&ack(seq));
     let late = bench.node.last_answer("b").unwrap();
     assert!(late.at > answer.at);
     assert_eq!((late.rtt, late.way), (None, AnswerWay::Relayed));
-    // The evidence of a change tells the round trip of the answers before it.
+    // The evidence for a change includes the round-trip time of the preceding acks.
     let (_, seq) = next_ping(&mut bench);
     bench.run(ms(30));
     bench.tell(&ack(seq));
@@ -249,7 +249,7 @@ fn health_follows_from_nacks() {
     }
 }
 
-/// Two nacks end the probe where silence counts; the third relay had no time to send its own.
+/// When silence counts as evidence, two nacks end the probe. The third relay had no time to send its nack.
 #[test]
 fn a_probe_that_ends_early_blames_no_relay_for_silence() {
     let mut bench = knowing(Config { detector: Detector::eager(), ..prober() }, &[VERSIONS; 4]);
@@ -285,7 +285,7 @@ fn nobody_but_those_who_were_asked_says_that_our_network_is_fine() {
     bench.run(ms(500));
     let relays: Vec<SocketAddr> = asked(&mut bench).iter().map(|(relay, ..)| *relay).collect();
     assert_eq!(relays.len(), 3);
-    // The member that is probed, two that were not asked, and nobody's address.
+    // The probed member, two members that are not relays, and an unknown address.
     let others: Vec<SocketAddr> = (2..9).map(addr_of).filter(|addr| !relays.contains(addr)).collect();
     assert!(others.contains(&target) && others.len() == 4, "{others:?}");
     for other in others {
@@ -323,7 +323,7 @@ fn a_packet_that_could_not_be_sent_asks_others_at_once() {
 /// Lifeguard's buddy system.
 #[test]
 fn a_suspect_hears_the_accusation_with_the_ping_and_nothing_else() {
-    // It would look for itself before its probe.
+    // The default detector would check the suspect before the probe.
     let config = Config { detector: Detector::lifeguard(), ..prober() };
     let mut bench = knowing(config, &[VERSIONS]);
     bench.tell(&suspect("b", 1, "x"));
@@ -376,7 +376,7 @@ fn an_answer_over_tcp_saves_a_member_whose_packets_are_lost() {
 
 #[test]
 fn no_answer_over_tcp_saves_nobody() {
-    // What the peer does, and what the evidence says of it.
+    // The peer's behavior, and the expected evidence.
     type Peer = fn(&mut Bench, u32);
     let cases: [(&str, Peer, TcpProbe); 5] = [
         ("is silent", |_, _| {}, TcpProbe::NoAnswer),
@@ -507,7 +507,7 @@ pub(crate) fn indirect_ping(seq: u32, target: SocketAddr, nack: bool) -> Vec<u8>
 
 #[test]
 fn a_ping_is_relayed_and_its_answer_or_silence_reported() {
-    // Whether the target answers, whether a nack is wanted, and what the requester hears.
+    // Whether the target responds, whether a nack is requested, and what the requester receives.
     let cases =
         [(true, true, Some(2)), (true, false, Some(2)), (false, true, Some(11)), (false, false, None)];
     for (answers, nack, heard) in cases {
@@ -558,8 +558,8 @@ fn a_relay_that_lives_saves_a_member_that_we_cannot_reach() {
 
 // ---- suspicion ----
 
-/// memberlist: `state_test.go`, `ProbeNode_Suspect_Dogpile`: mult 5, max mult 2, interval 100 ms, so that three confirmations are
-/// hoped for.
+/// memberlist: `state_test.go`, `ProbeNode_Suspect_Dogpile`: mult 5, max mult 2, interval 100 ms, so that three
+/// confirmations are expected.
 #[test]
 fn a_dogpile_of_accusers_shortens_the_wait() {
     let cases = [

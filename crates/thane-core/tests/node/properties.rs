@@ -1,4 +1,4 @@
-//! Any sequence of inputs: no panic, every invariant holds, and the same again gives the same.
+//! For any sequence of inputs, the node does not panic, keeps its invariants, and is deterministic.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::support::{
     VERSIONS, addr_of, alive_with, codec_of, dead, encode, encode_record, ping, quiet, suspect, user,
 };
 
-/// Names that meet often: the node's own is among them.
+/// A small set of names, so that they collide often. It includes the node's own name.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", ""];
 
 #[derive(Debug, Clone)]
@@ -29,13 +29,13 @@ enum Step {
     WakeAfter(Duration),
     Packet(Vec<Vec<u8>>),
     Garbage(Vec<u8>),
-    /// A whole stream in pieces of this size, perhaps ended or broken before its end.
+    /// A stream delivered in chunks of this size, and possibly closed or broken early.
     Stream {
         request: Vec<u8>,
         piece: usize,
         cut: usize,
     },
-    /// What becomes of the stream that was dialed last.
+    /// The fate of the most recently dialed stream.
     Dialed(Fate),
     Join(u8),
     Leave,
@@ -57,7 +57,7 @@ fn name() -> impl Strategy<Value = &'static str> {
     prop::sample::select(&NAMES[..])
 }
 
-/// Small numbers mostly, and the ends.
+/// Mostly small numbers, plus the extremes.
 fn incarnation() -> impl Strategy<Value = u32> {
     prop_oneof![8 => 0..6_u32, 1 => Just(u32::MAX), 1 => Just(u32::MAX - 1), 1 => any::<u32>()]
 }
@@ -217,7 +217,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A node under test: everything that it puts out is kept as text, to compare runs.
+/// A node under test. Its outputs are kept as text, so that runs can be compared.
 struct Run {
     node: Node,
     codec: Codec,
@@ -337,7 +337,7 @@ fn config(encrypted: bool) -> Config {
 }
 
 proptest! {
-    // `PROPTEST_CASES` asks for more than the 256 of every day.
+    // Set `PROPTEST_CASES` to run more than the default 256 cases.
     #[test]
     #[cfg_attr(debug_assertions, ignore = "long")]
     fn no_sequence_of_inputs_breaks_a_node(
@@ -350,7 +350,7 @@ proptest! {
             for step in &steps {
                 run.step(step);
             }
-            // Whatever happened, it works on and nothing is left behind.
+            // Whatever happened, the node keeps working and leaks nothing.
             run.wait(Duration::from_secs(60));
             run.node.check_invariants();
         }

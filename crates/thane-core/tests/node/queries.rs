@@ -1,4 +1,4 @@
-//! Queries against recorded conversations of a real Serf: receiving, answering, relaying, asking.
+//! Queries, checked against recorded conversations of a real Serf node: receiving, responding, relaying and sending.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ fn recorded_node() -> Bench {
     bench
 }
 
-/// A query of our own. Its number is drawn at random.
+/// A query sent by this node. Its ID is random.
 #[derive(Clone, Copy)]
 struct Asked {
     query: QueryId,
@@ -35,12 +35,12 @@ struct Asked {
     ours: u32,
 }
 
-/// A node, what it was asked last, and what it has asked last.
+/// A node, with the last query that it received and the last that it sent.
 struct Play {
     bench: Bench,
     last: Option<QueryToken>,
     asked: Option<Asked>,
-    /// Whom relayed copies go to.
+    /// The destination of relayed copies.
     relay: SocketAddr,
 }
 
@@ -55,21 +55,21 @@ impl Play {
         self.bench.clear();
     }
 
-    /// What had happened beside the recorded steps.
+    /// Sets up the state that the recorded steps assume.
     fn prepare(&mut self, scenario: &str, at: usize) {
         match (scenario, at) {
             ("query_receive", 12) => self.bench.run(ms(5)),
             ("query_receive", 27) => self.meet("dup", addr("127.0.0.7:7777"), [1, 5, 2, 2, 5, 4]),
             ("query_relay", 2) => self.meet("old", addr_of(78), [1, 4, 2, 2, 5, 4]),
             ("query_relay", 3) => self.meet("relay", self.relay, [1, 5, 2, 2, 5, 4]),
-            // Where nobody is, nothing is sent; the recorded node sent it all the same.
+            // Thane sends nothing to an address without a member, although the recorded node did.
             ("query_originate", 1) => self.meet("a", addr_of(77), [1, 5, 2, 2, 5, 4]),
             ("query_originate", 9) => self.bench.run(ms(601)),
             _ => {}
         }
     }
 
-    /// Does one step and says in the recording's words what came of it.
+    /// Executes one step, and describes the result in the recording's format.
     fn step(&mut self, step: &Value) -> Value {
         let result = match text(&step["op"]) {
             "start" => return json!({ "op": "start" }),
@@ -94,7 +94,7 @@ impl Play {
         seen
     }
 
-    /// An answer without a payload is the same as one with an empty payload.
+    /// A response without a payload equals a response with an empty payload.
     fn respond(&mut self, payload: &[u8]) -> Result<(), RespondError> {
         let result = self.bench.node.respond(self.bench.now, self.last.unwrap(), payload);
         self.bench.collect();
@@ -127,7 +127,7 @@ impl Play {
         }
     }
 
-    /// An answer names the query by its number: puts ours in the place of the recorded one.
+    /// Replaces the recorded query ID in a response with this node's ID.
     fn in_our_number(&self, message: &[u8]) -> Vec<u8> {
         match (self.asked, SerfMessage::decode(message)) {
             (Some(asked), Ok(SerfMessage::QueryResponse(response))) => {
@@ -138,7 +138,7 @@ impl Play {
         }
     }
 
-    /// A queued message with the recorded number in the place of ours, which is learned here.
+    /// Replaces this node's query ID in a queued message with the recorded ID, and remembers the actual ID.
     fn in_recorded_number(&mut self, message: &[u8]) -> Vec<u8> {
         match (&mut self.asked, SerfMessage::decode(message)) {
             (Some(asked), Ok(SerfMessage::Query(query))) if query.source_node == "self" => {
@@ -216,7 +216,7 @@ fn in_serfs_words(error: RespondError) -> Value {
 
 /// The largest payload that a query named `q` may have.
 fn largest_payload() -> usize {
-    // The rhythm of gossip sets the timeout, which is in the query.
+    // The gossip interval determines the timeout, which is encoded in the query.
     let config = quiet("self", addr("127.0.0.1:27946"));
     let mut bench = Bench::new(Config { gossip_interval: ms(200), ..config });
     let mut fits =
@@ -226,8 +226,8 @@ fn largest_payload() -> usize {
     largest
 }
 
-/// The recorded Serf, the newest, writes a port and a timeout as signed numbers; 0.10.1 and ours write them unsigned. (Both forms
-/// of every message are held by the tests of the wire.)
+/// The recorded Serf, the newest release, encodes a port and a timeout as signed numbers; 0.10.1 and Thane encode them
+/// unsigned. The wire tests cover both forms of every message.
 fn in_our_widths(step: &Value) -> Value {
     let step = step.to_string();
     let step = step.replace("a4506f7274d16d5f", "a4506f7274cd6d5f");
@@ -235,16 +235,17 @@ fn in_our_widths(step: &Value) -> Value {
     serde_json::from_str(&step).unwrap()
 }
 
-/// The steps that go otherwise here on purpose: what is expected instead.
+/// Adjusts the expectation for the steps in which Thane deliberately differs.
 fn deliberate(scenario: &str, at: usize, wanted: &mut Value) -> bool {
     match (scenario, at) {
-        // The direct answer has left, so the query is answered; there, it counts as not answered because a copy did not fit.
+        // The direct response was sent, so the query counts as answered. Serf reports a failure because a copy did not
+        // fit.
         ("query_relay", 8) => wanted["result"] = json!("ok"),
         ("query_relay", 9) => {
             wanted["result"] = in_serfs_words(RespondError::AlreadySent);
             wanted["to_originator"] = json!([]);
         }
-        // Only to members is anything passed on.
+        // Messages are relayed only to members.
         ("query_relay", 10) => wanted["to_originator"] = json!([]),
         // The timeout of 3.2 s takes 4 bytes less, as in Serf 0.10.1.
         ("query_originate", 13) => wanted["result"] = json!(913),
@@ -263,7 +264,7 @@ fn every_recorded_step_goes_the_same_way() {
         for (at, step) in scenario["steps"].as_array().unwrap().iter().enumerate() {
             steps += 1;
             let mut wanted = in_our_widths(step);
-            // A payload that is absent and one that is empty are the same to an application.
+            // An application cannot distinguish an absent payload from an empty payload.
             for event in wanted["events"].as_array_mut().into_iter().flatten() {
                 event["payload"] = json!(event["payload"].as_str().unwrap_or_default());
             }
@@ -297,7 +298,8 @@ fn an_answer_is_passed_on_unchanged_to_a_member() {
     assert_eq!(play.step(step)["to_originator"], step["to_originator"]);
 }
 
-/// Serf: `query.go`, shouldProcessQuery, takes the configured tags; what is announced below protocol 3 is the role alone.
+/// Serf: `query.go`, shouldProcessQuery, uses the configured tags, although below protocol 3 only the role is
+/// announced.
 #[test]
 fn queries_are_filtered_by_the_configured_tags() {
     let tags = [("role", "web"), ("dc", "north")].map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -325,7 +327,7 @@ fn queries_are_filtered_by_the_configured_tags() {
             bench.tell(&user(&ask(ltime, expr)));
             assert_eq!(bench.take_messages().len(), usize::from(meant), "protocol {protocol}, {expr}");
         }
-        // New tags count at once.
+        // New tags take effect immediately.
         bench.node.set_tags(bench.now, Tags::new()).unwrap();
         bench.collect();
         bench.clear();
@@ -334,7 +336,7 @@ fn queries_are_filtered_by_the_configured_tags() {
     }
 }
 
-/// Node 0 asks everybody; each node in `answering` answers at once.
+/// Node 0 queries all nodes, and each node in `answering` responds immediately.
 fn ask_all(net: &mut Net, answering: &[usize]) -> QueryId {
     let params = QueryParams { request_ack: true, timeout: Some(ms(600_000)), ..QueryParams::default() };
     let now = net.now;
@@ -415,7 +417,7 @@ fn sf_398_the_answer_of_a_member_that_joined_later_is_told_and_ends_nothing() {
         bench.tell(&user(&encode(&SerfMessage::QueryResponse(response))));
         std::mem::take(&mut bench.replies)
     };
-    // Two are meant; with the late one two have answered, but not those two.
+    // The query targets two members. Counting the latecomer, two have responded, but not those two.
     for from in ["late", "b"] {
         let replies = answer(&mut bench, from);
         assert!(matches!(&replies[..], [(of, QueryReply::Response { .. })] if *of == query), "{replies:?}");

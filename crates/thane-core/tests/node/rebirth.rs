@@ -1,5 +1,5 @@
-//! Members that come back, and members that do not: who was restarted is not stuck as failed (ML-311), and nobody comes back by
-//! hearsay (ML-312).
+//! Returning members: a restarted member is not stuck as failed (ML-311), and no member is revived by stale gossip
+//! (ML-312).
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use thane_wire::gossip::{Alive, Message, NodeStateKind};
 use super::net::{Net, lan};
 use super::support::{Bench, VERSIONS, addr_of, alive, dead, encode, encode_record, ms, quiet};
 
-/// Nobody exchanges state but to join: what is left is gossip.
+/// State is exchanged only on a join, so everything else depends on gossip.
 fn by_gossip_alone(at: usize) -> Config {
     Config { push_pull_interval: Duration::ZERO, ..lan(at) }
 }
 
-/// Starts a node that remembers nothing of an earlier life.
+/// Starts a node that remembers nothing of its previous run.
 fn start_anew(net: &mut Net, at: usize) {
     net.down.remove(&at);
     let config = net.nodes[at].node.config().clone();
@@ -36,8 +36,9 @@ fn kill(net: &mut Net, at: usize) {
     assert!(net.run_until(ms(60_000), failed), "{name} is found failed by all");
 }
 
-/// Three members remember `n2` under a high incarnation as failed. It starts anew, under incarnation 1, and joins through a newcomer
-/// that has never heard of it: nobody tells it what is held against it, and what it says of itself is stale news to the others.
+/// Three members remember `n2` as failed at a high incarnation. It restarts at incarnation 1 and joins through a
+/// newcomer that does not know it. No member sends it the accusation, and its own announcement looks stale to the
+/// others.
 fn restarted_behind_their_backs(pause: Duration) {
     let mut net = Net::joined_with((0..4).map(by_gossip_alone));
     for round in 0..5 {
@@ -49,7 +50,7 @@ fn restarted_behind_their_backs(pause: Duration) {
     assert!(net.nodes[0].node.member("n2").unwrap().incarnation >= 6);
     kill(&mut net, 2);
     net.run(pause);
-    // The one through which it comes has just started itself.
+    // The member that it joins has just started too.
     kill(&mut net, 3);
     start_anew(&mut net, 3);
     net.join(3, 0);
@@ -72,7 +73,7 @@ fn ml_311_nor_when_the_detector_has_forgotten_it() {
     restarted_behind_their_backs(ms(600_000));
 }
 
-/// One that was asleep all the time still holds the departed for alive, and says so when it wakes.
+/// A member that was paused throughout still considers the departed member alive, and gossips that when it resumes.
 #[test]
 fn ml_312_a_member_that_is_gone_does_not_come_back_by_hearsay() {
     for (leaves, asleep) in [(false, 20_000), (false, 600_000), (true, 20_000), (true, 600_000)] {
@@ -106,7 +107,8 @@ fn ml_312_a_member_that_is_gone_does_not_come_back_by_hearsay() {
     }
 }
 
-/// The same, word by word: neither gossip nor an exchange brings back under its old number who is dead or forgotten.
+/// The same, message by message: neither gossip nor an exchange revives a dead or forgotten member at its old
+/// incarnation.
 #[test]
 fn ml_312_only_a_higher_incarnation_brings_a_member_back() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -114,7 +116,7 @@ fn ml_312_only_a_higher_incarnation_brings_a_member_back() {
     bench.tell(&dead("b", 5, "c"));
     for forgotten in [false, true] {
         if forgotten {
-            // The ring comes round, and who has been dead for longer than it is gossiped to falls out of it.
+            // The probe ring wraps around, and drops members that have been dead for longer than they are gossiped to.
             bench.run(ms(4 * 3_600_000));
             assert_eq!(bench.node.member("b").unwrap().state, State::Forgotten);
         }
@@ -128,7 +130,8 @@ fn ml_312_only_a_higher_incarnation_brings_a_member_back() {
     assert_eq!(bench.take_events(), ["join:b"]);
 }
 
-/// Who can be reached by others but not from here, and no longer stands in our lists, would never hear that we hold it for failed.
+/// A member that only other nodes can reach, and that this node has forgotten, would otherwise never learn that it is
+/// considered failed.
 #[test]
 fn a_forgotten_member_that_others_hold_for_alive_is_accused_before_all() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -143,7 +146,8 @@ fn a_forgotten_member_that_others_hold_for_alive_is_accused_before_all() {
     assert!(bench.take_gossip().iter().any(accuses));
 }
 
-/// A member is upgraded so fast that nobody notices. Its new life begins with the incarnation that the others hold already.
+/// A member is upgraded so quickly that no peer notices. Its new run starts at the incarnation that its peers already
+/// have.
 #[test]
 fn an_announcement_with_the_abilities_of_an_earlier_life_is_refuted() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));

@@ -1,4 +1,4 @@
-//! A member that refuses connections, and looking for oneself: what counts against a member, and what speaks for it.
+//! Refused connections and unscheduled checks (looks): the evidence for and against a member.
 
 use std::net::SocketAddr;
 
@@ -10,12 +10,13 @@ use super::net::{Net, lan};
 use super::probing::{ack, asked, knowing, next_ping, prober};
 use super::support::{Bench, VERSIONS, addr_of, alive, dead, encode, ms, ping, quiet, suspect};
 
-/// A node that does not probe by itself in these tests.
+/// A node that starts no probes of its own during these tests.
 fn listener() -> Config {
     quiet("a", addr_of(1))
 }
 
-/// `b` is pinged and refuses the connection that follows; then time passes until that counts. Gives the number of the ping.
+/// Pings `b`, refuses the connection that follows, and waits until the refusal counts. Returns the ping's sequence
+/// number.
 fn refused_once(bench: &mut Bench) -> u32 {
     let seq = loop {
         let (target, seq) = next_ping(bench);
@@ -30,7 +31,7 @@ fn refused_once(bench: &mut Bench) -> u32 {
     seq
 }
 
-/// Refuses the connections to `b` that are under way.
+/// Refuses the pending connections to `b`.
 fn refuse(bench: &mut Bench) {
     let dials = std::mem::take(&mut bench.dials);
     assert!(!dials.is_empty() && dials.iter().all(|(_, to)| *to == addr_of(2)), "{dials:?}");
@@ -41,11 +42,12 @@ fn refuse(bench: &mut Bench) {
     bench.collect();
 }
 
-/// Refuses connections to `b` until it is declared failed, for at most `span`. How many it took, the first one included.
+/// Refuses connections to `b` until it is declared failed, for at most `span_ms`. Returns the number of refusals,
+/// including the first.
 fn refusals_until_failed(bench: &mut Bench, span_ms: u64) -> Option<u32> {
     for _ in 0..span_ms {
         bench.run(ms(1));
-        // All others are well.
+        // All other members are healthy.
         for (to, message) in bench.take_messages() {
             if let Ok(Message::Ping(ping)) = Message::decode(&message)
                 && to != addr_of(2)
@@ -96,7 +98,7 @@ fn a_refusal_asks_others_then_accuses_and_tells_witnesses_directly() {
 
 #[test]
 fn it_takes_more_refusals_the_fewer_others_accuse() {
-    // Members besides us and `b`, accusers among them, and the refusals after which `b` is failed.
+    // The number of other members, the accusers among them, and the refusals after which `b` is declared failed.
     let cases = [(0, 0, 3), (1, 0, 6), (1, 1, 2), (8, 0, 6), (8, 1, 4), (8, 2, 2), (8, 4, 2)];
     for (others, accusers, wanted) in cases {
         let case = format!("{others} others, of whom {accusers} accuse");
@@ -119,7 +121,7 @@ fn whoever_doubts_itself_needs_more() {
     let mut bench = knowing(prober(), &[VERSIONS; 9]);
     bench.tell(&suspect("a", 1, "x"));
     bench.tell(&suspect("a", 2, "x"));
-    // So that answers on the way to `b` do not heal it.
+    // Worsen the health score enough that acks received before `b` is checked do not restore it.
     while bench.node.stats().health_score < 7 {
         let incarnation = bench.node.local().incarnation;
         bench.tell(&suspect("a", incarnation, "x"));
@@ -131,7 +133,7 @@ fn whoever_doubts_itself_needs_more() {
     assert_eq!(refusals_until_failed(&mut bench, 3000), Some(4));
 }
 
-/// Any sign of life ends a look, whatever was refused before it.
+/// Any sign of life ends a look, regardless of earlier refusals.
 #[test]
 fn whoever_speaks_is_not_failed_for_refusing() {
     type Sign = fn(&mut Bench, u32);
@@ -156,7 +158,7 @@ fn whoever_speaks_is_not_failed_for_refusing() {
         sign(&mut bench, seq);
         bench.tell(&suspect("b", 2, "c"));
         bench.tell(&suspect("b", 2, "d"));
-        // Nobody dials again, so that nothing but the first refusal speaks against it.
+        // Discard further dials, so that the first refusal is the only evidence.
         bench.dials.clear();
         bench.run(ms(126));
         let accused = accusations(&mut bench).iter().any(|(_, message)| *message == suspect("b", 2, "a"));
@@ -175,7 +177,7 @@ fn who_hears_an_accusation_from_the_accuser_looks_and_tells_the_accused() {
     let told: Vec<Bytes> = bench.take_messages().into_iter().map(|(_, message)| message).collect();
     assert_eq!(told[0], suspect("b", 1, "c"), "the accusation comes first: the answer can refute it");
     let Ok(Message::Ping(asked)) = Message::decode(&told[1]) else { panic!("{told:?}") };
-    // It answers over TCP: we do not join the accusers.
+    // It responds over TCP, so this node does not join the accusers.
     let seq = asked.seq;
     bench.node.handle_stream_connected(bench.now, stream);
     bench.node.handle_stream_data(bench.now, stream, &ack(seq));
@@ -185,7 +187,7 @@ fn who_hears_an_accusation_from_the_accuser_looks_and_tells_the_accused() {
     assert!(bench.node.evidence("b").iter().all(|piece| !matches!(piece.cause, Cause::ProbeFailed(_))));
 }
 
-/// An accusation of `b` begins a look, which is answered over TCP before the packet comes back.
+/// An accusation against `b` starts a look, and the TCP ack arrives before the UDP ack.
 #[test]
 fn an_answer_over_tcp_that_was_only_faster_says_nothing_about_udp() {
     let mut bench = knowing(prober(), &[VERSIONS; 9]);
@@ -211,14 +213,14 @@ fn an_answer_over_tcp_that_was_only_faster_says_nothing_about_udp() {
     assert_eq!((answer.at, answer.way, answer.rtt), (bench.now, AnswerWay::Tcp, None));
     bench.tell(&alive("b", 2, addr_of(2)));
     bench.clear();
-    // Its round trip is known as before: the next ping that gets lost is noticed as soon.
+    // Its round-trip time is still known, so the next lost ping is noticed just as quickly.
     ping_b(&mut bench);
     bench.dials.clear();
     bench.run(ms(26));
     assert_eq!(bench.dials.len(), 1);
 }
 
-/// The number of a ping to this address, if one was sent.
+/// The sequence number of a ping to this address, if a ping was sent.
 fn pinged(bench: &mut Bench, at: SocketAddr) -> Option<u32> {
     bench.take_messages().into_iter().find_map(|(to, message)| match Message::decode(&message) {
         Ok(Message::Ping(ping)) if to == at => Some(ping.seq),
@@ -226,7 +228,7 @@ fn pinged(bench: &mut Bench, at: SocketAddr) -> Option<u32> {
     })
 }
 
-/// The eager ask others with the first try of a look: what comes back then may have come through them.
+/// The eager detector uses relays from a look's first attempt, so an ack may have come through them.
 #[test]
 fn an_answer_that_others_may_have_brought_is_not_called_direct() {
     for (detector, way) in [(Detector::thane(), AnswerWay::Direct), (Detector::eager(), AnswerWay::Relayed)] {
@@ -241,7 +243,7 @@ fn an_answer_that_others_may_have_brought_is_not_called_direct() {
     }
 }
 
-/// Whatever comes back over TCP but the ack of that very ping says nothing of the member, and nothing of our streams.
+/// Any TCP response other than the matching ack is no evidence about the member, or about this node's streams.
 #[test]
 fn a_wrong_answer_to_a_ping_over_tcp_is_counted_as_that() {
     for (answer, failed) in [(0_u32, 0), (1, 1)] {
@@ -272,7 +274,7 @@ fn a_connection_that_is_not_open_ends_with_its_look() {
     assert_eq!((bench.dials.len(), look_connections(&bench)), (1, 1));
     bench.tell_from(addr_of(2), &ping("a", 5));
     assert_eq!(look_connections(&bench), 0);
-    // An open one waits for its answer, which a member may give after a pause, as long as others do.
+    // An open connection waits for its response as long as other streams do, since a paused member may still respond.
     bench.tell_from(addr_of(4), &suspect("c", 1, "d"));
     bench.dials.clear();
     bench.run(ms(26));
@@ -282,12 +284,12 @@ fn a_connection_that_is_not_open_ends_with_its_look() {
     assert_eq!(look_connections(&bench), 1);
     bench.run(ms(6_000));
     assert_eq!(look_connections(&bench), 0);
-    // Nothing is wrong with our streams because a member was silent.
+    // A silent member does not count as a stream failure.
     let counters = bench.node.counters();
     assert_eq!((counters.streams_failed, counters.tcp_pings_failed), (0, 1));
 }
 
-/// The accused is paused: its machine accepts, and nobody answers.
+/// The accused is paused: its machine accepts connections, but nothing responds.
 #[test]
 fn however_often_a_member_is_accused_connections_to_it_are_few() {
     let mut bench = knowing(listener(), &[VERSIONS; 30]);
@@ -308,7 +310,7 @@ fn however_often_a_member_is_accused_connections_to_it_are_few() {
     assert_eq!((counters.looks, counters.looks_over_limit), (349, 349 - 128));
 }
 
-/// Who could not be tried over TCP, because too many connections are open, was not silent there.
+/// A member that was not tried over TCP, because too many connections were open, does not count as silent.
 #[test]
 fn the_eager_do_not_take_for_silent_whom_they_did_not_try() {
     for (connections, accuses) in [(127, true), (128, false)] {
@@ -383,7 +385,7 @@ fn an_accused_member_refutes_with_its_answer() {
 #[test]
 fn when_many_refuse_at_once_it_is_rather_the_network() {
     let names: Vec<String> = (2..11).map(|n| char::from(b'b' + n - 2).to_string()).collect();
-    // How many of nine refuse, and whether they are failed before their suspicions could have ended.
+    // How many of nine members refuse, and whether they are declared failed before their suspicions could expire.
     for (refusing, failed) in [(3, true), (6, false)] {
         let mut bench = knowing(prober(), &[VERSIONS; 9]);
         for name in &names[..refusing] {
@@ -468,7 +470,7 @@ fn a_restart_within_a_moment_fails_nobody() {
     }
 }
 
-/// Whoever is pinged out of turn is well.
+/// Acknowledges all unscheduled pings.
 fn answer_glances(bench: &mut Bench) {
     for (to, message) in bench.take_messages() {
         if let Ok(Message::Ping(ping)) = Message::decode(&message) {
@@ -477,11 +479,11 @@ fn answer_glances(bench: &mut Bench) {
     }
 }
 
-/// Only where the setting asks for it, and only if the node has no reason to doubt itself, or a relay vouches for it.
+/// Applies only if the option is enabled, and only if the node is healthy or a relay vouches for it.
 #[test]
 fn silence_found_by_four_is_a_verdict_for_the_eager() {
-    // The rules, whether we are healthy, whether a relay tells us that it hears nothing either, how many others accuse, and whether `b`
-    // is failed at once.
+    // The detector, whether this node is healthy, whether a relay sends a nack, the number of other accusers, and
+    // whether `b` is declared failed immediately.
     let cases = [
         (Detector::eager(), true, false, 3, true),
         (Detector::eager(), true, true, 2, false),
@@ -517,7 +519,7 @@ fn silence_found_by_four_is_a_verdict_for_the_eager() {
     }
 }
 
-/// A relay that is silent while another is not may be gone as well; if all are silent, it is rather us.
+/// A relay that is silent while another responds may have failed too. If all are silent, the fault is probably local.
 #[test]
 fn the_eager_look_at_relays_that_are_silent_beside_others() {
     for nacks in 0..=3 {
@@ -544,7 +546,7 @@ fn the_eager_look_at_relays_that_are_silent_beside_others() {
     }
 }
 
-/// Nor is there more to be looked at if those that said nothing cannot say that they hear nothing: members of old versions.
+/// Silent relays are not checked if they run old versions that cannot send nacks.
 #[test]
 fn relays_that_cannot_nack_are_not_silent() {
     let old = [1, 3, 2, 2, 5, 4];
@@ -568,7 +570,7 @@ fn relays_that_cannot_nack_are_not_silent() {
     }
 }
 
-/// Who has heard of an accusation by hearsay may look much later; a look that is about to begin does not wait for that.
+/// A secondhand accusation may schedule a look for much later. That must not delay a look that is about to begin.
 #[test]
 fn hearsay_does_not_put_off_a_look_that_is_due() {
     let mut bench = knowing(Config { detector: Detector::eager(), ..listener() }, &[VERSIONS; 60]);
@@ -587,7 +589,7 @@ fn hearsay_does_not_put_off_a_look_that_is_due() {
     assert!(pinged(&mut bench, silent).is_some());
 }
 
-/// Two relays that hear us and not the member end a probe early, however long our own health would have it last.
+/// Two relays that can reach this node but not the target end a probe early, regardless of the health score.
 #[test]
 fn for_the_eager_two_nacks_end_a_probe() {
     for (detector, wanted) in [(Detector::eager(), State::Suspect), (Detector::thane(), State::Alive)] {
@@ -613,14 +615,15 @@ fn for_the_eager_two_nacks_end_a_probe() {
     }
 }
 
-/// News of a death is sent only so many times. Who has missed it and accuses the member is told, if we hear it from itself.
+/// A death is gossiped only a limited number of times. A member that missed it and accuses the dead member is informed,
+/// if the accusation comes directly from it.
 #[test]
 fn who_accuses_the_dead_is_told_of_the_death() {
     let cases = [
         (Detector::thane(), 4, 1, true),
         (Detector::thane(), 5, 1, false),
         (Detector::thane(), 4, 0, false),
-        // It has heard of a later life of the member, which we have not.
+        // The accuser knows a later incarnation of the member than this node does.
         (Detector::thane(), 4, 2, false),
         (Detector::lifeguard(), 4, 1, false),
     ];
@@ -636,7 +639,7 @@ fn who_accuses_the_dead_is_told_of_the_death() {
     }
 }
 
-/// Machines often fall silent together: each accusation is a reason to ping somebody else as well, but not too often.
+/// Machines often fail together, so each accusation triggers a ping to one other member, subject to a rate limit.
 #[test]
 fn the_eager_glance_at_one_other_member_when_somebody_is_accused() {
     for (detector, answered) in
@@ -665,7 +668,7 @@ fn the_eager_glance_at_one_other_member_when_somebody_is_accused() {
         }
         bench.run(ms(130));
         let again = pings(&mut bench).iter().filter(|(to, _)| *to == target).count();
-        // The second accusation may be of the very member that was glanced at, which is then looked at for that.
+        // The second accusation may concern the member that was just pinged, which then gets a regular look.
         let accused = target == addr_of(4);
         assert!(accused || again == usize::from(!answered), "answered {answered}: {again} more to {target}");
     }

@@ -1,4 +1,4 @@
-//! More user events and queries than rounds of gossip carry.
+//! More user events and queries than the gossip rounds can carry.
 
 use thane_core::{CommandError, Config, KeyCommand, QueryParams};
 use thane_wire::gossip::Message;
@@ -12,7 +12,7 @@ fn gossiper() -> Bench {
     bench
 }
 
-/// Sends until it is told to wait. Gives how many were taken, and for how long to wait.
+/// Sends until the node asks the caller to wait. Returns the number accepted and the time to wait.
 fn fill(bench: &mut Bench, first: usize) -> (usize, std::time::Duration) {
     for number in first.. {
         match bench.node.user_event(bench.now, &format!("e{number}"), b"", false) {
@@ -47,11 +47,11 @@ fn too_many_user_events_are_put_off_and_the_oldest_go_first() {
             _ => None,
         })
         .collect();
-    // The first had gone out at once.
+    // The first event was sent immediately.
     names.dedup();
     assert_eq!(names, (0..64).map(|number| format!("e{number}")).collect::<Vec<_>>());
     assert_eq!(bench.node.stats().event_queue, 0);
-    // The clock may run on by half of what members remember, and then at a pace.
+    // The clock may advance by half of the members' event buffer, and after that only at a limited rate.
     let mut taken = 64;
     for _ in 0..50 {
         let (more, retry_after) = fill(&mut bench, taken);

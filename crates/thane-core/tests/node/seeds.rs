@@ -1,4 +1,4 @@
-//! Finding the cluster by names when nobody else is left (SF-305, SF-605).
+//! Finding the cluster through seed names when no other member is left (SF-305, SF-605).
 
 use thane_core::{Level, Network, Replay, Status};
 use thane_wire::gossip::NodeStateKind;
@@ -6,12 +6,12 @@ use thane_wire::gossip::NodeStateKind;
 use super::net::{Net, lan};
 use super::support::{Bench, VERSIONS, addr_of, encode_record, ms, quiet};
 
-/// Whether node `at` wants its seeds looked up; forgets that it did.
+/// Returns whether node `at` has requested a seed lookup, and clears the request.
 fn asked(net: &mut Net, at: usize) -> bool {
     std::mem::take(&mut net.nodes[at].seed_lookups) > 0
 }
 
-/// Lets time pass until node `at` wants its seeds; how long that took, if it did within `limit_ms`.
+/// Advances time until node `at` requests a seed lookup. Returns the time taken, if it is within `limit_ms`.
 fn next_lookup(net: &mut Net, at: usize, limit_ms: u64) -> Option<u64> {
     let start = net.now;
     net.run_until(ms(limit_ms), |net| net.nodes[at].seed_lookups > 0);
@@ -25,7 +25,7 @@ fn answer(net: &mut Net, at: usize, with: &[usize]) {
     net.pump();
 }
 
-/// The others died at the addresses that were known, and the names lead to where the cluster is now.
+/// The other members died at their known addresses, and the names resolve to the cluster's new addresses.
 #[test]
 fn sf_305_a_cluster_that_moved_is_found_by_its_names() {
     let mut net = Net::new((0..4).map(lan));
@@ -37,7 +37,7 @@ fn sf_305_a_cluster_that_moved_is_found_by_its_names() {
     assert_eq!(next_lookup(&mut net, 2, 60_000), None, "it has company");
     net.down.extend([0, 1]);
     next_lookup(&mut net, 2, 300_000).expect("it is alone at last");
-    // The names still lead to those that are gone, or nowhere.
+    // The names still resolve to the departed members, or to nothing.
     let mut last = 0;
     for with in [&[0, 1][..], &[], &[0]] {
         answer(&mut net, 2, with);
@@ -81,7 +81,7 @@ fn a_name_that_stands_for_us_alone_is_no_way_to_others() {
     assert!(net.nodes[0].done.is_empty(), "nobody else waits for these joins");
 }
 
-/// Old events are for those who were there before.
+/// Old events are only for members that were in the cluster before.
 #[test]
 fn the_first_join_through_seeds_brings_no_history() {
     let mut net = Net::new([lan(0), lan(1)]);
@@ -96,7 +96,7 @@ fn the_first_join_through_seeds_brings_no_history() {
     assert_eq!(net.nodes[1].events.iter().find(user), None);
 }
 
-/// A join of which one address does not answer goes on until the timeout, and so does its cluster meanwhile.
+/// If one address does not respond, the join lasts until the timeout, while the cluster keeps running.
 #[test]
 fn what_happens_while_a_join_waits_for_its_last_address_is_news() {
     let mut net = Net::new((0..4).map(lan));
@@ -109,7 +109,7 @@ fn what_happens_while_a_join_waits_for_its_last_address_is_news() {
     net.nodes[2].node.join(now, &seeds, Replay::Ignore).unwrap();
     net.run(ms(1_000));
     assert_eq!(net.status(2, "n1"), Some(Status::Alive));
-    // No gossip brings the event, only the exchange that a member begins.
+    // The event arrives not by gossip, but in an exchange that a member starts.
     net.no_udp.insert(net.addr(2));
     let now = net.now;
     net.nodes[0].node.user_event(now, "news", b"", false).unwrap();
@@ -130,7 +130,7 @@ fn without_names_and_after_a_leave_nothing_is_looked_up() {
     net.nodes[0].node.seeds_changed(now, 2);
     net.pump();
     assert!(asked(&mut net, 0));
-    // What is under way ends first, and nothing follows.
+    // The attempt in progress finishes, and no other follows.
     net.nodes[0].node.seeds_changed(now, 0);
     answer(&mut net, 0, &[]);
     assert_eq!(next_lookup(&mut net, 0, 300_000), None);
@@ -145,7 +145,8 @@ fn without_names_and_after_a_leave_nothing_is_looked_up() {
     assert_eq!(next_lookup(&mut net, 1, 300_000), None);
 }
 
-/// Clients that see each other have lost all seeds at once; the names lead to the one that is back elsewhere.
+/// Clients that can see each other lose all seeds simultaneously. The names resolve to a seed that has returned at a
+/// new address.
 #[test]
 fn two_that_see_each_other_look_for_their_seeds_again() {
     let mut net = Net::new((0..4).map(lan));
@@ -160,7 +161,7 @@ fn two_that_see_each_other_look_for_their_seeds_again() {
     assert!(!asked(&mut net, 1) && !asked(&mut net, 2), "the seed is there");
     net.down.insert(0);
     next_lookup(&mut net, 1, 20_000).expect("no seed is there");
-    // The name still leads to where nobody is.
+    // The name still resolves to an unused address.
     let mut last = 0;
     for _ in 0..3 {
         answer(&mut net, 1, &[0]);
@@ -181,7 +182,7 @@ fn two_that_see_each_other_look_for_their_seeds_again() {
     assert!(net.run_until(ms(5_000), |net| {
         net.status(3, "n2") == Some(Status::Alive) && net.status(2, "n3") == Some(Status::Alive)
     }));
-    // The other one learns where the seed is now, and need not join it.
+    // The other client learns the seed's new address, and does not need to join it.
     if asked(&mut net, 2) || next_lookup(&mut net, 2, 20_000).is_some() {
         answer(&mut net, 2, &[3]);
         assert!(!net.nodes[2].noticed("seeds_joined"));
@@ -190,7 +191,7 @@ fn two_that_see_each_other_look_for_their_seeds_again() {
     assert_eq!(next_lookup(&mut net, 2, 300_000), None);
 }
 
-/// Pauses grow while others are there. Once they are gone, too, the names are the only way left.
+/// The backoff grows while other members remain. Once they are gone too, the names are the only way back.
 #[test]
 fn who_is_left_alone_waits_for_no_pause() {
     let mut net = Net::new((0..3).map(lan));
@@ -210,7 +211,7 @@ fn who_is_left_alone_waits_for_no_pause() {
     assert!(pause < 40_000, "{pause} ms");
 }
 
-/// The same configuration everywhere: the seed itself has nobody to look for.
+/// All members share one configuration, so the seed itself has no other seed to look for.
 #[test]
 fn the_only_seed_does_not_look_for_itself() {
     let mut net = Net::new((0..2).map(lan));
@@ -221,14 +222,14 @@ fn the_only_seed_does_not_look_for_itself() {
     answer(&mut net, 0, &[0]);
     net.join(1, 0);
     assert!(net.run_until(ms(5_000), |net| net.all_see(2)));
-    // At most the one that was due while it was alone.
+    // At most the lookup that was due while it was alone.
     while next_lookup(&mut net, 0, 10_000).is_some() {
         answer(&mut net, 0, &[0]);
     }
     assert_eq!(next_lookup(&mut net, 0, 600_000), None);
 }
 
-/// A thousand members that lose their seeds do not all turn to the name servers at once.
+/// A thousand members that lose their seeds do not all query the name servers simultaneously.
 #[test]
 fn members_of_a_large_cluster_take_turns() {
     let mut first_lookups = Vec::new();
@@ -243,7 +244,7 @@ fn members_of_a_large_cluster_take_turns() {
             })
             .collect();
         bench.push(false, &members);
-        // It was alone at first, and asked then.
+        // It was alone at first, and did a lookup then.
         bench.seed_lookups = 0;
         bench.node.handle_seeds_looked_up(bench.now, &[]);
         bench.collect();
@@ -259,7 +260,7 @@ fn members_of_a_large_cluster_take_turns() {
     assert!(first_lookups.iter().all(|seconds| *seconds <= 300), "{first_lookups:?}");
 }
 
-/// A program that waits for [`thane_core::Node::has_joined`] must not wait for what cannot come, nor go on too early.
+/// An application that waits for [`thane_core::Node::has_joined`] must neither wait forever nor continue too early.
 #[test]
 fn who_has_new_seeds_has_to_join_them_first() {
     let mut net = Net::new([lan(0)]);

@@ -1,4 +1,5 @@
-//! Rules of Serf's layer that stand in no recording: defaults, versions, what a fresh node says, and a few that Serf breaks.
+//! Rules of the Serf layer that no recording covers: defaults, versions, a fresh node's output, and a few rules that
+//! Serf breaks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -56,7 +57,7 @@ fn a_node_speaks_protocols_2_to_5_and_announces_them_as_serf_does() {
     }
 }
 
-/// Serf: `serf.go`, `Query`: queries exist from protocol 4 on; below it a node still passes on what others ask.
+/// Serf: `serf.go`, `Query`: queries require protocol 4; an older node still forwards other members' queries.
 #[test]
 fn a_node_below_protocol_4_asks_nothing_and_takes_part_in_queries() {
     let mut bench = Bench::new(Config { protocol: 3, ..quiet("a", addr_of(1)) });
@@ -90,7 +91,8 @@ fn query_message(query: &Query<'_>) -> Vec<u8> {
     message
 }
 
-/// Serf: `serf.go`, `Create` and `Stats`: the first thing told is the own join; clocks stand at 1, and nothing else is there.
+/// Serf: `serf.go`, `Create` and `Stats`: the first event is the node's own join, the clocks are at 1, and everything
+/// else is empty.
 #[test]
 fn a_fresh_node_tells_of_itself_first_and_its_clocks_stand_at_one() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -104,7 +106,8 @@ fn a_fresh_node_tells_of_itself_first_and_its_clocks_stand_at_one() {
     assert_eq!((stats.encrypted, stats.coordinate_resets), (false, Some(0)));
 }
 
-/// Serf: `serf.go`, `UserEvent`, reads its clock and moves it in two steps, so that of two equal events at one moment one can vanish.
+/// Serf: `serf.go`, `UserEvent`, reads and advances its clock in two steps, so one of two identical concurrent events
+/// can be lost.
 #[test]
 fn two_equal_events_in_a_row_are_two() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -116,8 +119,8 @@ fn two_equal_events_in_a_row_are_two() {
     assert_eq!(bench.take_events(), [format!("user:deploy@{first}"), format!("user:deploy@{second}")]);
 }
 
-/// Serf: `serf.go`, `Query`: two queries at one moment can share a Lamport time, by which alone their answers are collected; its
-/// numbers have 31 bits.
+/// Serf: `serf.go`, `Query`: two concurrent queries can share a Lamport time, which is the only key for collecting
+/// their responses. Its IDs have 31 bits.
 #[test]
 fn queries_asked_at_once_have_numbers_of_their_own() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -141,7 +144,7 @@ fn queries_asked_at_once_have_numbers_of_their_own() {
     assert!(seen.iter().any(|(_, id)| *id > i32::MAX as u32), "half of the numbers need the 32nd bit");
 }
 
-/// Serf: `query.go`, encodeFilters: the names come first, then one filter a tag.
+/// Serf: `query.go`, encodeFilters: the names come first, then one filter per tag.
 #[test]
 fn a_query_carries_a_filter_of_names_and_one_for_each_tag() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -169,7 +172,8 @@ fn a_query_carries_a_filter_of_names_and_one_for_each_tag() {
     }
 }
 
-/// Differs from Serf: many intents fill every packet there, and an event that needs more than what they leave is never sent.
+/// Differs from Serf, where many intents fill every packet, so an event that needs more than the remaining space is
+/// never sent.
 #[test]
 fn many_intents_do_not_keep_a_large_event_waiting() {
     let mut bench = Bench::new(Config { gossip_interval: ms(100), ..quiet("a", addr_of(1)) });
@@ -194,7 +198,7 @@ fn many_intents_do_not_keep_a_large_event_waiting() {
     assert!(bench.node.stats().intent_queue > 0, "intents still wait");
 }
 
-/// Differs from Serf: a member that runs with another version, and the same tags, is not told of there.
+/// Differs from Serf, which emits no event for a member that has new versions but the same tags.
 #[test]
 fn a_member_with_new_versions_is_an_update() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -209,8 +213,8 @@ fn a_member_with_new_versions_is_an_update() {
     assert!(bench.take_events().is_empty(), "nothing has changed");
 }
 
-/// Differs from Serf: a peer that has not heard of a return takes the member for one that left, and who believes it holds it for
-/// leaving, so that its next crash passes for a leave.
+/// Differs from Serf: a peer that missed a member's return lists it as left. A Serf node that accepts this marks the
+/// member as leaving, so its next crash looks like a leave.
 #[test]
 fn a_stale_list_of_those_who_left_does_not_touch_a_member_that_lives() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -247,7 +251,7 @@ fn statuses_have_serfs_names() {
     assert_eq!(all.map(|status| status.to_string()), ["alive", "leaving", "left", "failed"]);
 }
 
-/// Serf: `internal_query.go`: what members ask each other is not shown to the application, and a ping is answered by its ack alone.
+/// Serf: `internal_query.go`: internal queries are hidden from the application, and a ping gets only an ack.
 #[test]
 fn internal_queries_are_not_told() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -269,7 +273,7 @@ fn internal_queries_are_not_told() {
 #[test]
 fn tags_take_512_bytes_and_not_one_more() {
     let tags = |bytes: usize| -> Tags { [("k".to_owned(), "v".repeat(bytes))].into() };
-    // The frame, the head of the map, the key with its head, the head of the value.
+    // The frame, the map's header, the key with its header, and the value's header.
     let largest = 512 - 1 - 1 - 2 - 3;
     let config = |bytes| Config { tags: tags(bytes), ..quiet("a", addr_of(1)) };
     let mut bench = Bench::new(config(largest));
@@ -279,10 +283,10 @@ fn tags_take_512_bytes_and_not_one_more() {
     assert_eq!(bench.node.local().tags(), tags(largest), "nothing has changed");
 }
 
-/// What newer versions add to a message travels on, whoever passes it: the bytes are the received ones.
+/// Fields added by newer versions survive forwarding, because the received bytes are forwarded unchanged.
 #[test]
 fn a_gossiped_message_is_passed_on_with_all_that_it_carries() {
-    // A user event of time 5 named `e`, with one key more than there should be, and two bytes after its end.
+    // A user event named `e` at time 5, with one extra key and two trailing bytes.
     let event =
         b"\x03\x85\xa2CC\xc2\xa5LTime\x05\xa4Name\xa1e\xa7Payload\xc0\xa7Version\x92\x01\xc4\x01x\x00\x07";
     let intent = b"\x01\x83\xa5LTime\x07\xa4Node\xa1z\xa4Zone\xa4west\x00";
@@ -297,7 +301,7 @@ fn a_gossiped_message_is_passed_on_with_all_that_it_carries() {
     }
 }
 
-/// Differs from Serf, which keeps and passes on an intent about a member without a name.
+/// Differs from Serf, which keeps and forwards an intent about a member without a name.
 #[test]
 fn an_intent_about_nobody_is_not_kept() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -311,7 +315,8 @@ fn an_intent_about_nobody_is_not_kept() {
     }
 }
 
-/// Serf's own test of a storm: two leaves of one member, with a return between them that nobody heard, go round once each.
+/// Serf's own test for a message storm: two leaves by one member, with an unnoticed return in between, each circulate
+/// only once.
 #[test]
 fn two_leaves_with_an_unheard_return_between_do_not_echo() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -329,7 +334,7 @@ fn two_leaves_with_an_unheard_return_between_do_not_echo() {
     }
 }
 
-/// The query that waits to be gossiped.
+/// The query that is queued for gossip.
 fn asked(bench: &mut Bench) -> (u64, u32) {
     let found = bench.take_gossip().into_iter().find_map(|message| {
         match SerfMessage::decode(message.strip_prefix(&[8])?) {
@@ -347,7 +352,7 @@ fn answer(bench: &mut Bench, (ltime, id): (u64, u32), flags: u32, payload: Optio
     bench.tell(&user(&message));
 }
 
-/// Serf: an ack that came while its query ended could end the asking node in 0.9.4.
+/// Serf: in 0.9.4, an ack that arrived while its query was closing could crash the querying node.
 #[test]
 fn what_comes_after_the_end_of_a_query_is_nothing() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -373,7 +378,7 @@ fn what_comes_after_the_end_of_a_query_is_nothing() {
     assert_eq!(bench.node.counters().query_responses_late, 2);
 }
 
-/// Serf: `query.go`, relayResponse, may choose the node that asked, whose copy then says what it has heard already.
+/// Serf: `query.go`, relayResponse, may choose the querying node as a relay, which then only gets a duplicate.
 #[test]
 fn a_relay_never_goes_through_the_one_who_asked() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -392,7 +397,7 @@ fn a_relay_never_goes_through_the_one_who_asked() {
     }
 }
 
-/// Differs from Serf, which counts the empty text that other commands send as a primary key.
+/// Differs from Serf, which counts the empty string sent by other commands as a primary key.
 #[test]
 fn only_a_list_of_keys_names_a_primary() {
     let key = Key::new(&[7; 16]).unwrap();
@@ -413,7 +418,7 @@ fn only_a_list_of_keys_names_a_primary() {
     assert!(report.responses >= 1 && report.errors == 0, "{report:?}");
 }
 
-/// A node that seals with key 7, also has key 8, and knows one other member, `b`.
+/// A node that encrypts with key 7, also has key 8, and knows one other member, `b`.
 fn with_two_keys() -> (Bench, Key, Key) {
     let [used, other] = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap());
     let keyring = Keyring::new([used.clone(), other.clone()]);
@@ -423,7 +428,7 @@ fn with_two_keys() -> (Bench, Key, Key) {
     (bench, used, other)
 }
 
-/// Starts the command and lets `b` answer the look at its ring.
+/// Starts the command, and has `b` respond to the preliminary keyring check.
 fn look_first(bench: &mut Bench, command: &KeyCommand, ring: Option<&KeyResponse<'_>>) {
     bench.node.keys(bench.now, command, 0).unwrap();
     bench.collect();
@@ -435,7 +440,7 @@ fn look_first(bench: &mut Bench, command: &KeyCommand, ring: Option<&KeyResponse
     }
 }
 
-/// The command ends without a second question, and its report names `b` with these words.
+/// Checks that the command ends without a second query, and that its report for `b` contains `words`.
 #[track_caller]
 fn check_refused(bench: &mut Bench, result: &str, words: &str) {
     bench.run(ms(10_000));
@@ -459,12 +464,12 @@ fn ring<'a>(keys: &[&'a str], primary_key: &'a str, message: &'a str) -> KeyResp
     KeyResponse { result: true, message, keys: Some(keys.to_vec()), primary_key }
 }
 
-/// Differs from Serf, where all but `b` forget the key, and can read nothing of `b` any more.
+/// Differs from Serf, where every member except `b` removes the key and can no longer decrypt messages from `b`.
 #[test]
 fn a_key_that_a_live_member_seals_with_is_not_removed() {
     let texts = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap().to_base64());
     let [used, other] = [texts[0].as_str(), texts[1].as_str()];
-    // An old Serf does not name the primary key, which is in front.
+    // An old Serf release does not name the primary key, but lists it first.
     for primary in [other, ""] {
         let (mut bench, _, key) = with_two_keys();
         look_first(&mut bench, &KeyCommand::Remove(key), Some(&ring(&[other, used], primary, "")));
@@ -472,7 +477,7 @@ fn a_key_that_a_live_member_seals_with_is_not_removed() {
     }
 }
 
-/// Whoever is silent may seal with the key, or lack it.
+/// A silent member may be encrypting with the key, or may not have it.
 #[test]
 fn with_a_silent_member_no_key_is_removed_or_used() {
     for command in [KeyCommand::Remove, KeyCommand::Use] {
@@ -482,7 +487,7 @@ fn with_a_silent_member_no_key_is_removed_or_used() {
     }
 }
 
-/// So may whoever shows but some of its keys; for a removal it tells enough.
+/// A member with a truncated key list may not have the key either. For a removal, the truncated list is sufficient.
 #[test]
 fn a_cut_list_of_keys_is_no_leave_to_use_one_that_it_does_not_show() {
     let texts = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap().to_base64());
@@ -496,7 +501,7 @@ fn a_cut_list_of_keys_is_no_leave_to_use_one_that_it_does_not_show() {
     check_goes_on(&mut bench);
 }
 
-/// The second question is asked, and its answer ends the command.
+/// Checks that the second query is sent, and that its response completes the command.
 #[track_caller]
 fn check_goes_on(bench: &mut Bench) {
     let query = asked(bench);
@@ -516,7 +521,8 @@ fn a_key_that_nobody_seals_with_is_removed() {
     check_goes_on(&mut bench);
 }
 
-/// Answers bear any name that their sender likes. Those of members are taken whatever came before.
+/// A response can carry any name that its sender chooses. Responses from real members are accepted regardless of what
+/// came before.
 #[test]
 fn invented_names_answer_a_query_only_so_often() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));

@@ -1,4 +1,4 @@
-//! Settings at their limits. They come from outside as well: a recording has them at its front.
+//! Settings at their limits. Settings can be external input, since a recording's header contains them.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use thane_core::{Config, State, Time};
 
 use super::support::{Bench, addr_of, alive, suspect};
 
-/// The longest span, and the largest multiplier or number of members.
+/// The maximum duration, and the maximum multiplier or number of members.
 const SPAN_MAX: Duration = Duration::from_nanos(i64::MAX as u64);
 const FACTOR_MAX: u32 = 10_000;
 
@@ -27,7 +27,7 @@ fn numbers_that_no_cluster_needs_are_refused() {
     assert_eq!(problems(|config| config.reconnect_interval = Duration::MAX), ["reconnect_interval"]);
 }
 
-/// All spans and factors are the largest ones, but those of the probes and of gossip may be short.
+/// All durations and factors are at their maximum, except that the probe and gossip intervals may be short.
 fn largest(interval: Duration) -> Config {
     Config {
         tcp_timeout: SPAN_MAX,
@@ -68,7 +68,7 @@ fn a_node_lives_with_the_largest_numbers() {
             bench.tell(&suspect(&name, 1, "x"));
             assert_eq!(bench.node.member(&name).unwrap().state, State::Suspect);
         }
-        // A recording that lasts longer is refused.
+        // A longer recording is rejected.
         let end = Time::from_start(Duration::from_secs(100 * 365 * 24 * 3600));
         for _wake in 0..200 {
             bench.now = bench.now.max(bench.node.poll_timeout()).min(end);

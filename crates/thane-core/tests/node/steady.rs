@@ -1,4 +1,4 @@
-//! Members that answer only now and then: who complains of them, whose complaints count, and how they come back.
+//! Members that respond only intermittently: which nodes complain, whose complaints count, and how the members return.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use thane_wire::serf::{Join, Leave, SerfMessage};
 use super::probing::{ack, knowing, prober};
 use super::support::{Bench, VERSIONS, addr_of, alive, dead, ms, suspect, user};
 
-/// Node `a` with so many others, `b` the first of them.
+/// Node `a` with `others` other members, the first of which is `b`.
 fn among(others: usize, detector: Detector) -> Bench {
     knowing(Config { detector, ..prober() }, &vec![VERSIONS; others])
 }
@@ -24,13 +24,13 @@ fn view(bench: &Bench, name: &str) -> (Option<Status>, State) {
     (Some(member.status), member.state)
 }
 
-/// Lets everybody answer each ping after `late`; of those to `b` only each for which `answers` says so, which is told its number.
-/// Gives the complaints that were gossiped meanwhile.
+/// Acknowledges each ping after `late`. A ping to `b` is acknowledged only if `answers` returns true for its number.
+/// Returns the complaints that were gossiped meanwhile.
 fn run(bench: &mut Bench, span: Duration, late: Duration, answers: impl FnMut(usize) -> bool) -> usize {
     run_with(bench, &[addr_of(2)], span, late, answers)
 }
 
-/// The same, of those at these addresses.
+/// Like `run`, but for the members at these addresses.
 fn run_with(
     bench: &mut Bench,
     those: &[SocketAddr],
@@ -68,7 +68,7 @@ fn run_with(
 }
 
 const AT_ONCE: Duration = Duration::ZERO;
-/// Within this a node that hears complaints has tried the member for itself.
+/// A node that receives complaints has tested the member itself within this time.
 const TRIED: Duration = Duration::from_millis(4500);
 
 #[test]
@@ -84,7 +84,7 @@ fn five_who_complain_fail_a_member_that_its_own_word_does_not_bring_back() {
         let mut bench = among(others, detector);
         for by in ["c", "d", "e", "f", "g"].into_iter().take(complainers) {
             bench.tell(&complaint("b", by));
-            // Twice from the same one is once.
+            // Two complaints from the same member count once.
             bench.tell(&complaint("b", by));
         }
         bench.tell(&complaint("b", "b"));
@@ -115,7 +115,7 @@ fn five_who_complain_fail_a_member_that_its_own_word_does_not_bring_back() {
     }
 }
 
-/// Five of them need three lost pings of ours beside theirs.
+/// With five complaints, three of this node's own pings must be lost too.
 #[test]
 fn where_eight_complain_two_lost_pings_of_our_own_bear_them_out() {
     for (lost, fails) in [(2, true), (1, false)] {
@@ -131,7 +131,7 @@ fn where_eight_complain_two_lost_pings_of_our_own_bear_them_out() {
     }
 }
 
-/// It lives, and objects; others take it back, as they do with each live member that somebody told to leave.
+/// It is alive and objects, so the other members take it back, as they do with any live member that was force-left.
 #[test]
 fn who_is_force_left_while_it_is_held_for_unsteady_comes_back() {
     let mut bench = among(12, Detector::steady());
@@ -155,7 +155,7 @@ fn who_is_force_left_while_it_is_held_for_unsteady_comes_back() {
     assert_eq!(bench.take_events(), ["join:b"]);
 }
 
-/// Those whom others complain of complain of everybody.
+/// Members that attract complaints tend to complain about every other member.
 #[test]
 fn the_complaints_of_those_who_are_complained_of_count_for_nothing() {
     let mut bench = among(12, Detector::steady());
@@ -186,7 +186,8 @@ fn while_many_are_unsteady_it_is_rather_the_network() {
     assert_eq!(bench.node.stats().failed, 3, "a quarter of thirteen");
 }
 
-/// Four of five pings lost, and a sign of life: that is a complaint. Silence is none, and late is not lost.
+/// Four of five pings lost, plus a sign of life, cause a complaint. Total silence does not, and a late ack is not a
+/// loss.
 #[test]
 fn only_a_member_that_lives_and_answers_too_seldom_is_complained_of() {
     type Answers = fn(usize) -> bool;
@@ -198,7 +199,7 @@ fn only_a_member_that_lives_and_answers_too_seldom_is_complained_of() {
     ];
     for (case, late, answers, complains) in cases {
         for (detector, on) in [(Detector::steady(), true), (Detector::thane(), false)] {
-            // Nobody is asked to help: relays would.
+            // Disable relays, which would mask the loss.
             let config = Config { detector, indirect_checks: 0, tcp_pings: false, ..prober() };
             let mut bench = knowing(config, &[VERSIONS; 12]);
             let complaints = run(&mut bench, ms(40_000), late, answers);
@@ -208,7 +209,8 @@ fn only_a_member_that_lives_and_answers_too_seldom_is_complained_of() {
     }
 }
 
-/// A member that is deaf accuses all others; who hears it, while it is itself suspect, knows that it lives.
+/// A member that cannot receive accuses all others. A node that receives such an accusation from a suspect knows that
+/// the suspect is alive.
 #[test]
 fn a_member_that_speaks_and_hears_nothing_is_complained_of() {
     for (from, complains) in [(addr_of(2), true), (addr_of(3), false)] {
@@ -227,7 +229,7 @@ fn speech(from: SocketAddr) -> Vec<u8> {
     suspect("nobody", 1, by)
 }
 
-/// However many complain: a member that answers us is there.
+/// A member that responds to this node is alive, however many others complain.
 #[test]
 fn complaints_of_a_member_that_answers_us_are_not_believed() {
     let mut bench = among(12, Detector::steady());
@@ -239,7 +241,7 @@ fn complaints_of_a_member_that_answers_us_are_not_believed() {
     assert_eq!(bench.node.stats().failed, 0);
 }
 
-/// Three who hear badly accuse the same member, and we have missed its answer to them.
+/// Three members with packet loss accuse the same member, and this node has missed its refutation.
 #[test]
 fn a_suspect_of_those_who_are_complained_of_has_more_time_if_it_answers_us() {
     for (answers, fails) in [(true, false), (false, true)] {
@@ -252,14 +254,15 @@ fn a_suspect_of_those_who_are_complained_of_has_more_time_if_it_answers_us() {
         for by in ["k", "l", "m"] {
             bench.tell(&suspect("b", 1, by));
         }
-        // Those who are complained of are tried too, and answer.
+        // The subjects of the complaints are tested too, and respond.
         run(&mut bench, ms(25_000), AT_ONCE, |_| answers);
         let wanted = if fails { Status::Failed } else { Status::Alive };
         assert_eq!(view(&bench, "b").0, Some(wanted), "answers: {answers}");
     }
 }
 
-/// Nobody is told a second time of one that has failed; but one that comes back, and of whom five complain, stays failed.
+/// A member that has already failed is not reported again. If it returns and five members complain about it, it stays
+/// failed.
 #[test]
 fn a_dead_member_is_judged_when_it_comes_back() {
     for (complainers, back) in [(5, false), (4, true)] {

@@ -1,4 +1,4 @@
-//! An address passes from a member that is gone to a member of another cluster. Nothing seals the packets of either.
+//! A departed member's address is reused by a member of another cluster. Neither cluster encrypts its packets.
 
 use thane_core::snapshot::{Peer, Restored};
 use thane_core::{Config, Node, Seed, Status, Tags};
@@ -33,7 +33,7 @@ fn names(net: &Net, at: usize) -> Vec<String> {
 fn a_failed_member_is_asked_for_its_name_before_state_is_exchanged() {
     for gap_ms in [5_000, 20_000, 60_000] {
         let mut net = with_heir(gap_ms);
-        // Somebody has something to tell while the dead are still gossiped to.
+        // A member has an update to gossip while the dead member still receives gossip.
         let now = net.now;
         net.nodes[1].node.set_tags(now, Tags::from([("role".to_owned(), "db".to_owned())])).unwrap();
         net.run(ms(1_200_000));
@@ -44,7 +44,7 @@ fn a_failed_member_is_asked_for_its_name_before_state_is_exchanged() {
     }
 }
 
-/// Nobody of its cluster has noticed yet that the member is gone.
+/// Its cluster has not noticed yet that the member is gone.
 #[test]
 fn who_has_the_address_of_a_member_that_counts_as_alive_takes_no_gossip_that_comes_with_its_pings() {
     let mut net = with_heir(50);
@@ -53,7 +53,7 @@ fn who_has_the_address_of_a_member_that_counts_as_alive_takes_no_gossip_that_com
     assert_eq!(names(&net, 2), ["heir", "n3", "n4"]);
 }
 
-/// News goes out between the pings, in packets that name nobody.
+/// Updates are sent between pings, in packets that name no recipient.
 #[test]
 fn who_has_the_address_of_a_member_that_counts_as_alive_takes_no_news_meant_for_it() {
     for wait_ms in [1_500, 2_000, 2_500, 3_000] {

@@ -1,4 +1,4 @@
-//! One node on a bench: inputs go in, outputs are sorted into heaps to look at.
+//! A test bench for one node, which feeds it inputs and sorts its outputs for inspection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use thane_wire::gossip::{Ack, Alive, Dead, Message, NodeState, NodeStateKind, Pi
 use thane_wire::packet::{Checksum, Codec, CodecConfig};
 use thane_wire::stream::{PushPull, Role, StreamDecoder, StreamMessage};
 
-/// Versions of a present-day member.
+/// The versions of a current member.
 pub(crate) const VERSIONS: [u8; 6] = [1, 5, 2, 2, 5, 5];
 
 pub(crate) fn ms(millis: u64) -> Duration {
@@ -25,7 +25,7 @@ pub(crate) fn addr(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
-/// The address of the n-th made-up member.
+/// The address of the n-th fake member.
 pub(crate) fn addr_of(n: u8) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, n], 7946))
 }
@@ -47,8 +47,8 @@ pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("{value} is no string"))
 }
 
-/// A configuration in which nothing happens by itself: probes are rare (their interval also sets how long suspicions last), there is
-/// no gossip and no exchange, and packets are plain and uncompressed.
+/// A configuration with no background activity: probes are rare (their interval also sets how long suspicions last),
+/// there is no gossip or state exchange, and packets are neither encrypted nor compressed.
 pub(crate) fn quiet(name: &str, at: SocketAddr) -> Config {
     Config {
         probe_interval: ms(3_600_000),
@@ -145,7 +145,7 @@ pub(crate) struct Row {
     pub(crate) versions: Vec<u8>,
 }
 
-/// An ack without its payload; any other message as it is.
+/// Strips the payload from an ack, and leaves other messages unchanged.
 fn without_payload(message: Bytes) -> Bytes {
     match Message::decode(&message) {
         Ok(Message::Ack(ack)) => encode(&Message::Ack(Ack { seq: ack.seq, payload: None })).into(),
@@ -168,11 +168,11 @@ pub(crate) struct Bench {
     pub(crate) done: Vec<(OpId, Outcome)>,
     pub(crate) replies: Vec<(QueryId, QueryReply)>,
     pub(crate) stops: Vec<StopReason>,
-    /// How often the node wanted its seeds looked up.
+    /// The number of seed lookups that the node requested.
     pub(crate) seed_lookups: usize,
-    /// What layers told the application.
+    /// Messages from layers to the application.
     pub(crate) told: Vec<String>,
-    /// Records that layers want to have written: the layer, the record's number, and what is in it.
+    /// Records that layers want to persist: the layer, the record's number, and its contents.
     pub(crate) keep: Vec<(u8, u64, Bytes)>,
 }
 
@@ -209,7 +209,7 @@ impl Bench {
         bench
     }
 
-    /// Sorts what the node wants done.
+    /// Sorts the node's pending outputs.
     pub(crate) fn collect(&mut self) {
         while let Some(output) = self.node.poll_output() {
             match output {
@@ -241,7 +241,8 @@ impl Bench {
         self.done.clear();
     }
 
-    /// Answers, as a member at this address, the ping by which the node asks whether somebody of its name lives there.
+    /// Responds, as the member at this address, to the ping that checks whether another holder of the node's name is
+    /// alive.
     pub(crate) fn answer_inquiry(&mut self, at: SocketAddr) {
         let pings: Vec<u32> = self
             .take_messages()
@@ -262,7 +263,7 @@ impl Bench {
         self.collect();
     }
 
-    /// One message of a peer, in a packet of the node's own settings.
+    /// Delivers one message from a peer, in a packet encoded with the node's own settings.
     pub(crate) fn tell(&mut self, message: &[u8]) {
         self.tell_from(addr_of(200), message);
     }
@@ -272,7 +273,7 @@ impl Bench {
         self.packet(from, &packet);
     }
 
-    /// Wakes the node whenever it asks for it, until `span` has passed.
+    /// Wakes the node at each of its deadlines, until `span` has passed.
     pub(crate) fn run(&mut self, span: Duration) {
         let end = self.now + span;
         while self.node.poll_timeout() <= end {
@@ -285,7 +286,7 @@ impl Bench {
         self.collect();
     }
 
-    /// Messages of all packets sent since the last call, with their receivers; acks without the coordinate that they may carry.
+    /// The messages of all packets sent since the last call, with their recipients. Coordinates are stripped from acks.
     pub(crate) fn take_messages(&mut self) -> Vec<(SocketAddr, Bytes)> {
         let mut messages = Vec::new();
         for (to, packet) in std::mem::take(&mut self.sent) {
@@ -296,7 +297,7 @@ impl Bench {
         messages
     }
 
-    /// Takes all that waits to be gossiped, by pinging until the answers carry no more. No time passes.
+    /// Drains all pending gossip by pinging until the acks carry no more. No time passes.
     pub(crate) fn take_gossip(&mut self) -> Vec<Bytes> {
         let mut gossip = Vec::new();
         loop {
@@ -312,7 +313,7 @@ impl Bench {
         }
     }
 
-    /// A whole inbound stream; gives what the node wrote to it, if it closed it.
+    /// Feeds the node a complete inbound stream. Returns the node's response, if the node closed the stream.
     pub(crate) fn stream(&mut self, request: &[u8]) -> Option<Vec<u8>> {
         let id = self.node.handle_stream_accepted(self.now, addr_of(201)).unwrap();
         self.node.handle_stream_data(self.now, id, request);
@@ -321,12 +322,12 @@ impl Bench {
         self.closed.contains(&id).then_some(reply)
     }
 
-    /// A push/pull of a peer that knows nobody: the node's reply.
+    /// Returns the node's reply to a push/pull from a peer that knows no members.
     pub(crate) fn pull(&mut self) -> PushPull {
         self.push(false, &[])
     }
 
-    /// A push/pull of a peer that knows these members: the node's reply.
+    /// Returns the node's reply to a push/pull from a peer that knows these members.
     pub(crate) fn push(&mut self, join: bool, records: &[Vec<u8>]) -> PushPull {
         self.push_with(join, records, &[])
     }
@@ -372,7 +373,7 @@ impl Bench {
     }
 }
 
-/// An event as a word and a name.
+/// Formats an event as its kind and a name.
 pub(crate) fn short(event: &Event) -> String {
     let (word, change) = match event {
         Event::Joined(change) => ("join", change),

@@ -1,8 +1,9 @@
-//! The detector's state machine against recorded behaviour of memberlist.
+//! The detector's state machine, checked against the recorded behavior of memberlist.
 //!
-//! Each row: some packets, an emptied queue, one message, and then the table, the gossip queued, the events and the health score of a
-//! real Go node. That node had no Serf on top, so its version bytes end in zeros; they are put to Serf's here, in messages and
-//! expectations alike. Our node speaks Serf protocol 2, whose metadata is the bare role, so that it can announce the same bytes.
+//! Each row holds some setup packets and, after the queue is emptied, one message, followed by the resulting table,
+//! queued gossip, events and health score of a real Go node. That node ran without Serf, so its version bytes end in
+//! zeros; the test replaces them with Serf's, in both messages and expectations. The Thane node speaks Serf protocol 2,
+//! whose metadata is the bare role, so that it can announce the same bytes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,25 +17,25 @@ use super::support::{
     Bench, VERSIONS, addr_of, alive, alive_with, dead, encode_record, hex, ms, quiet, text, unhex,
 };
 
-/// What ours does instead in the rows in which we differ on purpose.
+/// Thane's behavior in the rows where it deliberately differs.
 enum Instead {
     /// The message changes nothing.
     Nothing,
-    /// As recorded, but for the events.
+    /// As recorded, except for the events.
     Events(&'static [&'static str]),
-    /// As recorded, but for our own incarnation.
+    /// As recorded, except for the node's own incarnation.
     OwnIncarnation(u32),
 }
 
 fn deliberate(id: &str) -> Option<Instead> {
     use Instead::{Events, Nothing, OwnIncarnation};
     Some(match id {
-        // Ours tells of changed versions too.
+        // Thane also reports changed versions.
         "alive5/alive-inc6-newvsn" | "suspect5/alive-inc6-newvsn" => Events(&["update:node-b"]),
-        // Ours admits nobody whose versions are unknown: no state exchange would succeed any more.
+        // Thane rejects members with unknown versions, which would make every later state exchange fail.
         "unknown/alive-inc6-novsn"
-        // There, an older or equal announcement from another address brings back a member that is gone. Ours wants a newer one, and
-        // asks for it.
+        // In memberlist, an older or equal announcement from another address revives a departed member. Thane requires
+        // a newer announcement, and requests it.
         | "left5/alive-inc4-newaddr"
         | "left5/alive-inc4-newport"
         | "left5/alive-inc5-newaddr"
@@ -43,13 +44,13 @@ fn deliberate(id: &str) -> Option<Instead> {
         | "dead5/reclaim-elapsed/alive-inc5-newaddr"
         | "left5/reclaim-elapsed/alive-inc4-newaddr"
         | "left5/reclaim-elapsed/alive-inc5-newaddr" => Nothing,
-        // Ours stays at the last number.
+        // Thane stays at the maximum incarnation.
         "self1/dead-inc4294967295" => OwnIncarnation(u32::MAX),
         _ => return None,
     })
 }
 
-/// What the recorded node had installed: vetoes, and an ear for conflicts.
+/// The delegates that the recorded node had installed: vetoes, and a conflict listener.
 #[derive(Debug, Default)]
 struct Installed {
     alive_veto: Option<String>,
@@ -72,7 +73,7 @@ impl Delegate for Installed {
     }
 }
 
-/// The delegate of a row that is about one. (Where there is one, what has no versions is ignored.)
+/// The delegate for a row that tests delegates. With a delegate, announcements without versions are ignored.
 fn installed(row: &Value) -> Option<Arc<Installed>> {
     let wanted = &row["node_config"];
     let installed = Installed {
@@ -85,7 +86,7 @@ fn installed(row: &Value) -> Option<Arc<Installed>> {
     (is_asked || is_told).then(|| Arc::new(installed))
 }
 
-/// Puts a message's version bytes to those of a node with Serf.
+/// Replaces a message's version bytes with the values of a node that runs Serf.
 fn with_serf(hexed: &str) -> String {
     ["010502", "010503", "010403", "010509"].iter().fold(hexed.to_owned(), |hexed, core| {
         hexed.replace(&format!("a356736ea6{core}000000"), &format!("a356736ea6{core}020502"))
@@ -136,7 +137,7 @@ fn after(bench: &mut Bench) -> Value {
     let events: Vec<String> = bench
         .take_events()
         .into_iter()
-        // memberlist has one word for failing and leaving, and none for suspicion and its end.
+        // memberlist has one event for both failing and leaving, and no events for suspicion or refutation.
         .filter(|event| !event.starts_with("suspect:") && !event.starts_with("refute:"))
         .map(|event| event.replace("failed:", "leave:").replace("left:", "leave:"))
         .collect();
@@ -179,7 +180,7 @@ fn queued(message: &Message<'_>) -> Option<Value> {
     })
 }
 
-/// What was recorded, in the words of [`after`]. Absent and empty metadata are one.
+/// The recorded result, in the format of [`after`]. Absent and empty metadata are treated as equal.
 fn recorded(row: &Value) -> Value {
     let after = &row["after"];
     let bytes = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -258,7 +259,7 @@ fn every_recorded_transition_is_ours_too() {
     eprintln!("compat: transitions of members | cases={cases} same={same} listed={different}");
 }
 
-/// Announcements that ours does not admit, whatever the order of their bytes.
+/// Announcements that Thane rejects, regardless of the order of their bytes.
 #[test]
 fn versions_that_do_not_fit_are_not_admitted() {
     for versions in
@@ -274,8 +275,8 @@ fn versions_that_do_not_fit_are_not_admitted() {
     }
 }
 
-/// The eight rows above in which the address changed: the member is told what is held against it, at its new address, and
-/// its refutation is then news.
+/// The eight rows above in which the address changed. The accusation is sent to the member's new address, and its
+/// refutation is then accepted as new.
 #[test]
 fn a_member_that_comes_back_elsewhere_with_an_old_number_is_asked_to_refute() {
     let mut bench = Bench::new(quiet("node-a", addr_of(1)));

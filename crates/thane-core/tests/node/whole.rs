@@ -1,4 +1,4 @@
-//! Whole nodes together: joining, leaving, failing, coming back, and two clusters that must not mix.
+//! Complete nodes in a cluster: joining, leaving, failing, returning, and two clusters that must not mix.
 
 use std::net::SocketAddr;
 
@@ -139,7 +139,7 @@ fn with_a_key_nothing_is_sent_or_accepted_in_the_clear() {
             .any(|word| bytes.windows(word.len()).any(|w| w == word.as_bytes()))
     };
     assert!(!net.packets.iter().any(|(_, _, packet)| plain(packet)));
-    // What is not encrypted, or under another key, changes nothing.
+    // Input that is unencrypted, or encrypted with another key, changes nothing.
     let other = Config { keyring: Keyring::new([Key::new(&[8; 32]).unwrap()]), ..config(5) };
     for stranger in [Config { keyring: Keyring::default(), ..config(4) }, other] {
         let codec = super::support::codec_of(&stranger);
@@ -153,7 +153,7 @@ fn with_a_key_nothing_is_sent_or_accepted_in_the_clear() {
         net.run(ms(12_000));
         assert!(!net.all_see(2));
         assert_eq!(net.nodes[0].node.members().count(), 1);
-        // Both can say why.
+        // Both sides can report the reason.
         for bench in &net.nodes {
             assert!(bench.node.counters().streams_undecryptable > 0);
         }
@@ -194,7 +194,7 @@ fn a_leave_is_told_to_all_and_ends_after_a_moment() {
     }
     let evidence = net.nodes[0].node.evidence("n1");
     assert!(evidence.iter().any(|seen| matches!(seen.cause, Cause::SaidGoodbye { .. })), "{evidence:?}");
-    // It still answers, and leaving once more is no news.
+    // It still responds, and leaving again changes nothing.
     net.nodes[1].node.leave(net.now).unwrap();
     net.run(ms(1));
     assert_eq!(net.nodes[1].done.iter().filter(|(_, outcome)| *outcome == Outcome::Leave).count(), 2);
@@ -247,7 +247,7 @@ fn a_node_that_left_comes_back_when_started_anew() {
     let mut net = Net::joined(3);
     net.nodes[1].node.leave(net.now).unwrap();
     net.run(ms(10_000));
-    // The same name at the same address, with nothing remembered.
+    // The same name at the same address, with no saved state.
     let mut fresh = Bench::seeded(lan(1), 77);
     fresh.now = net.now;
     fresh.node.handle_timeout(net.now);
@@ -284,7 +284,7 @@ fn a_node_that_stops_is_found_failed_by_all_and_comes_back_in_its_next_life() {
     assert!(net.nodes[0].take_events().contains(&"join:n2".to_owned()));
 }
 
-/// The evidence leads from accusation to verdict, with who and over which way.
+/// The evidence leads from accusation to verdict, and names the members and paths involved.
 fn assert_told_how(bench: &Bench) {
     let evidence = bench.node.evidence("n2");
     assert!(evidence.len() <= 8);
@@ -352,7 +352,7 @@ fn a_failed_member_is_tried_again_and_its_return_noticed() {
     net.down.insert(1);
     assert!(net.run_until(ms(60_000), |net| net.status(0, "n1") == Some(Status::Failed)));
     net.run(ms(300_000));
-    // It was only cut off: nobody joins anybody.
+    // It was only partitioned, so no join is needed.
     net.nodes[1].now = net.now;
     net.down.clear();
     assert!(net.run_until(ms(120_000), |net| net.all_see(2)), "found by reconnecting");
@@ -444,7 +444,7 @@ fn a_command_whose_message_does_not_get_out_in_time_says_so() {
     assert!(matches!(outcome(&bench), Outcome::SetTags(Err(_))));
 }
 
-// ---- accusations near the end of the numbers ----
+// ---- accusations near the maximum incarnation ----
 
 #[test]
 fn refutations_count_up_to_the_last_number_and_never_start_again() {
@@ -466,7 +466,7 @@ fn refutations_count_up_to_the_last_number_and_never_start_again() {
 fn a_node_that_was_paused_doubts_itself_and_accuses_nobody() {
     let mut net = Net::joined(3);
     net.run(ms(10_000));
-    // Node 0 hears that node 1 is suspected, and sleeps through the rest of that suspicion and the answer.
+    // Node 0 learns that node 1 is suspected, and is paused through the rest of the suspicion and the refutation.
     let incarnation = net.nodes[0].node.member("n1").unwrap().incarnation;
     net.down.insert(0);
     net.nodes[0].tell(&suspect("n1", incarnation, "n0"));
@@ -506,7 +506,7 @@ fn claimed(config: Config) -> (Bench, u64, u32) {
     (bench, query.ltime, query.id)
 }
 
-/// Recorded ballots of real nodes. Differs from Serf: without one, it gives up its name.
+/// Recorded votes of real nodes. Differs from Serf, which gives up its name if it receives no votes.
 #[test]
 fn every_recorded_vote_ends_the_same_way() {
     let all: serde_json::Value =
@@ -635,7 +635,7 @@ fn asked_for_a_name_a_member_tells_what_it_knows() {
     }
 }
 
-// ---- intents against time and liars ----
+// ---- intents with expired or false times ----
 
 #[test]
 fn a_lamport_time_absurdly_far_ahead_is_refused_everywhere() {
@@ -663,7 +663,7 @@ fn a_lamport_time_absurdly_far_ahead_is_refused_everywhere() {
     assert_eq!(bench.node.stats(), before);
     assert_eq!(bench.node.counters().lamport_jumps_refused, 9);
     assert_eq!(bench.node.member("b").unwrap().status, Status::Alive);
-    // In a state exchange, nothing of such a peer's state is believed.
+    // In a state exchange, all of such a peer's state is rejected.
     let state = thane_wire::serf::PushPullState {
         ltime: u64::MAX,
         status_ltimes: vec![("b", 5)],
@@ -676,7 +676,7 @@ fn a_lamport_time_absurdly_far_ahead_is_refused_everywhere() {
     SerfMessage::PushPull(state).encode(&mut bytes);
     bench.push_with(false, &[], &bytes);
     let after = bench.node.stats();
-    // Our own state has been sent, which is all that the exchange did.
+    // The exchange had no effect other than sending this node's state.
     assert_eq!(thane_core::Stats { local_state_bytes: before.local_state_bytes, ..after }, before);
     assert_eq!(bench.node.member("b").unwrap().status, Status::Alive);
 }

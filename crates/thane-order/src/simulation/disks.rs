@@ -1,4 +1,4 @@
-//! Simulated disks: slow, full, and without the writes that were not flushed before a loss of power.
+//! Simulated disks, which can be slow or full, and lose unflushed writes on a power failure.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::types::{Entry, SnapshotMeta};
 #[derive(Debug, Default)]
 struct State {
     content: Content,
-    /// Writes that a loss of power takes away.
+    /// Writes that a power failure would lose.
     unflushed: Vec<Write>,
     is_full: bool,
     extra: Duration,
@@ -92,7 +92,7 @@ impl SimDisk {
         state.content.apply(&Write::Set { group: 0, name: PURGED, value });
     }
 
-    /// A copy of what is on it.
+    /// Returns a copy of the disk's contents.
     pub(super) fn backup(&self) -> Content {
         self.state().content.clone()
     }
@@ -101,18 +101,18 @@ impl SimDisk {
         self.state().content = backup;
     }
 
-    /// Replaces it by an empty disk.
+    /// Replaces the disk with an empty disk.
     pub(super) fn replace(&self) {
         let mut state = self.state();
         (state.content, state.generation) = (Content::default(), state.generation + 1);
     }
 
-    /// Counts how often it was replaced.
+    /// The number of times that the disk was replaced.
     pub(super) fn generation(&self) -> u64 {
         self.state().generation
     }
 
-    /// Opens it after a restart of the host, which finds only what was flushed.
+    /// Opens the disk after a restart of the host. Only flushed writes survive.
     pub(super) fn open(&self, life: u64) -> (Content, Writer) {
         let mut state = self.state();
         (state.life, state.fuse) = (life, None);
@@ -141,7 +141,7 @@ impl Store for Writer {
             return Err("no space left on device".to_owned());
         }
         if self.disk.bug == Bug::NoFlush {
-            // The operating system flushes now and then.
+            // The operating system flushes occasionally.
             state.unflushed.extend_from_slice(writes);
             if state.unflushed.len() < 200 {
                 return Ok(());

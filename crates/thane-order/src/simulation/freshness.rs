@@ -1,4 +1,4 @@
-//! Scenarios for the members' views: how soon they leave a voter that is of no use, and what survives a restore.
+//! Scenarios for the members' views: how quickly they abandon an unusable voter, and what survives a restore.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -29,7 +29,7 @@ pub(super) const TOPIC: u64 = 7;
 /// How long topics take to persist messages.
 const TOPICS_DELAY: Duration = Duration::from_millis(300);
 const LONG_BYTES: usize = 16 << 10;
-/// The pause before a voter with a failed disk tries again.
+/// The delay before a voter with a failed disk retries.
 const REST: Duration = Duration::from_secs(1);
 
 /// A planted bug, to prove that the checker finds it.
@@ -38,15 +38,15 @@ pub(super) enum Bug {
     None,
     /// The disk reports writes as durable before it has flushed them.
     NoFlush,
-    /// Voters grant each vote, also to a second candidate in one term.
+    /// Voters grant every vote, even to a second candidate in the same term.
     TwoVotes,
-    /// A retry counts as another proposal.
+    /// A retry counts as a new proposal.
     RepeatsCount,
     /// Voters with empty disks start a new log, though other members remember one.
     ForgetsThePast,
-    /// A voter starts although its disk lacks the snapshot that replaces purged entries.
+    /// A voter starts although its disk is missing the snapshot that replaces purged entries.
     KeepsHalfAState,
-    /// A lock is given without regard to its holder.
+    /// A lock is granted even if it is held.
     LocksTwice,
     /// A member serves reads while its replica is loading.
     ServesWhileLoading,
@@ -75,7 +75,7 @@ struct State {
     /// Pairs of sender and receiver between which nothing arrives.
     cuts: BTreeSet<(String, String)>,
     loss: f64,
-    /// The voters' names, as gossip has told all members.
+    /// The voters' names, as gossiped to all members.
     card: Option<Card>,
     /// The bandwidth of each member, in bytes per second.
     rate: Option<usize>,
@@ -171,7 +171,7 @@ impl World {
         self.state().rate = Some(rate);
     }
 
-    /// Partitions this member from all others.
+    /// Partitions this member from all other members.
     pub(super) fn cut_off(&self, name: Option<&str>) {
         self.state().cut_off = name.map(str::to_owned);
     }
@@ -180,7 +180,7 @@ impl World {
         self.state().hosts[name].disk.clone()
     }
 
-    /// Drops everything that the first members send to the second.
+    /// Drops everything that `senders` send to `receivers`.
     pub(super) fn cut(&self, senders: &[&str], receivers: &[&str]) {
         let pairs = senders
             .iter()
@@ -238,7 +238,7 @@ impl World {
         state.hosts.iter().map(|(name, host)| (name.clone(), heard(host))).collect()
     }
 
-    /// The latency of a message; `None`: it is lost. Large ones queue up, and small ones overtake them.
+    /// The latency of a message, or `None` if it is lost. Large messages queue up, and small messages overtake them.
     fn way(&self, from: &str, to: &str, bytes: usize) -> Option<Duration> {
         let mut state = self.state();
         let is_cut = from != to
@@ -292,7 +292,7 @@ impl World {
             let way = world.way(&from, &to, question.len())?;
             tokio::time::sleep(way).await;
             if is_doubled {
-                // The answer to a duplicate is dropped.
+                // The response to a duplicate is dropped.
                 let (by, body, answer) = (from.clone(), question.clone(), Box::new(drop::<Bytes>));
                 world.service(&to, service)?.send(IncomingCall { by, body, answer }).await.ok()?;
             }
@@ -302,7 +302,7 @@ impl World {
             let asked = IncomingCall { by: from.clone(), body: question, answer };
             world.service(&to, service)?.send(asked).await.ok()?;
             let Ok(answer) = replied.await else {
-                // Real members answer "busy" too when a service drops a call.
+                // Real members also respond "busy" when a service drops a call.
                 return back.send(None).ok();
             };
             let answer = if world.bug == Bug::TwoVotes { yes_to_all(&said, answer) } else { answer };
@@ -319,7 +319,7 @@ impl World {
     }
 }
 
-/// Replaces the answer to a vote request by a granted vote.
+/// Replaces the response to a vote request with a granted vote.
 fn yes_to_all(said: &Bytes, answer: Bytes) -> Bytes {
     match VoterRequest::decode(said) {
         Ok((_, VoterRequest::Vote(VoteRequest { vote, .. }))) => {
@@ -337,7 +337,7 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
         let mut setup = Setup { voters: voters.clone(), groups: 1 };
         let (mut content, mut store) = disk.open(member.life);
         member.world.note(&|| format!("{} begins with {} entries", member.name, content.log.len()));
-        // Each disk has an id of its own, in no particular order.
+        // Each disk has a unique ID, in no particular order.
         let number = disk.generation() << 8 | u64::from(member.name.as_bytes()[0]);
         let own = (member.world.seed ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1 << 63;
         let changes = match member.world.bug {
@@ -378,7 +378,7 @@ impl Host {
         for Batch { first, time, payloads, .. } in batches {
             for (number, payload) in (first..).zip(payloads) {
                 let heard = Heard { number, time, text: String::from_utf8_lossy(&payload).into_owned() };
-                // If two messages have one number, the checker has to see both.
+                // If two messages have the same number, the checker must see both.
                 let place = match host.told.get(&number) {
                     Some((_, before)) if *before != heard => u64::MAX - number,
                     Some(_) => continue,

@@ -1,4 +1,4 @@
-//! A member without a vote that acts as a candidate and as a leader.
+//! A non-voter that acts as a candidate and as a leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(super) const INTRUDER: &str = "intruder";
 pub(super) const INTRUDER_DISK: DiskId = 1;
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Sends a request to a voter. `None`: there was no answer.
+/// Sends a request to a voter. Returns `None` if there was no response.
 pub(super) async fn send(
     world: &Arc<World>,
     from: &str,
@@ -54,7 +54,7 @@ pub(super) fn requests(term: u64, disk: DiskId) -> [VoterRequest; 7] {
     ]
 }
 
-/// The id of a voter's disk, which it tells any member.
+/// The ID of a voter's disk, which the voter reveals to any member.
 pub(super) async fn disk_of(world: &Arc<World>, name: &str) -> Option<DiskId> {
     match send(world, INTRUDER, name, &VoterRequest::Hello { joins: false, groups: 1 }).await? {
         VoterResponse::Hello { disk, .. } => Some(disk),
@@ -62,7 +62,7 @@ pub(super) async fn disk_of(world: &Arc<World>, name: &str) -> Option<DiskId> {
     }
 }
 
-/// Sends random [`requests`] as long as others publish.
+/// Sends random [`requests`] while the publishers run.
 pub(super) async fn intrude(world: Arc<World>) {
     let mut rng = SimRng::new(world.seed, "intruder", 0);
     while world.publishes() {

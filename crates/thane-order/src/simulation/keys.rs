@@ -1,4 +1,4 @@
-//! Simulated clients of the consistent keys. Each one runs on a member, with or without a vote, and reads from that member's view.
+//! Simulated clients of the consistent keys. Each runs on a voter or a non-voter, and reads from that member's view.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::{MEMBERS, VOTERS};
 const PATIENCE: Duration = Duration::from_secs(5);
 const CALL_PATIENCE: Duration = Duration::from_millis(800);
 const PAUSE: Duration = Duration::from_millis(25);
-/// The key that all clients write, and the lock that all want.
+/// The key that all clients write, and the lock that they compete for.
 pub(super) const REGISTER: &str = "register";
 const LOCK: &str = "lock";
 /// The lease of a session, and the time that a client works with the lock before it renews the session.
@@ -31,18 +31,19 @@ const LEASE: Duration = Duration::from_secs(1);
 /// The members that clients run on.
 pub(super) const HOMES: [&str; 4] = [VOTERS[0], VOTERS[1], NON_VOTERS[0], NON_VOTERS[1]];
 
-/// What clients have seen.
+/// The clients' observations.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     pub(super) history: Vec<Operation>,
-    /// Each time that a client had the lock: its fencing number, and from when until when it was sure to have it.
+    /// Each time that a client held the lock: its fencing token, and the start and end of the period in which it was
+    /// certain to hold it.
     pub(super) held: Vec<(u64, u64, u64)>,
     /// The number of restores that were acknowledged.
     pub(super) restores: usize,
 }
 
 impl Seen {
-    /// Violations of what locks promise, as sentences.
+    /// Describes any violations of the lock guarantees.
     pub(super) fn wrong(mut self) -> Vec<String> {
         let mut wrong = Vec::new();
         self.held.sort_by_key(|(_, since, _)| *since);
@@ -78,7 +79,8 @@ impl Client {
         Self { world: Arc::clone(world), home, sender, number: 0 }
     }
 
-    /// Has the leader decide a command, and waits for its outcome on the client's member. `None`: the outcome is unknown.
+    /// Submits a command to the leader, and waits for its outcome on the client's member. Returns `None` if the outcome
+    /// is unknown.
     async fn decide(&mut self, command: &Command) -> Option<Outcome> {
         self.number += 1;
         let item = Item { topic: KEYS_TOPIC, ahead: 0, payloads: vec![command.encode()] };
@@ -128,7 +130,8 @@ impl Client {
     }
 }
 
-/// Takes a backup, and restores it a few seconds later, until the world ends it. For the register, a restore is a write of the saved value.
+/// Repeatedly takes a backup and restores it a few seconds later, until the simulation ends. For the register, a
+/// restore is a write of the saved value.
 pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
     let mut rng = SimRng::new(world.seed, "restores", 0);
     let mut seen = Seen::default();
@@ -160,7 +163,7 @@ pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
                 seen.restores += 1;
                 Some(world.now())
             }
-            // A rejection promises that nothing has changed.
+            // A rejection guarantees that nothing has changed.
             Some(_) => continue,
             None => None,
         };
@@ -190,7 +193,7 @@ fn number_in(value: &[u8]) -> Option<u64> {
     str::from_utf8(value).ok()?.parse().ok()
 }
 
-/// Reads and writes the register, and takes the lock now and then, until the world ends it.
+/// Reads and writes the register, and occasionally acquires the lock, until the simulation ends.
 pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
     let mut rng = SimRng::new(world.seed, "keys", client.into());
     let mut it = Client::new(&world, HOMES[client as usize], &format!("client {client}"));
@@ -223,7 +226,7 @@ pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
             }
             _ => (it.read().await.map(Action::Read), true),
         };
-        // A read without an answer says nothing.
+        // A read without a response provides no information.
         if let Some(action) = action {
             let returned = is_known.then(|| world.now());
             seen.history.push(Operation { called, returned, action });
@@ -233,14 +236,14 @@ pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
     seen
 }
 
-/// Takes the lock and gives it back. Returns the fencing number.
+/// Acquires and releases the lock. Returns the fencing token.
 pub(super) async fn fence(world: &Arc<World>, home: &'static str, name: &str) -> Option<u64> {
     let mut rng = SimRng::new(world.seed, "fence", 0);
     let mut client = Client::new(world, home, name);
     hold(&mut client, &mut rng).await.map(|(fence, ..)| fence)
 }
 
-/// Takes the lock in a new session, and keeps it for a while.
+/// Acquires the lock in a new session, and holds it for a while.
 async fn hold(client: &mut Client, rng: &mut SimRng) -> Option<(u64, u64, u64)> {
     let mut id = [0; 16];
     id[..8].copy_from_slice(&rng.u64().to_be_bytes());
@@ -259,7 +262,7 @@ async fn hold(client: &mut Client, rng: &mut SimRng) -> Option<(u64, u64, u64)> 
     for _ in 0..rng.below(4) {
         tokio::time::sleep(LEASE / 3).await;
         let begun = client.world.now();
-        // As a real holder, it stops in time if it cannot renew the session.
+        // Like a real holder, it stops in time if it cannot renew the session.
         match timeout(LEASE / 3, client.decide(&Command::Renew(id))).await {
             Ok(Some(Outcome::Done(_))) => sure_until = begun + lease,
             _ => return (since < sure_until).then_some((fence, since, sure_until)),

@@ -1,4 +1,4 @@
-//! Simulated publishers: each publishes one message after the other, and retries until it knows the result.
+//! Simulated publishers. Each publishes messages in sequence, and retries until it knows the result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +68,7 @@ impl Publisher {
     }
 }
 
-/// Publishes until the world ends it.
+/// Publishes until the simulation ends.
 pub(super) async fn publish(world: Arc<World>, publisher: u32) -> Vec<Wanted> {
     let mut rng = SimRng::new(world.seed, "publisher", publisher.into());
     let mut it = Publisher::new(&world, &format!("publisher {publisher}"), publisher as usize);

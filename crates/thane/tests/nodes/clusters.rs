@@ -1,4 +1,4 @@
-//! Members that meet, talk, leave and fail.
+//! Members that join, communicate, leave and fail.
 
 use thane::{
     Cause, Coalesce, CommandError, Event, JoinError, LifeState, Prune, SetTagsError, StartError, Status, Tags,
@@ -51,8 +51,8 @@ async fn several_addresses_are_all_tried_and_one_is_enough() {
     assert_eq!(b.join(Vec::<String>::new()).await.unwrap().contacted, 0, "an empty list succeeds");
 }
 
-/// SF-684: IPv6 addresses to join, with their brackets, and with the name of a member before them. memberlist:
-/// `memberlist_test.go`, `TestMemberlist_Join_IPv6`.
+/// SF-684: joining IPv6 addresses, in brackets and with a member name as prefix. memberlist: `memberlist_test.go`,
+/// `TestMemberlist_Join_IPv6`.
 #[tokio::test]
 async fn sf_684_members_meet_over_ipv6() {
     let a = match builder("a").bind("[::1]:0").start().await {
@@ -68,7 +68,7 @@ async fn sf_684_members_meet_over_ipv6() {
         let report = node.join([&address]).await.unwrap();
         assert_eq!((report.contacted, report.failed), (1, Vec::new()), "{address}");
     }
-    // By gossip from one to the other, and with addresses that all of them can use.
+    // They learn of each other through gossip, with addresses that all of them can use.
     wait_for_status(&b, "c", Status::Alive).await;
     assert_eq!(b.member("c").await.unwrap().addr, c.local_addr());
     let refused = a.join(["[::1"]).await.unwrap_err().to_string();
@@ -93,7 +93,8 @@ async fn an_unreachable_seed_is_told_in_serfs_words() {
     assert_eq!(node.members().await.len(), 1, "a failed join changes nothing");
 }
 
-/// A TCP port that refuses connections for as long as the socket is held: nobody listens, and nobody else gets it.
+/// A TCP port that refuses connections while the socket is held: nothing listens on it, and no other process can bind
+/// it.
 fn refusing_port() -> (tokio::net::TcpSocket, u16) {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -152,7 +153,7 @@ async fn a_leave_is_seen_as_such_and_is_final() {
     assert_eq!(a.life_state().await, LifeState::Left);
     let left = event(&mut events, "a leaves", |event| match event {
         Event::Left(change) => Some(Ok(change.member.name.to_string())),
-        // Even if its goodbye overtakes its intent.
+        // This must not happen even if its leave message overtakes its intent.
         Event::Failed(change) => Some(Err(change.clone())),
         _ => None,
     });
@@ -166,7 +167,7 @@ async fn a_leave_is_seen_as_such_and_is_final() {
 #[tokio::test]
 async fn a_leave_whose_caller_gives_up_goes_on() {
     let [a, b] = cluster(["a", "b"]).await;
-    // Polled once: the command is sent, its answer is not waited for.
+    // Poll once, which sends the command without waiting for its result.
     let mut leave = Box::pin(a.leave());
     assert!(
         std::future::poll_fn(|context| std::task::Poll::Ready(leave.as_mut().poll(context).is_pending()))

@@ -1,4 +1,4 @@
-//! An application that has a say.
+//! An application's delegate on real nodes.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::{builder, cluster, eventually, in_time, status, wait_for_status};
 
-/// Admits only members of one role, and tells of conflicts.
+/// Admits only members with one role, and reports conflicts.
 #[derive(Debug)]
 struct OneRole {
     role: &'static str,
@@ -23,7 +23,7 @@ impl Delegate for OneRole {
     }
 
     fn name_conflict(&self, holder: &Member, claimant: &Candidate<'_>) {
-        // The test may have heard enough.
+        // The test may have stopped listening.
         _ = self.conflicts.send((holder.name.to_string(), claimant.addr.port()));
     }
 }
@@ -67,7 +67,7 @@ async fn the_application_hears_of_a_name_that_two_claim() {
     assert_eq!((name.as_str(), port), ("twin", second.local_addr().port()));
 }
 
-/// Forgets who has failed at once.
+/// Forgets failed members immediately.
 #[derive(Debug)]
 struct Forgetful;
 

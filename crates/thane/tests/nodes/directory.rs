@@ -1,13 +1,13 @@
-//! Directories for the files of a test.
+//! Temporary directories for tests.
 
 use std::fs;
 use std::path::PathBuf;
 
-/// A directory of the test's own, removed at its end.
+/// A directory for one test, removed when the test ends.
 pub(crate) struct Directory(PathBuf);
 
 impl Directory {
-    /// `name` must be the test's alone.
+    /// `name` must be unique to the test.
     pub(crate) fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("thane-nodes-{name}-{}", std::process::id()));
         drop(fs::remove_dir_all(&path));
@@ -15,7 +15,7 @@ impl Directory {
         Self(path)
     }
 
-    /// A file in it.
+    /// The path of a file in the directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }

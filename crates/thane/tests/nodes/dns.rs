@@ -7,12 +7,12 @@ use thane::{JoinError, Node, Status};
 use super::dns_server::{DnsServer, Manner, Record};
 use super::{builder, in_time, start, wait_for_status};
 
-/// A node that asks this server.
+/// A node that uses this DNS server.
 async fn asking(name: &str, dns: &DnsServer) -> Node {
     builder(name).dns_servers([dns.addr()]).start().await.unwrap()
 }
 
-/// Why nobody was found by this name.
+/// Returns the reason that no member was found under this name.
 async fn problem(node: &Node, name: &str) -> String {
     match in_time("an answer about a name", node.join([name])).await {
         Err(JoinError::NoneContacted(failed)) => {
@@ -35,12 +35,12 @@ async fn sf_305_service_names_lead_to_members_and_are_looked_up_anew() {
     wait_for_status(&c, "a", Status::Alive).await;
     assert!(dns.take_asked().contains(&format!("udp SRV {service}")));
 
-    // The same name at another time: nothing of the last answer is kept.
+    // The same name, later: the previous response is not cached.
     dns.set(service, [Record::service("localhost4.test", b.local_addr().port())]);
     assert_eq!(c.join([service]).await.unwrap().contacted, 1);
     wait_for_status(&c, "b", Status::Alive).await;
 
-    // Names without underscores are services if that is said, and a port that is written counts.
+    // A name without underscores is a service if it is marked as such, and an explicit port takes precedence.
     dns.set("serf.service.test", [Record::service("localhost4.test", 1)]);
     let written = format!("dnssrv+serf.service.test:{}", a.local_addr().port());
     assert_eq!(c.join([written]).await.unwrap().contacted, 1);
@@ -50,7 +50,7 @@ async fn sf_305_service_names_lead_to_members_and_are_looked_up_anew() {
 async fn sf_305_host_names_stand_for_all_their_addresses() {
     let dns = DnsServer::start("127.0.0.1");
     let (a, c) = (start("a").await, asking("c", &dns).await);
-    // Nobody is at the first two: all are tried. Aliases lead on.
+    // Nothing listens at the first two addresses, so all must be tried. Aliases are followed.
     let addresses = ["127.0.83.1", "127.0.83.2", "127.0.0.1"].map(Record::address);
     dns.set("members.test", addresses);
     dns.set("seed.test", [Record::Alias("members.test".to_owned())]);
@@ -61,13 +61,13 @@ async fn sf_305_host_names_stand_for_all_their_addresses() {
     assert!(asked.contains(&"udp A seed.test".to_owned()), "{asked:?}");
     assert!(asked.contains(&"udp AAAA seed.test".to_owned()), "{asked:?}");
 
-    // So does one that has only the newer kind: nobody is there, and that is all that is wrong.
+    // A name with only an IPv6 address resolves too. The only error is that nothing listens there.
     dns.set("six.test", [Record::address("::1")]);
     let text = problem(&c, "six.test:9").await;
     assert!(text.starts_with("Failed to join [::1]:9: "), "{text}");
     dns.take_asked();
 
-    // Literal addresses, and names of the machine itself, need no server.
+    // Literal addresses and the machine's own names need no server.
     let port = a.local_addr().port();
     assert!(c.join([format!("127.0.0.1:{port}"), format!("localhost:{port}")]).await.unwrap().contacted >= 2);
     assert_eq!(dns.take_asked(), Vec::<String>::new());
@@ -96,7 +96,7 @@ async fn sf_305_a_server_that_does_not_help_is_passed_over() {
     assert!(!first.take_asked().is_empty());
 }
 
-/// The first of the system's servers being down is no reason to find nobody, however many hosts a service has.
+/// A lookup must succeed when the system's first server is down, however many hosts the service has.
 #[tokio::test]
 async fn sf_305_hosts_of_a_service_are_looked_up_side_by_side() {
     let (first, second) = (DnsServer::start("127.0.0.1"), DnsServer::start("127.0.0.1"));
@@ -174,7 +174,7 @@ async fn sf_305_servers_that_say_nothing_or_nonsense_cost_a_limited_time() {
     assert!(text.contains("no usable response for SRV records"), "{text}");
     assert!(text.contains("reachable over UDP and TCP"), "{text}");
     assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
-    // The question was repeated meanwhile: packets get lost.
+    // The query was retried meanwhile, because packets can be lost.
     assert!(dns.take_asked().len() >= 3);
     let server = dns.addr();
     drop(dns);
@@ -193,19 +193,19 @@ async fn dns_servers_are_addresses_and_not_too_many() {
     assert!(text.contains("9 were given, and the maximum is 8"), "{text}");
 }
 
-/// SF-605 too: no partition is too long, wherever the cluster is now.
+/// Also SF-605: a partition of any length heals, wherever the cluster has moved.
 #[tokio::test]
 async fn sf_305_a_node_that_was_cut_off_finds_the_cluster_where_its_name_leads_now() {
     let dns = DnsServer::start("127.0.0.1");
     let c = builder("c").dns_servers([dns.addr()]).seeds(["_serf._tcp.test"]).start().await.unwrap();
-    // At first the name is not even there.
+    // At first, the name does not even exist.
     super::eventually("the name was asked for", async || !dns.take_asked().is_empty()).await;
     let a = start("a").await;
     dns.set("here.test", [Record::address("127.0.0.1")]);
     dns.set("_serf._tcp.test", [Record::service("here.test", a.local_addr().port())]);
     wait_for_status(&c, "a", Status::Alive).await;
 
-    // The whole cluster goes, and comes up elsewhere.
+    // The whole cluster shuts down, and restarts elsewhere.
     a.shutdown().await;
     let b = start("b").await;
     dns.set("_serf._tcp.test", [Record::service("here.test", b.local_addr().port())]);

@@ -1,4 +1,4 @@
-//! A small DNS server on loopback, whose answers a test changes while others ask.
+//! A small DNS server on loopback, whose records a test can change while it serves queries.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -18,19 +18,19 @@ type Name = domain::base::Name<Vec<u8>>;
 /// How the server behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Manner {
-    /// As it should.
+    /// Responds normally.
     Ordinary,
-    /// As one whose answers never fit a packet: they come by TCP.
+    /// Truncates every UDP response, so that clients must use TCP.
     Truncating,
-    /// As one that does not want to be asked.
+    /// Refuses every query.
     Refusing,
-    /// As one that answers with bytes that mean nothing.
+    /// Responds with garbage.
     Babbling,
-    /// As one that hears and says nothing.
+    /// Receives queries but never responds.
     Silent,
 }
 
-/// What a name has.
+/// A DNS record.
 #[derive(Debug, Clone)]
 pub(crate) enum Record {
     Address(IpAddr),
@@ -39,7 +39,7 @@ pub(crate) enum Record {
 }
 
 impl Record {
-    /// A host and port of a service, as important as any other.
+    /// A service's host and port. All such records have the same priority.
     pub(crate) fn service(host: &str, port: u16) -> Self {
         Self::Service { priority: 1, weight: 1, port, host: host.to_owned() }
     }
@@ -72,13 +72,13 @@ impl Record {
 struct Zone {
     manner: Manner,
     names: BTreeMap<String, Vec<Record>>,
-    /// Domains that cannot be asked about.
+    /// Domains for which queries fail.
     failing: Vec<String>,
-    /// Questions so far: `udp SRV _serf._tcp.test`.
+    /// The queries so far, such as `udp SRV _serf._tcp.test`.
     asked: Vec<String>,
 }
 
-/// A running server. It ends when this goes away.
+/// A running server, which stops when it is dropped.
 pub(crate) struct DnsServer {
     addr: SocketAddr,
     zone: Arc<Mutex<Zone>>,
@@ -87,7 +87,7 @@ pub(crate) struct DnsServer {
 }
 
 impl DnsServer {
-    /// One on a free port of this loopback address, which knows no name.
+    /// Starts a server without records on a free port of this loopback address.
     pub(crate) fn start(ip: &str) -> Self {
         loop {
             let tcp = TcpListener::bind((ip, 0)).unwrap();
@@ -98,7 +98,7 @@ impl DnsServer {
         }
     }
 
-    /// One on this address and port, which knows no name.
+    /// Starts a server without records on this address and port.
     pub(crate) fn start_at(addr: &str) -> Self {
         Self::serve(UdpSocket::bind(addr).unwrap(), TcpListener::bind(addr).unwrap())
     }
@@ -126,12 +126,12 @@ impl DnsServer {
         self.addr.to_string()
     }
 
-    /// Replaces what a name has; with no records the name is there all the same.
+    /// Replaces a name's records. The name exists even if the list is empty.
     pub(crate) fn set(&self, name: &str, records: impl IntoIterator<Item = Record>) {
         lock(&self.zone).names.insert(name.to_owned(), records.into_iter().collect());
     }
 
-    /// From now on the server cannot tell about names in this domain.
+    /// Makes queries for names in this domain fail from now on.
     pub(crate) fn fail(&self, domain: &str) {
         lock(&self.zone).failing.push(domain.to_owned());
     }
@@ -140,7 +140,7 @@ impl DnsServer {
         lock(&self.zone).manner = manner;
     }
 
-    /// The questions since the last call.
+    /// Returns the queries since the last call.
     pub(crate) fn take_asked(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.zone).asked)
     }
@@ -149,7 +149,7 @@ impl DnsServer {
 impl Drop for DnsServer {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
-        // Wakes both; if one is gone already there is nobody to wake.
+        // Wake both threads. Either may already have exited.
         if let Ok(socket) = UdpSocket::bind((self.addr.ip(), 0)) {
             drop(socket.send_to(&[0], self.addr));
         }
@@ -182,7 +182,7 @@ fn serve_streams(listener: &TcpListener, zone: &Mutex<Zone>, stop: &AtomicBool) 
             return;
         }
         stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-        // Whoever breaks off gets no answer.
+        // A client that disconnects gets no response.
         drop(serve_stream(&mut stream, zone));
     }
 }
@@ -217,7 +217,7 @@ fn answer(question: &[u8], way: &str, zone: &Mutex<Zone>) -> Option<Vec<u8>> {
         Manner::Refusing => reply.header_mut().set_rcode(Rcode::REFUSED),
         Manner::Truncating if way == "udp" => reply.header_mut().set_tc(true),
         Manner::Babbling => {
-            // A good beginning, so that it counts as the answer, and then nothing that can be read.
+            // A valid header, so that the client accepts it as the response, followed by undecodable bytes.
             let mut bytes = reply.finish();
             bytes[7] = 9;
             bytes.extend([0xc0; 40]);

@@ -1,4 +1,4 @@
-//! Strangers, wrong keys and malformed bytes.
+//! Unknown peers, wrong keys and malformed bytes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,7 +75,7 @@ async fn malformed_packets_do_not_disturb() {
 #[tokio::test]
 async fn malformed_streams_do_not_disturb() {
     let [a, b] = cluster(["a", "b"]).await;
-    // Some stay open, silent or in the middle of something.
+    // Some connections stay open, either idle or in the middle of a message.
     let _silent = TcpStream::connect(a.local_addr()).await.unwrap();
     let mut begun = TcpStream::connect(a.local_addr()).await.unwrap();
     begun.write_all(&[6]).await.unwrap();
@@ -88,7 +88,7 @@ async fn malformed_streams_do_not_disturb() {
     still_well(&a, &b).await;
 }
 
-/// A question to the first service of Thane's own, as its caller says.
+/// A call to Thane's first built-in service, claiming to come from `name`.
 fn call_by(name: &str) -> Vec<u8> {
     let (mut said, mut framed) = (Vec::new(), Vec::new());
     Writer::rpc(&mut said).uint(0_u8).uint(7_u8).uint(1_u8).str(name).bytes(b"hello");
@@ -154,12 +154,12 @@ async fn a_flood_of_packets_holds_up_nobody() {
     flood.join().unwrap();
 }
 
-/// Both see each other, still probe each other, and a newcomer is welcome.
+/// Checks that both nodes still see and probe each other, and that a newcomer can join.
 async fn still_well(a: &Node, b: &Node) {
     for (here, there) in [(a, b), (b, a)] {
         let before = here.counters().await.probes_answered;
         eventually("probes are answered", async || here.counters().await.probes_answered > before).await;
-        // Of a flood's victim answers get lost, and a suspicion is refuted.
+        // A flooded node loses acks, and then refutes the resulting suspicion.
         wait_for_status(here, there.name(), Status::Alive).await;
     }
     let newcomer = start("newcomer").await;

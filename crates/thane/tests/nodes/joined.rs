@@ -51,7 +51,7 @@ async fn an_error_names_each_seed_and_the_reason() {
     let why = |given: &str| &failed.iter().find(|(seed, _)| seed == given).unwrap().1;
     assert!(why(&seed).contains("connection refused"), "{failed:?}");
     assert!(why("not a name").contains("several addresses"), "{failed:?}");
-    // Before anything was tried.
+    // Before the first attempt.
     let node = builder("hasty").seeds([&seed]).start().await.unwrap();
     let Err(JoinError::NoneContacted(failed)) = node.joined(Duration::ZERO).await else {
         panic!("there was no time to join anybody")

@@ -8,7 +8,7 @@ use thane::{Builder, Key, KeyCommand, KeyReport, Node, StartError, Status};
 use super::directory::Directory;
 use super::{eventually, wait_for_status};
 
-/// A node that gives the others much time to answer. What is asked about keys ends when all have.
+/// A node with a long query timeout. Key queries finish as soon as all members have responded.
 fn builder(name: &str) -> Builder {
     super::builder(name).configure(|config| config.query_timeout_mult = 1_000)
 }
@@ -17,7 +17,7 @@ fn key(n: u8) -> Key {
     Key::new(&[n; 32]).unwrap()
 }
 
-/// A key ring file with these keys.
+/// Writes a keyring file with these keys.
 fn ring_file(directory: &Directory, name: &str, keys: &[Key]) -> PathBuf {
     let keys: Vec<String> = keys.iter().map(|key| format!("{:?}", key.to_base64())).collect();
     let path = directory.path(name);
@@ -25,7 +25,7 @@ fn ring_file(directory: &Directory, name: &str, keys: &[Key]) -> PathBuf {
     path
 }
 
-/// The keys in a file, as Serf lays them out.
+/// The keys in a file, in Serf's format.
 fn in_file(path: &Path) -> String {
     fs::read_to_string(path).unwrap()
 }
@@ -82,7 +82,7 @@ async fn three_nodes_change_their_key_and_their_files() {
     assert_eq!(list.keys, [(new.to_base64(), 3)].into());
     assert_eq!(list.primary_keys, [(new.to_base64(), 3)].into());
 
-    // A node that starts from its file is in the cluster again.
+    // A node that restarts from its file rejoins the cluster.
     nodes[2].shutdown().await;
     nodes[2] = builder("c").keyring_file(&files[2]).start().await.unwrap();
     nodes[2].join([&seed]).await.unwrap();
@@ -128,7 +128,7 @@ async fn a_key_that_somebody_still_seals_with_is_not_removed_and_the_somebody_na
     let list = nodes[1].list_keys().await.unwrap();
     assert_eq!(list.keys, [(old.to_base64(), 3), (new.to_base64(), 3)].into(), "nobody has forgotten it");
 
-    // Once it seals with the new key like the others, the old one may go.
+    // Once it encrypts with the new key like the other members, the old key can be removed.
     all_of(&nodes[0].use_key(new.clone()).await.unwrap(), 3);
     all_of(&nodes[0].remove_key(old).await.unwrap(), 3);
 }
@@ -163,22 +163,22 @@ async fn a_key_ring_file_that_cannot_be_used_is_explained_in_serfs_words() {
     );
 }
 
-/// A file that cannot be replaced: the member answers with the reason, and what was saved stays.
+/// If the file cannot be replaced, the member responds with the reason, and the saved keys are kept.
 #[tokio::test]
 async fn a_key_ring_that_cannot_be_written_is_an_answer() {
     let directory = Directory::new("unwritable");
     let path = ring_file(&directory, "ring", &[key(1)]);
     let a = builder("a").keyring_file(&path).start().await.unwrap();
-    // Where the new file would be written before it replaces the old one, there is a directory.
+    // A directory blocks the path of the temporary file.
     fs::create_dir_all(directory.path("ring.thane.tmp").join("in the way")).unwrap();
     let before = in_file(&path);
     let report = a.install_key(key(2)).await.unwrap();
     assert_eq!(report.result(), Err("1/1 nodes reported failure".to_owned()));
     assert!(report.messages["a"].starts_with("Failed to write keyring file: open "), "{report:?}");
     assert_eq!(in_file(&path), before);
-    // The key is in use all the same, as in Serf: without it this member would be locked out by the next step.
+    // As in Serf, the key is installed anyway. Otherwise the next step would lock this member out.
     assert_eq!(a.list_keys().await.unwrap().keys.len(), 2);
-    // And it is written as soon as it can be, without anybody asking again.
+    // The file is written as soon as possible, without another request.
     fs::remove_dir_all(directory.path("ring.thane.tmp")).unwrap();
     eventually("the file has both keys", async || in_file(&path) == layout(&[key(1), key(2)])).await;
 }

@@ -1,4 +1,4 @@
-//! A layer of an application's own on nodes with real sockets.
+//! An application-defined layer on nodes with real sockets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use super::{builder, event, eventually, own_address};
 
 const NOTES: u8 = 40;
 
-/// Lines that everybody knows. One that is new here is kept before the others hear of it.
+/// A shared set of lines. A new line is persisted before it is sent to other members.
 #[derive(Debug, Default)]
 struct Notes {
     known: BTreeSet<String>,
@@ -50,7 +50,7 @@ impl Layer for Notes {
         (self.all() != heard).then(|| self.all().into())
     }
 
-    /// Takes a note down. An empty one asks for all.
+    /// Adds a note. An empty command returns all notes.
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
         let note: &str = str::from_utf8(command).map_err(|_error| "a note is text".to_owned())?;
         if !note.is_empty() {

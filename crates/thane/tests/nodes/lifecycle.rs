@@ -76,7 +76,7 @@ async fn a_wildcard_node_talks_to_ipv4_members() {
     let b = start("b").await;
     b.join([a.advertise_addr().to_string()]).await.unwrap();
     wait_for_status(&a, "b", Status::Alive).await;
-    // Probes go over UDP, both ways.
+    // Probes use UDP in both directions.
     for node in [&a, &b] {
         eventually("a probe is answered", async || node.counters().await.probes_answered > 0).await;
     }
@@ -117,7 +117,7 @@ async fn shutdown_is_idempotent_and_leaves_answers_not_hangs() {
     assert_eq!(a.join([b.local_addr().to_string()]).await, Err(JoinError::Stopped));
     assert_eq!(a.leave().await, Err(LeaveError::Stopped));
     assert_eq!(a.events().next().await, None);
-    // What it knew last can still be read.
+    // Its last known state can still be read.
     assert_eq!(a.members().await.len(), 2);
     assert_eq!(&*a.local_member().await.name, "a");
     assert_eq!(a.stats().await.members, 2);
@@ -141,7 +141,7 @@ async fn a_subscriber_that_does_not_read_gets_one_marker_and_slows_nobody() {
         node.user_event("e", "", Coalesce::No).await.unwrap();
         sent += 1;
     }
-    // The node answered all the while. Our own join took a place in the queue.
+    // The node stayed responsive throughout. Its own join event took one slot in the queue.
     let mut read = 0;
     let missed = in_time("the marker", async {
         loop {
@@ -157,7 +157,7 @@ async fn a_subscriber_that_does_not_read_gets_one_marker_and_slows_nobody() {
     assert_eq!(node.io_counters().await.events_missed, missed.count);
     assert_eq!(missed.members.len(), 1);
     assert_eq!(&*missed.members[0].name, "a");
-    // From here on nothing is missing.
+    // No later events are missed.
     node.user_event("after", "", Coalesce::No).await.unwrap();
     match in_time("the next event", slow.next()).await {
         Some(Event::User(event)) => assert_eq!(&*event.name, "after"),

@@ -48,7 +48,7 @@ fn address_in(number: u32, host: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, second, third, host)
 }
 
-/// An address in this process's block. The tests of one binary must agree on who uses which `host`.
+/// An address in this process's block. The tests of one binary must agree on which test uses which `host`.
 pub(crate) fn own_host(host: u8) -> String {
     static BLOCK: LazyLock<Block> = LazyLock::new(Block::take);
     BLOCK.address(host).to_string()
@@ -61,7 +61,7 @@ pub(crate) fn fresh_host() -> String {
     address_in(number, 1).to_string()
 }
 
-/// Like [`fresh_host`], but as long as `127.0.0.1`, for comparing with recorded output.
+/// Like [`fresh_host`], but with the same length as `127.0.0.1`, for comparing with recorded output.
 pub(crate) fn short_host() -> String {
     reserve("short address", 8 * 9 * 9, |number| {
         let [second, third, host] = [2 + number % 8, 1 + number / 8 % 9, 1 + number / 72].map(|it| it as u8);

@@ -1,4 +1,4 @@
-//! Whole nodes on loopback: real sockets, short intervals, conditions with deadlines.
+//! Complete nodes on loopback, with real sockets, short intervals, and conditions awaited under a deadline.
 #![allow(clippy::unwrap_used, reason = "in a test it is the check")]
 
 mod clusters;
@@ -32,10 +32,10 @@ use std::time::Duration;
 
 use thane::{Builder, Config, Event, Events, Node, Profile, Status};
 
-/// Long enough for a busy machine; what is waited for takes well under a second.
+/// Long enough for a busy machine. The awaited conditions normally take well under a second.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// A node to be on a free port of loopback, with intervals short enough for tests.
+/// A builder for a node on a free loopback port, with intervals short enough for tests.
 fn builder(name: &str) -> Builder {
     Node::builder().name(name).bind("127.0.0.1:0").profile(Profile::Local).configure(hasten)
 }
@@ -46,11 +46,11 @@ fn hasten(config: &mut Config) {
     config.gossip_interval = Duration::from_millis(20);
     config.push_pull_interval = Duration::from_secs(1);
     config.leave_propagate_delay = Duration::from_millis(100);
-    // Streams of a busy machine may stand still for a while.
+    // Streams may stall for a while on a busy machine.
     config.tcp_timeout = Duration::from_secs(20);
 }
 
-/// A free port of an IP that no other test uses, so that a node gets it again when it comes back.
+/// A free port on an IP address that no other test uses, so that a restarted node can bind it again.
 fn own_address() -> String {
     format!("{}:0", loopback::fresh_host())
 }
@@ -98,13 +98,13 @@ async fn eventually<F: Future<Output = bool>>(what: &str, mut condition: impl Fn
     in_time(what, holds).await;
 }
 
-/// What the future gives, or a failure that names what did not happen.
+/// Returns the future's output, or panics with `what` if the deadline passes.
 async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(DEADLINE, future).await;
     done.unwrap_or_else(|_elapsed| panic!("not within {DEADLINE:?}: {what}"))
 }
 
-/// The first event for which `wanted` gives something; those before it are passed over.
+/// Returns the first result for which `wanted` returns `Some`, skipping earlier events.
 async fn event<T>(events: &mut Events, what: &str, mut wanted: impl FnMut(&Event) -> Option<T>) -> T {
     in_time(what, async {
         loop {

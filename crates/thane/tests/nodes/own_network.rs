@@ -1,19 +1,18 @@
-//! A network of its own for one test: interfaces, routes and `/etc/resolv.conf` apart from this machine's.
+//! A private network for one test, with its own interfaces, routes and `/etc/resolv.conf`.
 //!
-//! The test starts its own program once more in new Linux namespaces, for itself alone. Root may make those, and on many
-//! machines everybody. Where they cannot be made the test says so.
+//! The test runs its binary again in new Linux namespaces, selecting only itself. Root can create namespaces, and on
+//! many machines so can any user. If they cannot be created, the test reports that.
 
 use std::process::Command;
 
-/// Says to the second program that it is the one in the new network.
+/// Marks the child process as running in the new network.
 const MARK: &str = "THANE_TEST_IN_OWN_NETWORK";
 
-/// What makes the namespaces: as root, or as the owner of a user namespace.
+/// The ways to create the namespaces: as root, or as the owner of a user namespace.
 const WAYS: [&[&str]; 2] = [&["--net", "--mount"], &["--map-root-user", "--net", "--mount"]];
 
-/// Whether the test is in a network of its own now, which has only loopback. If not, it ran there, or cannot, and is over. The
-/// arguments are
-/// `module_path!()` and the test's name.
+/// Returns true if the test is now in its private network, which has only loopback. Otherwise the test has already run
+/// there, or cannot run, and must return. The arguments are `module_path!()` and the test's name.
 pub(crate) fn entered(module: &str, test: &str) -> bool {
     if std::env::var_os(MARK).is_some() {
         return true;
@@ -28,7 +27,7 @@ pub(crate) fn entered(module: &str, test: &str) -> bool {
         eprintln!("this machine makes no namespaces; nothing was tested");
         return false;
     };
-    // The first part is the crate, which the names of tests leave out.
+    // The first segment is the crate, which test names omit.
     let name = format!("{}::{test}", module.split_once("::").map_or("", |(_crate, path)| path));
     let program = std::env::current_exe().unwrap();
     let ran = unshare(way, &[program.to_str().unwrap(), "--exact", &name, "--nocapture"]).unwrap();
@@ -43,11 +42,11 @@ pub(crate) fn run(command: &str) {
     assert!(done.status.success(), "{command}: {}", String::from_utf8_lossy(&done.stderr));
 }
 
-/// Gives this network a `/etc/resolv.conf` of its own.
+/// Gives this network its own `/etc/resolv.conf`.
 pub(crate) fn set_resolv_conf(text: &str) {
     let file = std::env::temp_dir().join(format!("thane-resolv-{}.conf", std::process::id()));
     std::fs::write(&file, text).unwrap();
     run(&format!("mount --bind {} /etc/resolv.conf", file.display()));
-    // The mount keeps what it shows.
+    // The mount keeps the file's contents alive.
     std::fs::remove_file(&file).unwrap();
 }

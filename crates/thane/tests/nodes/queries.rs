@@ -1,4 +1,4 @@
-//! Questions over real sockets.
+//! Queries over real sockets.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use thane::{CommandError, Event, IncomingQuery, Node, Query, QueryError, QueryRe
 
 use super::{builder, cluster, event, in_time, start};
 
-/// Has a node answer every query with its own name.
+/// Makes a node respond to every query with its own name.
 fn answering(node: &Node) {
     let (mut events, name) = (node.events(), node.name().to_owned());
     tokio::spawn(async move {
@@ -19,7 +19,7 @@ fn answering(node: &Node) {
     });
 }
 
-/// Who acknowledged, and who answered what.
+/// Collects the acks and the responses.
 async fn all(mut replies: QueryReplies) -> (BTreeSet<String>, BTreeSet<String>) {
     let (mut acks, mut responses) = (BTreeSet::new(), BTreeSet::new());
     in_time("the query ends", async {
@@ -43,12 +43,12 @@ fn set<const N: usize>(names: [&str; N]) -> BTreeSet<String> {
     names.map(str::to_owned).into()
 }
 
-/// A query of which the deadline is far away.
+/// A query with a distant deadline.
 fn long(name: &str) -> Query {
     Query::new(name).timeout(Duration::from_secs(600))
 }
 
-/// The next query that this node hears of.
+/// The next query that this node receives.
 async fn next_query(events: &mut thane::Events) -> IncomingQuery {
     event(events, "a query", |event| match event {
         Event::Query(query) => Some(query.clone()),
@@ -57,7 +57,7 @@ async fn next_query(events: &mut thane::Events) -> IncomingQuery {
     .await
 }
 
-/// SF-398, SF-509: a query ends as soon as all who can answer have, long before its deadline.
+/// SF-398, SF-509: a query ends as soon as all eligible members have responded, long before its deadline.
 #[tokio::test]
 async fn sf_398_509_all_are_asked_and_the_end_comes_with_the_last_answer() {
     let nodes = cluster(["a", "b", "c"]).await;
@@ -113,7 +113,7 @@ async fn a_query_says_who_asks_and_takes_one_answer() {
     let query = next_query(&mut events).await;
     assert_eq!((&*query.name, &*query.payload, &*query.source), ("what", b"this".as_slice(), "a"));
     assert!(query.deadline.since(a.now()) > Duration::from_secs(500));
-    // Another subscriber has the same one.
+    // Another subscriber receives the same query.
     let same = next_query(&mut second).await;
     assert_eq!(same, query);
 
@@ -134,7 +134,7 @@ async fn an_answer_after_the_deadline_is_refused() {
     let replies = a.query(Query::new("q").timeout(Duration::from_millis(50))).await.unwrap();
     let query = next_query(&mut events).await;
     assert_eq!(all(replies).await.1, set([]));
-    // The end and the deadline are the same moment; an answer must come after it.
+    // The query ends exactly at its deadline, and the response must come later.
     while a.now() <= query.deadline {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -152,7 +152,7 @@ async fn too_large_a_question_is_refused() {
     assert_eq!(a.query(Query::new("q")).await.unwrap_err(), QueryError::Stopped);
 }
 
-/// As many as may be under way, twice: those that are dropped make room.
+/// Sends the maximum number of concurrent queries twice. Dropping the first batch frees its capacity.
 #[tokio::test]
 async fn who_no_longer_listens_makes_room_for_others() {
     let a = start("a").await;

@@ -1,4 +1,4 @@
-//! Nodes that are recorded, and their lives played again.
+//! Recording nodes, and replaying their runs.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use thane_core::{Input, Output};
 use super::directory::Directory;
 use super::{builder, event, eventually, in_time, start, wait_for_status};
 
-/// Plays all of it.
+/// Replays a whole recording.
 fn play(file: &[u8]) -> (Vec<Step>, Replay<'_>) {
     let mut replay = Replay::new(file).unwrap();
     let mut steps = Vec::new();
@@ -93,7 +93,7 @@ async fn the_recording_before_is_kept_and_nobody_else_may_read_one() {
         use std::os::unix::fs::PermissionsExt as _;
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     }
-    // A node that cannot start does not move it away.
+    // A node that fails to start does not rotate the file.
     let wrong = builder("third").record(&path).configure(|config| config.retransmit_mult = 0);
     assert!(wrong.start().await.is_err());
     assert_eq!(name("trace"), "second");

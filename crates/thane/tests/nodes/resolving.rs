@@ -1,4 +1,4 @@
-//! Names as the machine's own configuration has them looked up, on networks with DNS servers that fail.
+//! Name resolution through the machine's own configuration, on networks with failing DNS servers.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ async fn a_host_is_found_past_a_dead_server_and_failing_domains() {
     set_resolv_conf("nameserver 127.0.0.53\nnameserver 127.0.0.54\nsearch one.test two.test three.test\n");
     let (a, c) = (start("a").await, start("c").await);
     let seed = format!("seed:{}", a.local_addr().port());
-    // The first try may take too long; what the system found by then is there for the second.
+    // The first attempt may time out; the second reuses the result that the system has found by then.
     let joined = in_time("a join by a short name", async {
         match c.join([&seed]).await {
             Ok(report) => report.contacted,
@@ -52,7 +52,7 @@ async fn a_service_is_found_past_a_dead_server_and_failing_domains() {
     assert!(dead.take_asked().iter().filter(|asked| asked.contains("three.test")).count() == 0);
 }
 
-/// Blocking tasks write files, such as the key ring. Names that nobody answers for must not keep them waiting.
+/// Blocking tasks write files such as the keyring, so lookups that get no response must not delay them.
 #[test]
 fn a_silent_server_holds_up_no_blocking_task_and_one_who_is_found_no_join() {
     if !entered(module_path!(), "a_silent_server_holds_up_no_blocking_task_and_one_who_is_found_no_join") {

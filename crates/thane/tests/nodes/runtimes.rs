@@ -1,4 +1,4 @@
-//! Where nodes are used from: other threads, other executors, none at all.
+//! Using nodes from other threads, from other executors, and without an executor.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ impl Wake for Unpark {
     }
 }
 
-/// An executor that knows nothing of tokio.
+/// An executor that is independent of tokio.
 fn plainly<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     let waker = Waker::from(Arc::new(Unpark(thread::current())));

@@ -7,7 +7,7 @@ use thane::{Builder, Coalesce, Event, Node, Replay, Status};
 use super::directory::Directory;
 use super::{builder, event, eventually, own_address, start, wait_for_status};
 
-/// A node that keeps a snapshot, on a port that it will have again.
+/// A node with a snapshot, on a port that it can bind again after a restart.
 async fn first_life(name: &str, directory: &Directory) -> (Node, impl Fn() -> Builder) {
     let path = directory.path(name);
     let first = builder(name).bind(own_address()).snapshot_path(&path).start().await.unwrap();
@@ -33,12 +33,12 @@ async fn a_node_that_was_killed_finds_its_cluster_and_hears_nothing_twice() {
     a.user_event("seen", "", Coalesce::No).await.unwrap();
     assert_eq!(event(&mut events, "the event", user_event).await, "seen");
     let path = directory.path("b");
-    // By the timer, without anything that follows.
+    // The timer flushes it, without any further event.
     eventually("the snapshot has it", async || {
         fs::read_to_string(&path).is_ok_and(|text| text.contains("event-clock: 1\n"))
     })
     .await;
-    // What the file holds at this moment is what a kill leaves.
+    // The file's current contents are what a kill would leave behind.
     let killed = fs::read(&path).unwrap();
     b.shutdown().await;
     fs::write(&path, [killed.as_slice(), b"alive: c 127."].concat()).unwrap();
@@ -50,7 +50,7 @@ async fn a_node_that_was_killed_finds_its_cluster_and_hears_nothing_twice() {
     wait_for_status(&a, "b", Status::Alive).await;
     assert_eq!(event(&mut events, "an event", user_event).await, "missed");
     assert!(b.local_member().await.incarnation >= 2, "above its last life");
-    // Even if it asks for all that the others remember.
+    // This holds even if it requests a replay of all old events.
     b.join_with([a.local_addr().to_string()], Replay::Old).await.unwrap();
     a.user_event("next", "", Coalesce::No).await.unwrap();
     assert_eq!(event(&mut events, "an event", user_event).await, "next");
@@ -75,7 +75,7 @@ async fn a_node_that_left_comes_back_alone_unless_told_otherwise() {
     b.leave().await.unwrap();
     b.shutdown().await;
 
-    // Whoever may rejoin after a leave must say so before it leaves, too.
+    // To rejoin after a leave, the node must also have the option set before it leaves.
     let b = again().rejoin_after_leave(true).start().await.unwrap();
     wait_for_status(&b, "a", Status::Alive).await;
     b.leave().await.unwrap();
@@ -85,7 +85,7 @@ async fn a_node_that_left_comes_back_alone_unless_told_otherwise() {
     wait_for_status(&a, "b", Status::Alive).await;
 }
 
-/// A file that Serf wrote, with its own lines and those of its old versions.
+/// A file written by Serf, with lines from both current and old releases.
 #[tokio::test]
 async fn a_snapshot_of_serf_starts_a_node() {
     let directory = Directory::new("serf");
@@ -122,7 +122,7 @@ async fn a_snapshot_that_cannot_be_opened_is_no_start() {
     assert!(text.ends_with("no such file or directory"), "{text}");
 }
 
-/// SF-333: a member that had failed when we stopped is looked for too, and the rest of a line that was cut off is no hindrance.
+/// SF-333: the node also searches for a member that had failed before it stopped, and tolerates a truncated last line.
 #[tokio::test]
 async fn sf_333_a_snapshot_leads_back_to_a_member_that_had_failed() {
     let directory = Directory::new("failed");

@@ -1,4 +1,4 @@
-//! The failures of Thane's own layers have a kind, but only for programs that ask for it.
+//! Errors from Thane's own layers have a kind, but only for applications that opt in.
 
 use thane::consistent::ConsistentError;
 use thane::kv::WriteError;
