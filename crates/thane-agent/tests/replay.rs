@@ -53,6 +53,11 @@ fn json(arguments: &[&str]) -> Value {
     serde_json::from_str(&answer.stdout).unwrap()
 }
 
+/// Joins lines that were wrapped to the terminal's width.
+fn unwrapped(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
 /// Agents `n1`, which records, `n2` and `n3`, that know each other.
 fn start(recording: &Path) -> Vec<Reaped> {
     let agents = (1..=3).map(|number| {
@@ -103,6 +108,9 @@ fn a_recorded_agent_tells_afterwards_why_a_member_was_declared_failed() {
     let so_far = json(&["sim", "replay", "-format=json", path]);
     assert_eq!((&so_far["same_as_recorded"], &so_far["end"]), (&Value::Bool(true), &Value::Null));
     assert_eq!(run(&["force-leave", "-prune", "n3"]).exit_code, Some(0));
+    assert_eq!(run(&["kv", "put", "config/color", "blue"]).exit_code, Some(0));
+    assert_eq!(run(&["topics", "create", "orders"]).exit_code, Some(0));
+    assert_eq!(run(&["publish", "orders", "one"]).exit_code, Some(0));
     assert_eq!(run(&["leave"]).exit_code, Some(0));
     assert_eq!(agents[0].exit_code(), Some(0));
 
@@ -131,7 +139,7 @@ fn a_recorded_agent_tells_afterwards_why_a_member_was_declared_failed() {
     assert!(everybody.contains(&format!("n2  {}:7946  alive", address(2))), "{everybody}");
 
     // Past the end there is nothing to be known.
-    let late = run(&["sim", "replay", "-until=100h", path]).stdout;
+    let late = unwrapped(&run(&["sim", "replay", "-until=100h", path]).stdout);
     assert!(late.contains(", where the recording ends:") && late.contains("the agent stopped"), "{late}");
     let late = json(&["sim", "replay", "-format=json", "-until=100h", path]);
     let last = &late["timeline"].as_array().unwrap().last().unwrap()["at"];
@@ -147,17 +155,35 @@ fn a_recorded_agent_tells_afterwards_why_a_member_was_declared_failed() {
         assert!(some.contains(line), "{flag} {at}: {some}");
     }
     // Somebody looks from a little before on.
-    let started = &printed.lines().next().unwrap().split_once("recorded it from ").unwrap().1;
+    let started = &printed.lines().next().unwrap().split_once("starting at ").unwrap().1;
     let day = started.split_whitespace().next().unwrap();
     let early = run(&["sim", "replay", "-from", &format!("{day} 00:00:00"), path]).stdout;
     assert!(early.contains("n1 joined: the agent started"), "{early}");
     let unknown = run(&["sim", "replay", "-member=N3", path]);
     assert_eq!(unknown.exit_code, Some(1), "{unknown:?}");
-    assert!(unknown.stderr.contains("no member 'N3' in what was played; did you mean 'n3'?"), "{unknown:?}");
+    assert!(
+        unknown.stderr.contains("no member 'N3' in the replayed part of the recording; did you mean 'n3'?"),
+        "{unknown:?}"
+    );
 
+    writes_are_named_and_routine_commands_are_hidden(path);
     the_page_shows_it(path);
     let whole = fs::read(&recording).unwrap();
     a_damaged_file_is_told(&directory, &whole);
+}
+
+fn writes_are_named_and_routine_commands_are_hidden(path: &str) {
+    let shown = run(&["sim", "replay", path]).stdout;
+    for line in [
+        r#"command: write key "config/color""#,
+        r#"command: create topic "orders""#,
+        r#"command: publish 1 message to topic "orders""#,
+    ] {
+        assert!(shown.contains(line), "{line}: {shown}");
+    }
+    assert!(!shown.contains("bytes for "), "{shown}");
+    let all = run(&["sim", "replay", "-all", path]).stdout;
+    assert!(all.contains("bytes for the store"), "{all}");
 }
 
 /// The live page has the whole recording, and time stands still at its end.
@@ -190,14 +216,15 @@ fn a_damaged_file_is_told(directory: &Directory, whole: &[u8]) {
     assert_eq!(answer.exit_code, Some(1), "{answer:?}");
     let errors = &answer.stderr;
     assert!(
-        errors.contains("is damaged at byte ") || errors.contains("last entry is not whole"),
+        errors.contains("is damaged at byte ") || errors.contains("last entry is incomplete"),
         "{answer:?}"
     );
     // What comes before is shown.
     assert!(answer.stdout.contains("n1 joined: the agent started"), "{answer:?}");
 
     let answer = replayed(&whole[..middle]);
-    assert!(answer.exit_code == Some(0) && answer.stdout.contains("killed, or still"), "{answer:?}");
+    assert_eq!(answer.exit_code, Some(0), "{answer:?}");
+    assert!(unwrapped(&answer.stdout).contains("killed, or is still running"), "{answer:?}");
     let answer = replayed(b"alive: n1 127.0.0.1:7946\n");
     assert!(answer.exit_code == Some(1) && answer.stderr.contains("is not a recording"), "{answer:?}");
 }
@@ -205,9 +232,9 @@ fn a_damaged_file_is_told(directory: &Directory, whole: &[u8]) {
 #[test]
 fn what_cannot_be_played_or_recorded_is_told() {
     let answer = run(&["sim", "replay", "/nowhere/n1.rec"]);
-    assert!(answer.exit_code == Some(1) && answer.stderr.contains("cannot be read"), "{answer:?}");
+    assert!(answer.exit_code == Some(1) && answer.stderr.contains("Cannot read the recording"), "{answer:?}");
     let answer = run(&["sim", "replay"]);
-    assert!(answer.stderr.starts_with("One recording must be given."), "{answer:?}");
+    assert!(answer.stderr.starts_with("Specify exactly one recording."), "{answer:?}");
     let agent = ["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0", "-record=/nowhere/n1.rec"];
     let answer = run(&agent);
     assert_eq!(answer.exit_code, Some(1), "{answer:?}");
@@ -221,13 +248,13 @@ const FIRST: &str =
 #[test]
 fn a_recording_without_outcomes_is_told_as_far_as_its_inputs_show() {
     let answer = run(&["sim", "replay", FIRST]);
-    let told = answer.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+    let told = unwrapped(&answer.stdout);
     assert_eq!(answer.exit_code, Some(0), "{answer:?}");
     for part in [
         "a joined: the agent started",
         "command: event deploy",
         "command: leave",
-        "a build of 0.1.0, plays it whole",
+        "For a full replay, use the build of 0.1.0",
     ] {
         assert!(told.contains(part), "{part}: {told}");
     }
@@ -262,14 +289,14 @@ fn what_this_version_would_not_decide_is_told_as_it_was_recorded() {
     let answer = run(&["sim", "replay", path.to_str().unwrap()]);
     let then = run(&["sim", "replay", "-until=100h", "-member=b", path.to_str().unwrap()]);
     fs::remove_file(&path).unwrap();
-    let told = answer.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+    let told = unwrapped(&answer.stdout);
     assert_eq!(answer.exit_code, Some(0), "{answer:?}");
     for part in [
         "a joined: the agent started",
         "b joined",
         "user-event: deploy",
         "command: leave",
-        "Told as it was recorded from",
+        "Showing the recorded outcomes from",
     ] {
         assert!(told.contains(part), "{part}: {told}");
     }

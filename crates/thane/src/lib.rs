@@ -159,7 +159,9 @@ pub mod words {
 
 /// Reading and replaying node recordings ([`Builder::record`]). Recordings use the core's types.
 pub mod recording {
+    pub use thane_core::kv::command::KvCommand;
     pub use thane_core::recording::*;
+    pub use thane_core::topics::command::TopicCommand;
     pub use thane_core::{Answer, Event, Input, Node, Outcome, Output};
 }
 

@@ -37,20 +37,19 @@ pub(super) fn flags() -> FlagSet {
     let flags = FlagSet::new(
         "sim replay",
         "sim replay [flags] FILE",
-        "Plays what 'thane agent -record FILE' has recorded: the same core is told the same again, decides the same again,\n\
-         and tells why. The lines show each change of a member with its evidence, what the agent was asked to do, and\n\
-         warnings. At the end it is said whether all decisions were those that the agent made. Where this version decides\n\
-         otherwise, it tells what was recorded.\n\
+        "Replays a file recorded with 'thane agent -record FILE', and explains the agent's decisions. The timeline shows each\n\
+         member change with its evidence, the commands that the agent received, and warnings. The last line reports whether\n\
+         the replay made the same decisions as the agent. If this version diverges, the recorded outcomes are shown instead.\n\
          \n\
-         A moment is a time of day of this machine's zone (03:14:05), a date and time (2026-03-01 03:14:05, or with a\n\
-         zone as in RFC 3339), or the time since the start of the agent (90s, 2h5m). The times that are printed can be given.",
+         A time can be a local time of day (03:14:05), a date and time (2026-03-01 03:14:05, or RFC 3339 with a zone), or a\n\
+         duration since the agent started (90s, 2h5m). You can also use any time that the timeline prints.",
     )
-    .string("member", "", "Show only what concerns this member.")
-    .string("from", "", "Show only what happened from this moment on.")
-    .string("to", "", "Show only what happened up to this moment.")
-    .string("until", "", "Stop at this moment, and tell what the agent knew then: of -member, what 'thane explain' would have told.")
-    .bool("ui", false, "Show it on the live page, whose slider goes to any moment.")
-    .bool("all", false, "Show also what is ordinary: notices of all levels, packets and streams in both directions.");
+    .string("member", "", "Show only lines about this member.")
+    .string("from", "", "Show only lines at or after this time.")
+    .string("to", "", "Show only lines at or before this time.")
+    .string("until", "", "Stop at this time and print the member list. With -member, print what 'thane explain' would have shown.")
+    .bool("ui", false, "Show the recording in the web UI, with a time slider.")
+    .bool("all", false, "Also show routine activity: notices of all levels, internal commands, and all packets and streams.");
     with_format(flags)
         .example("thane sim replay -member web-3 agent.rec")
         .example("thane sim replay -member web-3 -until 03:14:05 agent.rec")
@@ -58,7 +57,7 @@ pub(super) fn flags() -> FlagSet {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [path] = parsed.args() else {
-        return Err(Failure::Usage("One recording must be given."));
+        return Err(Failure::Usage("Specify exactly one recording."));
     };
     let format = Format::of(parsed)?;
     let file = read(path)?;
@@ -84,8 +83,8 @@ impl Asked {
     fn of(parsed: &Parsed, clocks: &Clocks, length: &dyn Fn() -> Duration) -> Result<Self, Failure> {
         let no_moment = |flag: &str, problem: &str| {
             Failure::mendable(
-                format!("-{flag}={} is no moment: {problem}", parsed.string(flag)),
-                "Write 03:14:05, \"2026-03-01 03:14:05\", or the time since the start, 2h5m.",
+                format!("Invalid time -{flag}={}: {problem}", parsed.string(flag)),
+                "Use a time such as 03:14:05 or \"2026-03-01 03:14:05\", or a duration since the start such as 2h5m.",
             )
         };
         let moment = |flag: &'static str| match parsed.string(flag) {
@@ -97,7 +96,7 @@ impl Asked {
             Some(Some(at)) => Ok(Some(moment::until_next(parsed.string(flag), at))),
             Some(None) => {
                 let start = clocks.full(Time::ZERO);
-                Err(no_moment(flag, &format!("it is before the start of the agent, {start}")))
+                Err(no_moment(flag, &format!("it is before the agent started at {start}")))
             }
         };
         let member = Some(parsed.string("member")).filter(|name| !name.is_empty()).map(str::to_owned);
@@ -136,18 +135,20 @@ fn check_member(asked: &Asked, timeline: &Timeline, view: &dyn View) -> Result<(
         String::new()
     };
     Err(Failure::mendable(
-        format!("There is no member '{name}' in what was played{meant}"),
-        format!("There are {}{more}.", shown.join(", ")),
+        format!("There is no member '{name}' in the replayed part of the recording{meant}"),
+        format!("Known members: {}{more}.", shown.join(", ")),
     ))
 }
 
 fn read(path: &str) -> Result<Vec<u8>, Failure> {
-    let failed = |error: &io::Error| Failure::told(format!("The recording {path} cannot be read: {error}"));
+    let failed = |error: &io::Error| Failure::told(format!("Cannot read the recording {path}: {error}"));
     let file = File::open(path).map_err(|error| failed(&error))?;
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| failed(&error))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(Failure::told(format!("{path} has more than 4 GiB; that is no recording")));
+        return Err(Failure::told(format!(
+            "{path} is larger than 4 GiB, which is too large for a recording"
+        )));
     }
     Ok(bytes)
 }
@@ -337,7 +338,7 @@ fn as_text(
 ) -> Result<(), Failure> {
     let (config, width) = (&header.config, width());
     let begin = format!(
-        "{} ({}) as thane {} recorded it from {} on.",
+        "{} ({}), recorded by thane {} starting at {}.",
         config.name,
         config.advertise,
         header.version,
@@ -411,7 +412,7 @@ fn explanation(
     clocks: &Clocks,
 ) -> Result<Explanation, Failure> {
     let at = telling.reached.at;
-    let view = telling.view().ok_or_else(|| Failure::told("Nothing was played."))?;
+    let view = telling.view().ok_or_else(|| Failure::told("Nothing was replayed."))?;
     let explained = played::explain(view, agent, Clock::at(at, clocks.unix_ns(at)), name);
     explained.map_err(|problem| Failure::told(format!("At that time {problem}")))
 }
@@ -437,23 +438,25 @@ fn members(telling: &Telling<'_>) -> String {
 fn verdict(telling: &Telling<'_>, header: &Header, clocks: &Clocks) -> String {
     let (outputs, inputs) = telling.same();
     let mut text = match &telling.rest {
-        None => format!("Same as recorded: {outputs} outputs of {inputs} inputs"),
+        None => format!("Same as recorded: {outputs} outputs from {inputs} inputs"),
         Some(rest) => not_played(rest, header, clocks),
     };
     if !telling.reached.is_all {
-        text.push_str(" up to then.");
+        text.push_str(" up to that time.");
         return text;
     }
     text.push_str(match telling.end() {
-        Some(End::Stopped) => ". It ends because the agent stopped.",
+        Some(End::Stopped) => ". The recording ends because the agent stopped.",
         Some(End::SizeLimit) => {
-            ". It ends because the file had reached its limit (-record-limit); the agent went on."
+            ". The recording ends because the file reached -record-limit; the agent kept running."
         }
-        Some(End::Behind) => ". It ends because the disk did not keep up; the agent went on.",
-        None => ". It ends without a reason: the agent was killed, or still runs.",
+        Some(End::Behind) => {
+            ". The recording ends because the disk could not keep up; the agent kept running."
+        }
+        None => ". The recording has no end marker: the agent was killed, or is still running.",
     });
     if telling.has_torn_end() {
-        text.push_str(" Its last entry is not whole and was left out.");
+        text.push_str(" The last entry is incomplete and was skipped.");
     }
     text
 }
@@ -462,17 +465,18 @@ fn verdict(telling: &Telling<'_>, header: &Header, clocks: &Clocks) -> String {
 fn not_played(rest: &Rest<'_>, header: &Header, clocks: &Clocks) -> String {
     let (version, here) = (&header.version, env!("CARGO_PKG_VERSION"));
     let from = match &rest.problem {
-        ReplayError::Difference(difference) => format!("from {} on", clocks.full(difference.at)),
-        _ => "from the start on".to_owned(),
+        ReplayError::Difference(difference) => format!("from {} onward", clocks.full(difference.at)),
+        _ => "from the start".to_owned(),
     };
     if rest.story.has_outcomes() {
         format!(
-            "Told as it was recorded {from}, because this program ({here}) would have decided otherwise than the one that recorded it ({version})"
+            "Showing the recorded outcomes {from}, because this version ({here}) makes different decisions than the \
+             version that made the recording ({version})"
         )
     } else {
         format!(
-            "What the agent was told, and not what it made of that, is shown {from}: the recording has format 1, and this program ({here}) \
-             would have decided otherwise. The program that recorded it, a build of {version}, plays it whole"
+            "Showing only the agent's inputs {from}, because this version ({here}) makes different decisions and \
+             recording format 1 has no outcomes. For a full replay, use the build of {version} that made the recording"
         )
     }
 }

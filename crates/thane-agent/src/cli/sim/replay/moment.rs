@@ -79,9 +79,9 @@ pub(super) fn read(
     } else if let Some(seconds) = text.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok()) {
         return Ok(Some(Time::from_start(seconds)));
     } else {
-        return Err("it is neither a time nor a span".to_owned());
+        return Err("it is neither a time nor a duration".to_owned());
     };
-    let unix_ns = i64::try_from(timestamp.as_nanosecond()).map_err(|_far| "it is too far away")?;
+    let unix_ns = i64::try_from(timestamp.as_nanosecond()).map_err(|_far| "it is out of range")?;
     let since = u64::try_from(unix_ns.saturating_sub(clocks.started_unix_ns)).ok();
     Ok(since.map(|since| Time::from_start(Duration::from_nanos(since))))
 }
@@ -114,7 +114,7 @@ fn with_zone(text: &str, clocks: &Clocks) -> Option<Result<Timestamp, String>> {
     let utc = || date_time.to_zoned(TimeZone::UTC).ok().filter(|_| name == "UTC");
     let found = own.or_else(utc).map(|zoned| zoned.timestamp());
     Some(found.ok_or_else(|| {
-        format!("{name} is not this machine's zone then; write it as 2026-03-01T03:14:05+01:00")
+        format!("{name} is not this machine's time zone on that date; use an offset, as in 2026-03-01T03:14:05+01:00")
     }))
 }
 

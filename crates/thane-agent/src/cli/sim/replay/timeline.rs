@@ -3,7 +3,10 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use thane::recording::{Happening, Input, MemberChange, Node, Output, Passage, Step};
+use thane::kv::{Action, Edit};
+use thane::recording::{
+    Happening, Input, KvCommand, MemberChange, Node, Output, Passage, Step, TopicCommand,
+};
 use thane::{Change, Evidence, Level, Path, State, Time};
 
 use super::moment::Clocks;
@@ -254,7 +257,7 @@ fn input(input: &Input) -> Option<Told<'_>> {
         | Input::SeedsChanged { count: 0 } => None,
         Input::Packet { from, packet } => ordinary("received", format!("{} bytes from {from}", packet.len())),
         Input::SendFailed { to, error } => {
-            Some(("unsent", None, format!("the packet to {to} could not be sent: {error}"), false))
+            Some(("unsent", None, format!("failed to send a packet to {to}: {error}"), false))
         }
         Input::StreamAccepted { from } => ordinary("accepted", format!("a stream from {from}")),
         Input::StreamData { stream, bytes } => {
@@ -264,13 +267,11 @@ fn input(input: &Input) -> Option<Told<'_>> {
             ordinary("stream-failed", format!("stream {}: {failure:?}", stream.0))
         }
         Input::KeyringPersisted { result, .. } => match result {
-            Ok(()) => ordinary("keyring", "the key ring was written".to_owned()),
-            Err(error) => {
-                Some(("keyring", None, format!("the key ring could not be written: {error}"), false))
-            }
+            Ok(()) => ordinary("keyring", "the keyring was written".to_owned()),
+            Err(error) => Some(("keyring", None, format!("failed to write the keyring: {error}"), false)),
         },
         Input::SeedsLookedUp { addrs } => {
-            ordinary("seeds", format!("the seeds stand for {} addresses", addrs.len()))
+            ordinary("seeds", format!("the seeds resolved to {} addresses", addrs.len()))
         }
         Input::SeedsChanged { count } => ordinary("seeds", format!("there are {count} seeds to join")),
         Input::Restore(restored) => {
@@ -278,7 +279,7 @@ fn input(input: &Input) -> Option<Told<'_>> {
             Some((
                 "snapshot",
                 None,
-                format!("of an earlier life {alive} live members and {failed} failed ones are known"),
+                format!("restored {alive} live and {failed} failed members from the previous run"),
                 false,
             ))
         }
@@ -296,27 +297,53 @@ fn input(input: &Input) -> Option<Told<'_>> {
         }
         Input::SetTags(tags) => command(format!("tags {tags:?}")),
         Input::Query { name, .. } => command(format!("query {name}")),
-        Input::CancelQuery(_) => ordinary("command", "no more answers are wanted".to_owned()),
+        Input::CancelQuery(_) => ordinary("command", "cancel a query".to_owned()),
         Input::Respond { payload, .. } => {
-            ordinary("command", format!("answer a query with {} bytes", payload.len()))
+            ordinary("command", format!("respond to a query with {} bytes", payload.len()))
         }
         Input::Keys { command: wanted, .. } => command(format!("keys {wanted:?}")),
         Input::Kept { layer, result, .. } => match result {
             Ok(()) => ordinary("layer", format!("a record of layer {layer} was written")),
-            Err(error) => Some((
-                "layer",
-                None,
-                format!("a record of layer {layer} could not be written: {error}"),
-                false,
-            )),
+            Err(error) => {
+                Some(("layer", None, format!("failed to write a record of layer {layer}: {error}"), false))
+            }
         },
-        Input::Layer { .. } | Input::Topics(_) | Input::Kv(_) | Input::Services(_) | Input::Call(_) => {
-            let (layer, wanted) = input.layer_command()?;
-            command(format!("layer {layer}, with a command of {} bytes", wanted.len()))
+        Input::Kv(KvCommand::Write { edits, .. }) => command(store_write(edits)?),
+        Input::Topics(TopicCommand::Create { name, .. }) => command(format!("create topic {name:?}")),
+        Input::Topics(TopicCommand::Delete { name }) => command(format!("delete topic {name:?}")),
+        Input::Topics(
+            TopicCommand::Publish { topic, payloads, .. }
+            | TopicCommand::PublishUnordered { topic, payloads, .. },
+        ) => {
+            let noun = if payloads.len() == 1 { "message" } else { "messages" };
+            command(format!("publish {} {noun} to topic {topic:?}", payloads.len()))
         }
-        Input::SendsHeld => Some(("unsent", None, "no packet can be sent for now".to_owned(), false)),
-        Input::SendsResumed => Some(("unsent", None, "packets can be sent again".to_owned(), false)),
+        // The rest is routine and frequent: reads, status polls, and calls between members, which carry Raft.
+        Input::Layer { .. } | Input::Topics(_) | Input::Kv(_) | Input::Services(_) | Input::Call(_) => {
+            let (layer, encoded) = input.layer_command()?;
+            let purpose = match input {
+                Input::Topics(_) => "topics".to_owned(),
+                Input::Kv(_) => "the store".to_owned(),
+                Input::Services(_) => "services".to_owned(),
+                Input::Call(_) => "a call between members".to_owned(),
+                _ => format!("layer {layer}"),
+            };
+            ordinary("command", format!("{} bytes for {purpose}", encoded.len()))
+        }
+        Input::SendsHeld => Some(("unsent", None, "sending packets is paused".to_owned(), false)),
+        Input::SendsResumed => Some(("unsent", None, "sending packets has resumed".to_owned(), false)),
     }
+}
+
+/// Describes a write to the store by its first key, or returns `None` if it has no edits. Values are omitted, because
+/// they may be secrets.
+fn store_write(edits: &[Edit]) -> Option<String> {
+    let (first, rest) = edits.split_first()?;
+    let verb = if matches!(first.action, Action::Delete) { "delete" } else { "write" };
+    Some(match rest.len() {
+        0 => format!("{verb} key {:?}", first.key),
+        more => format!("{verb} key {:?}, and {more} more in the same batch", first.key),
+    })
 }
 
 fn word(what: MemberChange) -> &'static str {
@@ -338,7 +365,7 @@ fn of_others(happening: &Happening) -> Option<(&'static str, Option<&str>, Strin
             let text = format!("{name} with {payload_bytes} bytes of payload (Lamport time {ltime})");
             ("user-event", None, text)
         }
-        Happening::Query { name, source } => ("query", None, format!("{source} asks {name} of this agent")),
+        Happening::Query { name, source } => ("query", None, format!("received {name} from {source}")),
         Happening::Done(text) => ("done", None, text.clone()),
         Happening::Stop(text) => ("stop", None, text.clone()),
         Happening::Heard { via, member, state, incarnation, by, .. } => {
@@ -346,7 +373,7 @@ fn of_others(happening: &Happening) -> Option<(&'static str, Option<&str>, Strin
                 Path::Packet(from) => format!("in a packet from {from}"),
                 _ => "in a state exchange".to_owned(),
             };
-            let by = by.as_ref().map(|by| format!(", by the word of {by}")).unwrap_or_default();
+            let by = by.as_ref().map(|by| format!(", according to {by}")).unwrap_or_default();
             ("heard", Some(member), format!("it is {state} (incarnation {incarnation}){by}, {from}"))
         }
         _ => return None,
@@ -360,8 +387,8 @@ fn traffic(output: &Output) -> Option<(&'static str, String)> {
         Output::Dial { stream, to, .. } => ("dial", format!("stream {} to {to}", stream.0)),
         Output::Write { stream, bytes } => ("sent", format!("{} bytes on stream {}", bytes.len(), stream.0)),
         Output::Close { stream } => ("close", format!("stream {}", stream.0)),
-        Output::PersistKeyring { .. } => ("keyring", "the key ring is to be written".to_owned()),
-        Output::LookUpSeeds => ("seeds", "the seeds are looked up".to_owned()),
+        Output::PersistKeyring { .. } => ("keyring", "writing the keyring".to_owned()),
+        Output::LookUpSeeds => ("seeds", "resolving the seeds".to_owned()),
         _ => return None,
     })
 }
