@@ -34,12 +34,12 @@ pub(crate) fn flags() -> FlagSet {
     FlagSet::new(
         "demo",
         "demo [flags]",
-        "Shows what a cluster does: starts three agents on 127.0.0.1, joins them, stops one without warning, shows\n\
-         how the others notice, starts it again, sends an event and leaves. Takes about fifteen seconds and leaves\n\
-         nothing behind. Exits with 0 only if everything happened as it should.",
+        "Demonstrates a cluster: starts three agents on 127.0.0.1, joins them, kills one, shows how the others detect\n\
+         the failure, restarts it, sends an event, and shuts down. Takes about fifteen seconds and cleans up afterward.\n\
+         Exits with status 0 only if every step succeeds.",
     )
-    .bool("plain", false, "Print lines instead of a live table; so does a standard output that is no terminal.")
-    .bool("ui", false, "Show it on the live page too, and take longer, so that it can be watched.")
+    .bool("plain", false, "Print plain lines instead of a live table. This is the default if standard output is not a terminal.")
+    .bool("ui", false, "Also show the demo in the web UI, with longer pauses between steps.")
     .bool("keep", false, "Leave the cluster running at the end, and print commands to try on it.")
 }
 
@@ -49,8 +49,8 @@ pub(crate) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     } else {
         Show::live()
     };
-    let mut scratch = Scratch::new()
-        .map_err(|error| Failure::told(format!("Cannot make a directory for logs: {error}")))?;
+    let mut scratch =
+        Scratch::new().map_err(|error| Failure::told(format!("Cannot create a log directory: {error}")))?;
     let told = Story::tell(&mut show, &scratch, parsed.bool("keep"), parsed.bool("ui"));
     show.end()?;
     match told {

@@ -58,7 +58,8 @@ impl fmt::Display for InvalidHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "Invalid event script: Event '{}' invoking '{}'; an event is {}; {OWN_LANE} beside them lets the script wait for no other, and {RAW_INPUT} passes it payloads without a trailing newline",
+            "Invalid event script: Event '{}' invoking '{}'; valid events are {}; add {OWN_LANE} to run the script \
+             without waiting for other scripts, or {RAW_INPUT} to pass it payloads without a trailing newline",
             self.filter,
             self.script,
             EventFilter::SYNTAX
@@ -227,7 +228,10 @@ mod tests {
             ("user, query=x", "Invalid event script: Event ' query' invoking 'x'"),
         ] {
             let found = HandlerSpec::parse(text).unwrap_err().to_string();
-            assert!(found.starts_with(message) && found.contains("; an event is *, member-join,"), "{found}");
+            assert!(
+                found.starts_with(message) && found.contains("; valid events are *, member-join,"),
+                "{found}"
+            );
         }
     }
 

@@ -195,7 +195,7 @@ impl Log {
         let Gate::Closed { pushed_out } = state.gate else { return };
         state.gate = Gate::Open;
         if pushed_out > 0 {
-            self.shared.console.info(&format!("({pushed_out} earlier lines are no longer held)"));
+            self.shared.console.info(&format!("({pushed_out} earlier lines are no longer buffered)"));
         }
         let level = self.level();
         for line in state.ring.iter().filter(|line| line.level >= level) {

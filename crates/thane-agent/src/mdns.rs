@@ -84,13 +84,13 @@ pub(crate) enum MdnsError {
     #[error("interface '{0}' does not exist; check mdns.interface and interface")]
     Interface(String),
     /// Both IPv4 and IPv6 are disabled.
-    #[error("mDNS over IPv4 and over IPv6 are both turned off; turn one of them on, or leave out discover")]
+    #[error("mDNS is disabled for both IPv4 and IPv6; enable one of them, or remove the discover setting")]
     NothingToAsk,
     /// The network interfaces cannot be listed.
-    #[error("the network interfaces cannot be listed: {0}")]
+    #[error("cannot list the network interfaces: {0}")]
     Interfaces(io::Error),
     /// No socket could be opened to listen for queries.
-    #[error("cannot listen for mDNS questions on port {port}: {error}")]
+    #[error("cannot listen for mDNS queries on port {port}: {error}")]
     Listen {
         /// The port.
         port: u16,
@@ -153,7 +153,7 @@ where
     let identity = match Names::new(&config.cluster, &config.node, &config.host) {
         Ok(names) => Some(records::Identity::new(names, &config.cluster, config.advertise)),
         Err(reason) => {
-            warn!(target: "agent.mdns", "Others cannot find this node by mDNS: {reason}; give it a shorter name");
+            warn!(target: "agent.mdns", "Peers cannot find this node by mDNS: {reason}; give it a shorter name");
             None
         }
     };
@@ -163,7 +163,7 @@ where
         None => Vec::new(),
     };
     if interfaces.is_empty() {
-        info!(target: "agent.mdns", "No interface has an address yet: mDNS begins when one has");
+        info!(target: "agent.mdns", "No interface has an address yet; mDNS will start when one does");
     }
     let watcher = Watcher::new(pace, config.interface.clone(), identity, interfaces, listeners);
     let mut tasks = JoinSet::new();

@@ -66,7 +66,7 @@ impl RpcServer {
         let parts = hostport::split_with_port(address)
             .and_then(|(host, port)| hostport::port(port).map(|port| (host, port)));
         let (host, port) =
-            parts.map_err(|problem| format!("listen tcp: {problem}; write -rpc-addr=HOST:PORT"))?;
+            parts.map_err(|problem| format!("listen tcp: {problem}; use -rpc-addr=HOST:PORT"))?;
         match listen(host, port).await {
             Ok(listener) => Ok(Self { listener, auth }),
             Err(error) => Err(format!("listen tcp {address}: {}", bind_failure(host, &error))),
@@ -107,7 +107,7 @@ impl RpcServer {
                 }
                 Ok((_refused, peer)) => {
                     if notices.is_due(Instant::now()) {
-                        warn!(target: "agent.ipc", "Refused client {peer}: {CLIENTS_MAX} clients are connected already");
+                        warn!(target: "agent.ipc", "Refused client {peer}: reached the limit of {CLIENTS_MAX} clients");
                     }
                 }
                 Err(reason) => {
@@ -134,12 +134,12 @@ fn bind_failure(host: &str, error: &io::Error) -> String {
             "is another agent running? choose another address with -rpc-addr".to_owned()
         }
         io::ErrorKind::AddrNotAvailable => {
-            format!("'{host}' is no address of this machine: choose one with -rpc-addr")
+            format!("'{host}' is not an address of this machine; choose a local address with -rpc-addr")
         }
-        io::ErrorKind::PermissionDenied => "choose a port from 1024 up with -rpc-addr".to_owned(),
+        io::ErrorKind::PermissionDenied => "choose port 1024 or higher with -rpc-addr".to_owned(),
         _ => {
             let failure = hostport::lookup_failure(host, error);
-            return format!("{failure}; name an address of this machine with -rpc-addr");
+            return format!("{failure}; choose a local address with -rpc-addr");
         }
     };
     format!("bind: {}; {remedy}", hostport::error_text(error))
@@ -229,20 +229,20 @@ mod tests {
                      address with -rpc-addr")),
             (
                 "127.0.0.1".to_owned(),
-                "listen tcp: address 127.0.0.1: missing port in address; write -rpc-addr=HOST:PORT".to_owned(),
+                "listen tcp: address 127.0.0.1: missing port in address; use -rpc-addr=HOST:PORT".to_owned(),
             ),
             (
                 "127.0.0.1:99999".to_owned(),
-                "listen tcp: address 99999: invalid port; write -rpc-addr=HOST:PORT".to_owned(),
+                "listen tcp: address 99999: invalid port; use -rpc-addr=HOST:PORT".to_owned(),
             ),
             (
                 "::1:7373".to_owned(),
-                "listen tcp: address ::1:7373: too many colons in address; write -rpc-addr=HOST:PORT".to_owned(),
+                "listen tcp: address ::1:7373: too many colons in address; use -rpc-addr=HOST:PORT".to_owned(),
             ),
             (
                 "192.0.2.1:7373".to_owned(),
-                "listen tcp 192.0.2.1:7373: bind: cannot assign requested address; '192.0.2.1' is no address of \
-                 this machine: choose one with -rpc-addr"
+                "listen tcp 192.0.2.1:7373: bind: cannot assign requested address; '192.0.2.1' is not an address of \
+                 this machine; choose a local address with -rpc-addr"
                     .to_owned(),
             ),
         ] {

@@ -20,20 +20,20 @@ fn each_step_of_the_story_happens_and_is_told() {
     assert_eq!((answer.exit_code, answer.stderr.as_str()), (Some(0), ""), "{story}");
     let mut rest = story.as_str();
     for told in [
-        "ok   started: all three agents answer",
+        "ok   started: all three agents respond",
         "ok   joined: each agent sees three members alive",
         "ok   stopped: cedar is dead",
-        "cedar is suspected to have failed, by ",
+        "cedar is suspected by ",
         "ok   suspected: ",
-        " suspects cedar to have failed",
+        " suspects that cedar has failed",
         "sees: cedar failed",
-        "ok   failed: both others take it for failed",
-        "ok   back: everybody sees three members alive again",
-        "ok   event: all three agents have it",
+        "ok   failed: both other agents declared it failed",
+        "ok   back: each agent sees three members alive again",
+        "ok   event: all three agents received it",
         "sees: cedar left",
         "sees: birch left",
         "ok   left: all three left one by one, with exit code 0",
-        "All 8 steps happened",
+        "All 8 steps completed",
     ] {
         let at = rest.find(told).unwrap_or_else(|| panic!("{told:?} is not told, or too early: {story}"));
         rest = &rest[at + told.len()..];
@@ -61,7 +61,7 @@ fn a_small_terminal_shows_all_of_it() {
         assert!(frame.contains("  MEMBER  ADDRESS ") && frame.contains("cedar SEES  TAGS"), "{frame}");
     }
     let last = frames.last().unwrap();
-    assert!(last.contains("[x] left ") && last.contains("> All 8 steps happened"), "{last}");
+    assert!(last.contains("[x] left ") && last.contains("> All 8 steps completed"), "{last}");
     assert_eq!(last.lines().filter(|line| line.contains("  left     -")).count(), 3, "{last}");
 }
 
@@ -156,7 +156,7 @@ fn an_interrupted_demonstration_stops_its_agents() {
 #[test]
 fn the_stories_of_locks_and_cells_come_to_their_ends() {
     for (story, lines) in
-        [("locks", &["the storage has seen a higher one"][..]), ("cells", &["never merge", "asia  missed"])]
+        [("locks", &["higher token, so it rejects token"][..]), ("cells", &["never merge", "asia  missed"])]
     {
         let output = program().args(["demo", story]).output().unwrap();
         let shown = String::from_utf8_lossy(&output.stdout);

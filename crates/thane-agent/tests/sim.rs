@@ -115,15 +115,15 @@ fn what_memory_cannot_hold_and_nobody_can_wait_for_is_refused_at_once() {
     assert_eq!(answer.status.code(), Some(1), "{told}");
     assert!(
         told.starts_with("5000 members need about 2.")
-            && told.contains("the limit on address space (ulimit -v)"),
+            && told.contains("the address space limit (ulimit -v)"),
         "{told}"
     );
     assert!(told.contains("members would fit\n"), "{told}");
     for (arguments, says) in [
-        (&["idle", "probe_interval=1us", "probe_timeout=1us", "duration=31d"][..], "would take a processor"),
-        (&["heal", "-nodes=10", "-seconds=9000000000000000000"], "would take a processor"),
-        (&["sweep", "-seeds=9000000000000000000"], "-seeds is 9000000000000000000"),
-        (&["idle", "-threads=100000"], "-threads is 100000"),
+        (&["idle", "probe_interval=1us", "probe_timeout=1us", "duration=31d"][..], "or more of CPU time"),
+        (&["heal", "-nodes=10", "-seconds=9000000000000000000"], "or more of CPU time"),
+        (&["sweep", "-seeds=9000000000000000000"], "Invalid -seeds: 9000000000000000000"),
+        (&["idle", "-threads=100000"], "Invalid -threads: 100000"),
         (&["idle", "-set", "matrix=/dev/zero"], "the file is binary or damaged"),
     ] {
         let answer = sim(arguments);
@@ -215,28 +215,28 @@ fn the_documentation_names_every_key_and_every_fault() {
 #[test]
 fn mistakes_are_told_with_what_to_do() {
     for (arguments, told, hint) in [
-        (&["-nodes=x"][..], "This cannot be simulated: nodes: \"x\" is not an integer", "thane sim keys"),
+        (&["-nodes=x"][..], "Invalid simulation: nodes: \"x\" is not an integer", "thane sim keys"),
         (&["-scenario=krach"], "unknown scenario 'krach'; the choices are bootstrap", "thane sim list"),
         (&["explode"], "unknown scenario 'explode'", "thane sim list"),
-        (&["-set", "loss"], "-set has 'loss'", "-set KEY=VALUE"),
+        (&["-set", "loss"], "Invalid -set: 'loss'", "-set KEY=VALUE"),
         (&["-fault", "crash"], "'crash' needs a target", "thane sim keys"),
-        (&["-seed=-1", "crash"], "-seed is '-1'", "whole number of 0 or more"),
-        (&["-seeds=0", "crash"], "-seeds is 0", "from 1 to"),
-        (&["-threads=-2", "crash"], "-threads is -2", "from 0 to 1024"),
+        (&["-seed=-1", "crash"], "Invalid -seed: '-1'", "non-negative integer"),
+        (&["-seeds=0", "crash"], "Invalid -seeds: 0", "between 1 and"),
+        (&["-threads=-2", "crash"], "Invalid -threads: -2", "between 0 and 1024"),
         (&["-format=xml", "crash"], "Invalid output format \"xml\"", "text or json"),
         (
             &["-html=/nowhere/at/all.html", "crash"],
-            "The report '/nowhere/at/all.html' cannot be written",
-            "folder",
+            "Cannot write the report '/nowhere/at/all.html'",
+            "directory",
         ),
-        (&["nowhere.toml"], "The file 'nowhere.toml' cannot be read", "TOML"),
+        (&["nowhere.toml"], "Cannot read the file 'nowhere.toml'", "TOML"),
         (&["-set", "other.detector=serf", "-nodes=3"], "set that share", "thane sim keys"),
-        (&["sweep", "-seeds=0"], "-seeds is 0", "1 or more"),
-        (&["sweep", "-seed=3", "-seeds=10"], "-seeds means nothing beside -seed", "Leave out -seeds"),
-        (&["heal", "-cases=0"], "-cases is 0", "1 or more"),
-        (&["heal", "-loss=10"], "-loss means nothing without -nodes", "Leave out -loss"),
-        (&["heal", "-nodes=4", "-loss=150"], "-loss is 150", "from 0 to 99"),
-        (&["heal", "-nodes=4", "-cases=3"], "-cases means nothing beside -nodes", "Leave out"),
+        (&["sweep", "-seeds=0"], "Invalid -seeds: 0", "1 or greater"),
+        (&["sweep", "-seed=3", "-seeds=10"], "-seeds cannot be used with -seed", "Remove -seeds"),
+        (&["heal", "-cases=0"], "Invalid -cases: 0", "1 or greater"),
+        (&["heal", "-loss=10"], "-loss cannot be used without -nodes", "Remove -loss"),
+        (&["heal", "-nodes=4", "-loss=150"], "Invalid -loss: 150", "between 0 and 99"),
+        (&["heal", "-nodes=4", "-cases=3"], "-cases cannot be used with -nodes", "Remove"),
     ] {
         let answer = sim(arguments);
         assert_eq!(answer.exit_code, Some(1), "{arguments:?}: {answer:?}");
@@ -248,9 +248,9 @@ fn mistakes_are_told_with_what_to_do() {
     assert_eq!(nothing.exit_code, Some(1));
     assert!(nothing.stderr.starts_with("Usage: thane sim [COMMAND]"), "{nothing:?}");
     assert!(sim(&["-nods=3"]).stderr.contains("did you mean -nodes?"));
-    assert!(sim(&["compare", "crash"]).stderr.starts_with("Two settings must be given, A and B."));
+    assert!(sim(&["compare", "crash"]).stderr.starts_with("Specify two configurations, A and B."));
     for arguments in [["sweep", "10000", "-base", "7"], ["heal", "100", "-base", "7"]] {
-        assert!(sim(&arguments).stderr.starts_with("It takes no arguments."), "{arguments:?}");
+        assert!(sim(&arguments).stderr.starts_with("This command takes no arguments."), "{arguments:?}");
     }
     let document: serde_json::Value =
         serde_json::from_str(&sim(&["-format=json", "-nodes=0"]).stdout).unwrap();
@@ -296,10 +296,10 @@ fn the_rules_that_end_gossip_stand_side_by_side() {
         ("-nodes=0", "not an integer from 1"),
         ("-loss=2", "as 0.05 or 5%"),
         ("-interval=0", "-interval is 0"),
-        ("-runs=0", "-runs is 0"),
-        ("-runs=1000000", "-runs takes a number from 1 to 100000"),
-        ("-bytes=-1", "-bytes is -1"),
-        ("extra", "It takes no arguments"),
+        ("-runs=0", "Invalid -runs: 0"),
+        ("-runs=1000000", "-runs must be between 1 and 100000"),
+        ("-bytes=-1", "Invalid -bytes: -1"),
+        ("extra", "This command takes no arguments"),
     ] {
         let answer = sim(&["rules", wrong]);
         assert!(answer.exit_code == Some(1), "{wrong}: {answer:?}");

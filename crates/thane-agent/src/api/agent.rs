@@ -247,7 +247,9 @@ impl Agent {
     /// If services are disabled.
     pub(crate) fn registry(&self) -> Result<&Registry, Error> {
         self.registry.get().ok_or_else(|| {
-            Error::disabled("this agent knows no services: start it with -http-addr, -dns-addr or -services")
+            Error::disabled(
+                "services are disabled on this agent: start it with -http-addr, -dns-addr or -services",
+            )
         })
     }
 

@@ -101,7 +101,7 @@ fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit)
         "acquire" => Ok(Step::Acquire { key, value, flags: 0, session: session_id(&session)? }),
         "release" => Ok(Step::Release { key, value, flags: 0, session: session_id(&session)? }),
         other => Err(Error::invalid(format!(
-            "consistent keys know no edit {other:?}: put, delete, acquire and release are"
+            "unknown action {other:?} for consistent keys: expected put, delete, acquire or release"
         ))),
     }
 }
@@ -110,7 +110,7 @@ fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit)
 pub(super) fn check_size(key: &str, value: &[u8]) -> Result<(), Error> {
     if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
         return Err(Error::invalid(format!(
-            "a key has {} bytes, but must have 1 to {KEY_BYTES_MAX}",
+            "invalid key length of {} bytes: it must be between 1 and {KEY_BYTES_MAX}",
             key.len()
         )));
     }

@@ -40,7 +40,8 @@ impl Operation for OpenSession {
         let session = Session { name, member, lease_ms, on_end: OnEnd::Delete, ..Session::default() };
         cx.node().consistent_kv().await?.open_session(session).await.map_err(|error| match error.refusal() {
             Some(Why::Invalid) => Error::invalid(format!(
-                "invalid session: the name may have up to {NAME_BYTES_MAX} bytes and no control characters, and the lease up to {LEASE_MS_MAX} ms"
+                "invalid session: the name must be at most {NAME_BYTES_MAX} bytes with no control characters, and \
+                 the lease at most {LEASE_MS_MAX} ms"
             )),
             _ => doubtful_if_stopped(error),
         })
@@ -85,7 +86,7 @@ impl Operation for ChangeSession {
             "renew" => RenewSession(session_id(&id)?).run(cx).await.map(|()| id),
             "end" => EndSession(session_id(&id)?).run(cx).await.map(|()| id),
             other => {
-                Err(Error::invalid(format!("{other:?} is no change of a session: open, renew and end are")))
+                Err(Error::invalid(format!("unknown session change {other:?}: expected open, renew or end")))
             }
         }
     }

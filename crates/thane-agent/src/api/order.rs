@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// Maximum time for a leadership transfer, including retries if a different voter wins the election.
 const LEAD_PATIENCE: Duration = Duration::from_secs(10);
 /// Explains why a voter that started with an empty disk cannot vote, when there is no majority to add it back.
-const NEW_DISK: &str = "its disk is new, and the vote was that of the old one";
+const NEW_DISK: &str = "it restarted with an empty data directory and lost its vote";
 /// The interval at which to poll for the current leader.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -28,9 +28,9 @@ pub(super) async fn card(node: &Node) -> Result<Card, Error> {
         return Ok(card);
     }
     Err(match node.missing_authority().await {
-        Some(why) => Error::unavailable(format!("nobody gives messages one order here: {why}")),
+        Some(why) => Error::unavailable(format!("total order is unavailable: {why}")),
         None => Error::disabled(
-            "this cluster has no voters; before you use this command, start three with -order-voters and a -data-dir",
+            "this cluster has no voters; to use this command, start three agents with -order-voters and -data-dir",
         ),
     })
 }
@@ -166,7 +166,7 @@ impl Operation for ChangeOrder {
             "lead" => Change::Lead(self.member),
             other => {
                 return Err(Error::invalid(format!(
-                    "{other:?} is no change of voters: add, remove and lead are"
+                    "unknown voter change {other:?}: expected add, remove or lead"
                 )));
             }
         };
@@ -189,9 +189,9 @@ async fn ask(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
     let answer = node.ask_authority(group, &Question::Change(change.clone())).await;
     match answer? {
         Answer::Done => Ok(()),
-        Answer::Busy => Err(Error::overloaded("the voters are too busy to change now; try again")),
+        Answer::Busy => Err(Error::overloaded("the voters are too busy to apply the change; try again")),
         other => Err(Error::internal(format!(
-            "the authority answered {other:?}: a bug in thane, please report it"
+            "unexpected response from the voters: {other:?}; this is a bug in Thane, please report it"
         ))),
     }
 }
@@ -211,7 +211,7 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
         };
         let Some(leader) = voters.iter().find(|it| it.state == "leads").map(|it| it.member.as_str()) else {
             return Err(Error::in_doubt(format!(
-                "{member} does not lead, and nobody else does; see 'thane order status'"
+                "{member} did not become the leader, and there is currently no leader; see 'thane order status'"
             )));
         };
         if leader == member {
@@ -220,7 +220,7 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
         let can_lead = voters.iter().any(|it| it.member == member && it.state == "follows");
         if !can_lead || Instant::now() > until {
             let why = asked.err().unwrap_or_else(|| Error::unavailable(format!("{member} was not elected")));
-            let message = format!("{leader} leads, and not {member}: {why}");
+            let message = format!("the leader is {leader}, not {member}: {why}");
             return Err(why.with_message(message));
         }
     }

@@ -111,8 +111,9 @@ impl StoreOperation for WriteKeys {
 }
 
 fn edit(edit: KeyEdit) -> Result<Edit, Error> {
-    let action =
-        edit.action().ok_or_else(|| Error::invalid(format!("the store knows no edit {:?}", edit.action)))?;
+    let action = edit
+        .action()
+        .ok_or_else(|| Error::invalid(format!("unknown action {:?} for the store", edit.action)))?;
     let KeyEdit { key, name, value, by, expects, lasts_ms, .. } = edit;
     let action = match action {
         EditAction::Put => Action::Put(value.into()),
@@ -190,7 +191,7 @@ impl Watches {
     async fn next(&mut self, kv: &Kv, request: WatchKeys) -> Result<KeyUpdates, Error> {
         let number = if request.watch == 0 { self.begin(kv, &request.prefix)? } else { request.watch };
         let watch = self.all.get_mut(&number).ok_or_else(|| {
-            Error::not_found("this connection has no such watch; begin one with the number 0")
+            Error::not_found("this connection has no such watch; use watch number 0 to start one")
         })?;
         let mut updates = Vec::new();
         let mut bytes = 0;
@@ -216,7 +217,7 @@ impl Watches {
     fn begin(&mut self, kv: &Kv, prefix: &str) -> Result<u64, Error> {
         if self.all.len() >= WATCHES_MAX {
             return Err(Error::overloaded(format!(
-                "This connection has {WATCHES_MAX} watches already; open another one"
+                "This connection has reached the limit of {WATCHES_MAX} watches; open another connection"
             )));
         }
         let watch = kv.watch(prefix)?;

@@ -145,13 +145,16 @@ impl Operation for ReadTopic {
 fn why_moved(moved: Moved) -> &'static str {
     match moved {
         Moved::OtherTopic => {
-            "the cursor is of another topic, or of one that was deleted and made anew; all that the topic keeps comes"
+            "the cursor belongs to another topic, or the topic was deleted and re-created; all retained messages are delivered"
         }
         Moved::Restored => {
-            "the agent has lost what it had when it gave the cursor; what came since then comes, also if you had it before"
+            "the agent has lost data since it issued the cursor; everything that it received since then is \
+             delivered, possibly with duplicates"
         }
         _ => {
-            "the cursor is of another agent, or of this one without its data; messages of the last 10 s before it come again, and older ones that the other agent had not got yet are left out"
+            "the cursor was issued by another agent, or by this agent before it lost its data; messages from the 10 \
+             s before the cursor are delivered again, and older messages that the other agent had not yet received \
+             are skipped"
         }
     }
 }

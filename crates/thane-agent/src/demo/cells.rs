@@ -20,9 +20,9 @@ pub(crate) fn flags() -> FlagSet {
     FlagSet::new(
         "demo cells",
         "demo cells",
-        "Shows clusters that know of each other: starts nine agents in three cells on 127.0.0.1, sends an event and a key to\n\
-         all, and ends one cell. Takes about ten seconds and leaves nothing behind. Exits with 0 only if everything happened\n\
-         as it should.",
+        "Demonstrates a fleet of cells: starts nine agents in three cells on 127.0.0.1, sends an event and a key to all of\n\
+         them, and kills one cell. Takes about ten seconds and cleans up afterward. Exits with status 0 only if every step\n\
+         succeeds.",
     )
 }
 
@@ -41,20 +41,24 @@ fn tell(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
             format!("-retry-join={seed}"),
         ]
     })?;
-    stage.say("Nine agents start in the cells eu, us and asia. All have one seed: ash, in eu.")?;
+    stage
+        .say("Starting nine agents in the cells eu, us and asia. They all use the same seed: ash, in eu.")?;
     stage.wait("find their cells", |stage| {
         let mut lists =
             stage.clients.iter_mut().map(|client| client.call(&ListCells::default()).unwrap_or_default());
         Ok(lists.all(|cells| cells.len() == 3 && cells.iter().all(|cell| cell.live == 3)))
     })?;
-    stage.say("Each lists the three members of its own cell, and has one line for each other cell:")?;
+    stage.say(
+        "Each agent lists the three members of its cell, and keeps only a summary of each other cell:",
+    )?;
     show_cells(stage)?;
 
     let refusal = stage.clients[3].join(&[seed], false).err().map(|it| it.to_string()).unwrap_or_default();
     let reason = refusal.trim().rsplit(": ").next().unwrap_or_default();
     let has_own_cell_only = stage.clients[3].members().is_ok_and(|members| members.len() == 3);
     expect(!refusal.is_empty() && has_own_cell_only, "two cells have merged")?;
-    stage.say(&format!("By mistake elm is told to join ash. It refuses: {reason}."))?;
+    stage
+        .say(&format!("Suppose that elm is told to join ash by mistake. The join is rejected: {reason}."))?;
 
     send_event(stage)?;
     expect(find_databases(stage)? == 3, "a database is missing")?;
@@ -63,9 +67,11 @@ fn tell(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     for process in &mut stage.processes[6..] {
         process.kill().map_err(|error| failed("stop an agent", error))?;
     }
-    stage.say("All of asia is killed. The other cells go on, and commands name the one that they miss:")?;
+    stage.say(
+        "Killed every agent in asia. The other cells keep working, and commands report the missing cell:",
+    )?;
     show_cells(stage)?;
-    expect(find_databases(stage)? == 2, "the remaining cells do not answer")
+    expect(find_databases(stage)? == 2, "the remaining cells did not respond")
 }
 
 fn show_cells(stage: &mut Stage<'_>) -> Result<(), Failure> {
@@ -87,10 +93,10 @@ fn send_event(stage: &mut Stage<'_>) -> Result<(), Failure> {
         let heard = client
             .next_record(Some(since + EVENT_MAX))
             .map_err(|error| failed("listen for events", error))?;
-        expect(heard.is_some(), "an agent has missed the event")?;
+        expect(heard.is_some(), "an agent missed the event")?;
     }
     stage.say(&format!(
-        "thane event -all-cells deploy v42: all nine have it after {} ms.",
+        "thane event -all-cells deploy v42: reached all nine agents in {} ms.",
         since.elapsed().as_millis()
     ))
 }
@@ -109,7 +115,7 @@ fn find_databases(stage: &mut Stage<'_>) -> Result<usize, Failure> {
             Ok(_) => {}
             Err(error) => lines.push(format!("           {cell:6}missed: {error}")),
         });
-    asked.map_err(|error| failed("ask the cells", error))?;
+    asked.map_err(|error| failed("query the cells", error))?;
     lines.sort();
     stage.say(&format!("thane members -all-cells -tag role=db:\n{}", lines.join("\n")))?;
     Ok(found)
@@ -125,6 +131,6 @@ fn share_key(stage: &mut Stage<'_>) -> Result<(), Failure> {
     })?;
     let seconds = since.elapsed().as_secs_f64();
     stage.say(&format!(
-        "thane kv -shared put config/color blue, on fir: all nine have it after {seconds:.1} s."
+        "thane kv -shared put config/color blue, on fir: reached all nine agents in {seconds:.1} s."
     ))
 }

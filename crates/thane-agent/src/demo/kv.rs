@@ -16,9 +16,9 @@ pub(crate) fn flags() -> FlagSet {
     FlagSet::new(
         "demo kv",
         "demo kv",
-        "Shows the store of keys and values: starts three agents on 127.0.0.1, cuts one off, writes on both sides, and\n\
-         lets them find each other again. Takes about fifteen seconds and leaves nothing behind. Exits with 0 only if\n\
-         everything happened as it should.",
+        "Demonstrates the key-value store: starts three agents on 127.0.0.1, partitions one from the others, writes on both\n\
+         sides, and heals the partition. Takes about fifteen seconds and cleans up afterward. Exits with status 0 only if\n\
+         every step succeeds.",
     )
 }
 
@@ -51,17 +51,17 @@ impl<'a> Story<'a> {
 
     fn tell(mut self) -> Result<(), Failure> {
         self.stage.wait("find each other", |stage| stage.all_see(|_, _| Some("alive")))?;
-        self.stage.say("ash, birch and cedar are one cluster. Each has the whole store.")?;
+        self.stage.say("ash, birch and cedar form a cluster. Each has a full copy of the store.")?;
         self.put(ASH, "config/color", "blue")?;
         self.wait_for_the_same()?;
-        self.stage.say("ash writes config/color. All have it:")?;
+        self.stage.say("ash writes config/color, and it replicates to every agent:")?;
         self.show()?;
         self.relays.cut_off(CEDAR);
-        self.stage.say("cedar is cut off from the others.")?;
-        self.stage.wait("notice the cut", |stage| {
+        self.stage.say("cedar is partitioned from the others.")?;
+        self.stage.wait("detect the partition", |stage| {
             stage.all_see(|at, of| (at != CEDAR).then_some(if of == CEDAR { "failed" } else { "alive" }))
         })?;
-        self.stage.say("ash and birch take cedar for failed. Both sides go on writing:")?;
+        self.stage.say("ash and birch declare cedar failed. Both sides keep writing:")?;
         self.put(ASH, "config/color", "green")?;
         self.put(CEDAR, "config/color", "red")?;
         self.put(BIRCH, "config/size", "9")?;
@@ -70,20 +70,26 @@ impl<'a> Story<'a> {
             let edit = KeyEdit { by, ..KeyEdit::new("visits", EditAction::Count) };
             self.write(agent, edit)?;
         }
-        self.stage.wait("hear of it on their side", |stage| {
+        self.stage.wait("replicate the writes within their partition", |stage| {
             Ok(read(stage, ASH)?.len() == 3 && read(stage, ASH)? == read(stage, BIRCH)?)
         })?;
         self.show()?;
         self.relays.heal();
-        self.stage.say("The way is open again.")?;
+        self.stage.say("The partition heals.")?;
         let since = Instant::now();
         self.wait_for_the_same()?;
-        self.stage.say(&format!("After {:.1} s all have the same:", since.elapsed().as_secs_f64()))?;
+        self.stage.say(&format!(
+            "After {:.1} s, all three copies have converged:",
+            since.elapsed().as_secs_f64()
+        ))?;
         self.show()?;
-        self.stage.say("Nothing is lost: what both sides added is added up. 'thane kv get' prints the newer colour, and with\n         '-all' both, until somebody writes again.")?;
+        self.stage.say(
+            "No write is lost: the counter sums both sides' increments. Until the next write, 'thane kv get' \
+             prints\n         the newer color, and '-all' prints both.",
+        )?;
         self.put(BIRCH, "config/color", "white")?;
         self.wait_for_the_same()?;
-        self.stage.say("birch has seen both, and writes:")?;
+        self.stage.say("birch has seen both colors, and overwrites them:")?;
         self.show()
     }
 
@@ -124,7 +130,7 @@ impl<'a> Story<'a> {
     }
 
     fn wait_for_the_same(&mut self) -> Result<(), Failure> {
-        self.stage.wait("have the same", |stage| {
+        self.stage.wait("converge", |stage| {
             let first = read(stage, ASH)?;
             Ok(first == read(stage, BIRCH)? && first == read(stage, CEDAR)?)
         })

@@ -20,9 +20,8 @@ pub(crate) fn flags() -> FlagSet {
     FlagSet::new(
         "demo locks",
         "demo locks",
-        "Shows how a lock is held and lost: starts three agents on 127.0.0.1, which decide by majority, and has two workers\n\
-         want one lock. The machine of its holder dies. Takes about ten seconds and leaves nothing behind. Exits with 0 only\n\
-         if everything happened as it should.",
+        "Demonstrates lock failover: starts three voters on 127.0.0.1, has two workers compete for a lock, and kills the\n\
+         holder's agent. Takes about ten seconds and cleans up afterward. Exits with status 0 only if every step succeeds.",
     )
 }
 
@@ -79,33 +78,34 @@ impl<'a> Story<'a> {
         let first = leader.unwrap_or_default();
         let second = (first + 1) % NAMES.len();
         let [here, there] = [first, second].map(|it| NAMES[it]);
-        self.stage.say(&format!("ash, birch and cedar decide by majority. {here} leads them."))?;
+        self.stage.say(&format!("ash, birch and cedar are voters. They elected {here} as the leader."))?;
 
         let mut storage = Storage::default();
         let holder = self.worker(first)?;
         let old = self.take(&holder)?.ok_or_else(|| {
-            Failure::told("The demonstration failed: nobody has the lock, and it is not free.")
+            Failure::told("The demonstration failed: cannot acquire the lock, although no worker holds it.")
         })?;
         self.stage
-            .say(&format!("A worker on {here} takes the lock 'report', with the fencing number {old}."))?;
-        expect(storage.accepts(old), "the storage refuses the holder")?;
+            .say(&format!("A worker on {here} acquires the lock 'report', with fencing token {old}."))?;
+        expect(storage.accepts(old), "the storage rejected the lock holder's write")?;
         let other = self.worker(second)?;
-        expect(self.take(&other)?.is_none(), "two workers have one lock")?;
-        self.stage.say(&format!("Another worker on {there} wants it too, and has to wait."))?;
+        expect(self.take(&other)?.is_none(), "two workers hold the same lock")?;
+        self.stage.say(&format!("A second worker on {there} requests the lock, and has to wait."))?;
         self.show(second)?;
 
         self.stage.processes[first].kill().map_err(|error| failed("stop an agent", error))?;
         let since = Instant::now();
-        self.stage.say(&format!("{here}'s machine is gone: the holder, and the leader of the voters."))?;
+        self.stage
+            .say(&format!("{here}'s machine fails, taking down both the lock holder and the leader."))?;
         let mut new_leader = None;
-        self.stage.wait("elect another leader", |stage| {
+        self.stage.wait("elect a new leader", |stage| {
             new_leader = leader_of(stage, second).filter(|it| *it != first);
             Ok(new_leader.is_some())
         })?;
         let seconds = since.elapsed().as_secs_f64();
         let name = NAMES[new_leader.unwrap_or_default()];
         self.stage.say(&format!(
-            "After {seconds:.1} s {name} leads. The lock is still held, for its lease is 3 s."
+            "After {seconds:.1} s, {name} is the leader. The lock stays held until its 3 s lease expires."
         ))?;
         let mut fence = None;
         while fence.is_none() {
@@ -113,13 +113,15 @@ impl<'a> Story<'a> {
             fence = self.take(&other)?;
         }
         let (fence, seconds) = (fence.unwrap_or_default(), since.elapsed().as_secs_f64());
-        self.stage
-            .say(&format!("After {seconds:.1} s the worker on {there} has it, with the number {fence}:"))?;
-        self.show(second)?;
-        expect(fence > old && storage.accepts(fence), "the fencing number has not risen")?;
-        expect(!storage.accepts(old), "the storage takes a write of the former holder")?;
         self.stage.say(&format!(
-            "The first worker was only asleep, and writes with its old number: the storage has seen a higher one, and\n         refuses {old}."
+            "After {seconds:.1} s, the worker on {there} acquires the lock, with fencing token {fence}:"
+        ))?;
+        self.show(second)?;
+        expect(fence > old && storage.accepts(fence), "the fencing token did not increase")?;
+        expect(!storage.accepts(old), "the storage accepted a write from the previous holder")?;
+        self.stage.say(&format!(
+            "Suppose that the first worker was only paused, and now writes with its old token. The storage has seen a\n         \
+             higher token, so it rejects token {old}."
         ))
     }
 
@@ -131,7 +133,7 @@ impl<'a> Story<'a> {
             ..ChangeSession::default()
         };
         let session =
-            self.stage.clients[agent].call(&open).map_err(|error| failed("begin a session", error))?;
+            self.stage.clients[agent].call(&open).map_err(|error| failed("open a session", error))?;
         Ok(Worker { agent, session })
     }
 
@@ -153,8 +155,9 @@ impl<'a> Story<'a> {
             value: NAMES[worker.agent].as_bytes().to_vec(),
             wait_ns: ATTEMPT.as_nanos() as u64,
         };
-        let LockTaken { fence, .. } =
-            self.stage.clients[worker.agent].call(&take).map_err(|error| failed("take the lock", error))?;
+        let LockTaken { fence, .. } = self.stage.clients[worker.agent]
+            .call(&take)
+            .map_err(|error| failed("acquire the lock", error))?;
         Ok(Some(fence).filter(|fence| *fence > 0))
     }
 

@@ -21,9 +21,9 @@ pub(crate) fn flags() -> FlagSet {
     FlagSet::new(
         "demo services",
         "demo services",
-        "Shows how services are found: starts three agents on 127.0.0.1 and a small service beside two of them. One instance\n\
-         dies, then a whole machine, while a client goes on asking. Takes about fifteen seconds and leaves nothing behind.\n\
-         Exits with 0 only if everything happened as it should.",
+        "Demonstrates service discovery: starts three agents on 127.0.0.1 and a small service next to two of them. One instance\n\
+         fails, then a whole machine, while a client keeps sending requests. Takes about fifteen seconds and cleans up\n\
+         afterward. Exits with status 0 only if every step succeeds.",
     )
 }
 
@@ -110,14 +110,13 @@ impl<'a> Story<'a> {
 
     fn tell(mut self) -> Result<(), Failure> {
         self.stage.wait("find each other", |stage| stage.all_see(|_, _| Some("alive")))?;
-        self.stage
-            .say("ash, birch and cedar are one cluster. The service 'web' runs beside ash and birch.")?;
+        self.stage.say("ash, birch and cedar form a cluster. The service 'web' runs on ash and birch.")?;
         for agent in [ASH, BIRCH] {
             self.register(agent)?;
         }
-        self.wait_for_healthy(2, "find the service healthy")?;
+        self.wait_for_healthy(2, "report the service as healthy")?;
         self.stage
-            .say("Each agent has registered its instance, with a check every second. cedar lists both:")?;
+            .say("Each instance is registered with its agent and checked every second. cedar lists both:")?;
         self.show()?;
         self.request_for(Duration::from_secs(1))?;
         self.stage.say(&format!("A client on cedar's machine sends requests to them: {}.", self.counts()))?;
@@ -127,25 +126,26 @@ impl<'a> Story<'a> {
         self.stage.say("birch's instance dies.")?;
         self.request_until_healthy(1, "notice that the instance died")?;
         let seconds = since.elapsed().as_secs_f64();
-        self.stage.say(&format!("After {seconds:.1} s cedar leaves it out of its answers:"))?;
+        self.stage.say(&format!("After {seconds:.1} s, cedar no longer routes requests to it:"))?;
         self.show()?;
         self.request_for(Duration::from_secs(1))?;
-        self.stage.say(&format!("Requests went on all the time: {}.", self.counts()))?;
+        self.stage.say(&format!("Requests kept succeeding: {}.", self.counts()))?;
 
         self.instances[BIRCH] = Instance::start(self.instances[BIRCH].port, NAMES[BIRCH])
-            .map_err(|error| failed("start the service again", error))?;
+            .map_err(|error| failed("restart the service", error))?;
         self.request_until_healthy(2, "find the instance again")?;
         self.stage.say("birch's instance is back.")?;
         self.instances[ASH].stop();
         self.stage.processes[ASH].kill().map_err(|error| failed("stop ash", error))?;
         let since = Instant::now();
-        self.stage.say("Now the whole machine of ash is gone, the agent too.")?;
+        self.stage.say("Now ash's whole machine fails, including the agent.")?;
         self.request_until_healthy(1, "notice that ash is gone")?;
         let seconds = since.elapsed().as_secs_f64();
-        self.stage.say(&format!("After {seconds:.1} s its service is in no answer any more:"))?;
+        self.stage
+            .say(&format!("After {seconds:.1} s, cedar no longer routes requests to ash's instance:"))?;
         self.show()?;
         self.request_for(Duration::from_secs(1))?;
-        self.stage.say(&format!("Not one request was lost: {}.", self.counts()))
+        self.stage.say(&format!("No request was lost: {}.", self.counts()))
     }
 
     /// Registers an agent's instance, with a health check.
@@ -176,7 +176,7 @@ impl<'a> Story<'a> {
     fn request_for(&mut self, time: Duration) -> Result<(), Failure> {
         let until = Instant::now() + time;
         let Self { stage, answered, retried, turn, .. } = self;
-        stage.wait("answer requests", |stage| {
+        stage.wait("serve requests", |stage| {
             request(stage, answered, retried, turn)?;
             Ok(Instant::now() > until)
         })
@@ -185,9 +185,8 @@ impl<'a> Story<'a> {
     fn counts(&self) -> String {
         let [ash, birch, _] = self.answered;
         let retried = self.retried;
-        let again =
-            if retried == 0 { String::new() } else { format!(", {retried} of them at the second try") };
-        format!("ash answered {ash}, birch {birch}{again}")
+        let again = if retried == 0 { String::new() } else { format!(", {retried} of them after a retry") };
+        format!("ash served {ash}, birch {birch}{again}")
     }
 
     /// Prints the instances as cedar sees them.
@@ -229,5 +228,5 @@ fn request(
         *retried += u32::from(attempt > 0);
         return Ok(());
     }
-    Err(Failure::told("The demonstration failed: no instance of the service has answered."))
+    Err(Failure::told("The demonstration failed: no instance of the service responded."))
 }

@@ -40,8 +40,8 @@ pub(super) fn perform(
     output: &mut Output,
     tell: impl FnOnce(&Scratch, &mut Output) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut scratch = Scratch::new()
-        .map_err(|error| Failure::told(format!("Cannot make a directory for logs: {error}")))?;
+    let mut scratch =
+        Scratch::new().map_err(|error| Failure::told(format!("Cannot create a log directory: {error}")))?;
     let told = tell(&scratch, output);
     if told.is_err() {
         for (name, lines) in scratch.log_tails(LOG_TAIL_LINES) {

@@ -49,7 +49,7 @@ const STEPS: [(&str, Duration); 8] = [
 #[derive(Debug, Error)]
 pub(super) enum Problem {
     /// A step did not complete in time.
-    #[error("the step '{step}' did not happen within {} seconds: {missing}", .limit.as_secs())]
+    #[error("step '{step}' did not complete within {} seconds: {missing}", .limit.as_secs())]
     TooLate {
         /// The step's name.
         step: &'static str,
@@ -59,7 +59,7 @@ pub(super) enum Problem {
         missing: String,
     },
     /// An agent exited unexpectedly.
-    #[error("{agent} ended on its own ({status})")]
+    #[error("{agent} exited unexpectedly ({status})")]
     Ended {
         /// The agent's name.
         agent: &'static str,
@@ -67,7 +67,7 @@ pub(super) enum Problem {
         status: ExitStatus,
     },
     /// An agent left the cluster but exited with a nonzero status.
-    #[error("{agent} left, but not with exit code 0 ({status})")]
+    #[error("{agent} left the cluster, but exited with an error ({status})")]
     BadExit {
         /// The agent's name.
         agent: &'static str,
@@ -75,7 +75,7 @@ pub(super) enum Problem {
         status: ExitStatus,
     },
     /// A request to an agent failed.
-    #[error("{agent} was asked to {what}, and answered: {why}")]
+    #[error("{agent} failed to {what}: {why}")]
     Refused {
         /// The agent's name.
         agent: &'static str,
@@ -113,7 +113,7 @@ impl Kept {
         let command = |agent: usize, name: &str, rest: &str| {
             format!("  {program} {name} -rpc-addr={}{rest}", self.agents[agent].0.rpc_address())
         };
-        let mut lines = vec![String::new(), "The three agents go on running:".to_owned(), String::new()];
+        let mut lines = vec![String::new(), "The three agents are still running:".to_owned(), String::new()];
         lines.extend(self.agents.iter().map(|(plan, process)| {
             let (gossip, rpc) = (plan.gossip_address(), plan.rpc_address());
             format!("  {:6}  process {:7}  gossip {gossip:15}  RPC {rpc}", plan.name, process.id())
@@ -126,9 +126,9 @@ impl Kept {
             command(ASH, "event", " deploy v2"),
             command(CEDAR, "tags", " -set version=2"),
             command(CEDAR, "info", ""),
-            format!("  kill -9 {}    # then look at the members again", self.agents[CEDAR].1.id()),
+            format!("  kill -9 {}    # then list the members again", self.agents[CEDAR].1.id()),
         ]);
-        lines.extend([String::new(), "To end it:".to_owned(), String::new()]);
+        lines.extend([String::new(), "To stop the cluster:".to_owned(), String::new()]);
         lines.extend([CEDAR, BIRCH, ASH].map(|agent| command(agent, "leave", "")));
         lines.push(format!("  rm -r {}", shell_word(scratch.path())));
         lines.join("\n")
@@ -201,27 +201,28 @@ impl<'a> Story<'a> {
         }
         story.leave()?;
         let text =
-            format!("All {last} steps happened, in {:.1} seconds.", story.show.elapsed().as_secs_f64());
+            format!("All {last} steps completed in {:.1} seconds.", story.show.elapsed().as_secs_f64());
         story.show.announce(text, &story.world)?;
         Ok(None)
     }
 
     fn begin(&mut self) -> Result<(), Problem> {
-        self.announce("Starting three agents on 127.0.0.1, each a process of its own.")?;
+        self.announce("Starting three agents on 127.0.0.1, each in a separate process.")?;
         let began = Instant::now();
         for agent in self.world.numbers() {
             self.start(agent)?;
         }
-        self.wait_for("started", began, "all three agents answer", |world| {
+        self.wait_for("started", began, "all three agents respond", |world| {
             world.numbers().find(|&agent| !world.has_answered(agent)).map(|agent| {
-                format!("{} does not answer at {}", world.name(agent), world.plan(agent).rpc_address())
+                format!("{} is not responding at {}", world.name(agent), world.plan(agent).rpc_address())
             })
         })?;
 
         if let Some(page) = &self.page {
             let address = format!("http://{page}/ui/");
             let is_open = browser::open(&address);
-            let opened = if is_open { "Your browser shows it too, at" } else { "Watch it in a browser, at" };
+            let opened =
+                if is_open { "Opened the web UI in your browser:" } else { "Watch the demo in the web UI:" };
             self.announce(&format!("{opened} {address}"))?;
             self.rest()?;
         }
@@ -256,17 +257,17 @@ impl<'a> Story<'a> {
             process.kill().map_err(|source| Problem::System { what: format!("kill {name}"), source })?;
         }
         self.world.end_life(CEDAR, Sight::Nothing);
-        self.ticked("stopped", began, &format!("{name} is dead, and nobody has been told"))?;
+        self.ticked("stopped", began, &format!("{name} is dead, and the others do not know yet"))?;
 
-        self.announce(&format!("Waiting for the others to miss {name}."))?;
+        self.announce(&format!("Waiting for the others to detect that {name} has failed."))?;
         self.wait(STEPS[3], began, |world| match accusation(world, mark, CEDAR) {
             Some(_) => None,
-            None => Some("nobody suspects it".to_owned()),
+            None => Some("no agent suspects it".to_owned()),
         })?;
         let proof = accusation(&self.world, mark, CEDAR).unwrap_or_default();
         self.ticked("suspected", began, &proof)?;
 
-        self.wait_for("failed", began, "both others take it for failed", |world| {
+        self.wait_for("failed", began, "both other agents declared it failed", |world| {
             let others = [ASH, BIRCH];
             if let Some(&other) = others.iter().find(|&&other| world.status(other, CEDAR) != Sight::Failed) {
                 return Some(not_yet(world, other, CEDAR, Sight::Failed));
@@ -281,14 +282,14 @@ impl<'a> Story<'a> {
     }
 
     fn get_it_back(&mut self) -> Result<(), Problem> {
-        self.announce("Starting cedar again, with the same name and address.")?;
+        self.announce("Restarting cedar with the same name and address.")?;
         let (began, mark) = (Instant::now(), self.world.mark());
         self.start(CEDAR)?;
         self.wait(STEPS[5], began, |world| {
-            (!world.has_answered(CEDAR)).then(|| "the new process does not answer".to_owned())
+            (!world.has_answered(CEDAR)).then(|| "the new process is not responding".to_owned())
         })?;
         self.join(CEDAR, began, "back")?;
-        self.wait_for("back", began, "everybody sees three members alive again", |world| {
+        self.wait_for("back", began, "each agent sees three members alive again", |world| {
             let unseen = pairs(world.numbers(), world.numbers())
                 .find(|&(observer, member)| world.status(observer, member) != Sight::Alive);
             if let Some((observer, member)) = unseen {
@@ -311,11 +312,11 @@ impl<'a> Story<'a> {
             client.event(name, Some(payload.as_bytes()), false)
         })?;
         let wanted = Happening::User { name: name.to_owned(), payload: payload.to_owned() };
-        self.wait_for("event", began, "all three agents have it", |world| {
+        self.wait_for("event", began, "all three agents received it", |world| {
             world
                 .numbers()
                 .find(|&agent| !world.since(mark).any(|seen| seen.by == agent && seen.what == wanted))
-                .map(|agent| format!("{} has not seen it", world.name(agent)))
+                .map(|agent| format!("{} has not received it", world.name(agent)))
         })?;
         self.rest()
     }
@@ -340,7 +341,7 @@ impl<'a> Story<'a> {
                 let mut ended = None;
                 self.wait(STEPS[7], began, |_world| {
                     ended = process.ended();
-                    ended.is_none().then(|| format!("{name} has left, but its process goes on"))
+                    ended.is_none().then(|| format!("{name} has left, but its process is still running"))
                 })?;
                 if let Some(status) = ended.filter(|status| !status.success()) {
                     return Err(Problem::BadExit { agent: name, status });
@@ -393,7 +394,10 @@ impl<'a> Story<'a> {
         let (number, name) = (self.requests, self.world.name(agent));
         watch::ask(number, self.world.plan(agent).rpc_address(), self.sender.clone(), request);
         self.wait(step, began, |world| {
-            world.answer(number).is_none().then(|| format!("{name} was asked to {what} and does not answer"))
+            world
+                .answer(number)
+                .is_none()
+                .then(|| format!("{name} has not responded to the request to {what}"))
         })?;
         match self.world.answer(number) {
             Some(Err(why)) => Err(Problem::Refused { agent: name, what, why: why.trim().to_owned() }),
@@ -499,7 +503,7 @@ fn accusation(world: &World, mark: usize, accused: usize) -> Option<String> {
     world.since(mark).find_map(|seen| match &seen.what {
         Happening::Member { event: EventName::MemberSuspect, member, accuser } if member == name => {
             let accuser = accuser.as_deref().unwrap_or(world.name(seen.by));
-            Some(format!("{accuser} suspects {name} to have failed"))
+            Some(format!("{accuser} suspects that {name} has failed"))
         }
         _ => None,
     })
@@ -516,7 +520,7 @@ fn not_yet(world: &World, observer: usize, member: usize, wanted: Sight) -> Stri
 }
 
 fn untold(world: &World, observer: usize, member: usize, event: &EventName) -> String {
-    format!("{} was not told of {event} of {}", world.name(observer), world.name(member))
+    format!("{} did not report {event} for {}", world.name(observer), world.name(member))
 }
 
 #[cfg(test)]

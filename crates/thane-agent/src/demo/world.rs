@@ -119,8 +119,8 @@ impl Happening {
                 EventName::MemberUpdate => format!("{member} changed"),
                 EventName::MemberReap => format!("{member} was forgotten"),
                 EventName::MemberSuspect => match accuser {
-                    Some(accuser) => format!("{member} is suspected to have failed, by {accuser}"),
-                    None => format!("{member} is suspected to have failed"),
+                    Some(accuser) => format!("{member} is suspected by {accuser}"),
+                    None => format!("{member} is suspected"),
                 },
                 other => format!("{member}: {other}"),
             },
@@ -342,7 +342,7 @@ mod tests {
         let mark = world.mark();
         let seen =
             world.hear(0, 1, happens(EventName::MemberSuspect, "b", Some("a")), Duration::ZERO).unwrap();
-        assert_eq!(seen.what.sentence(), "b is suspected to have failed, by a");
+        assert_eq!(seen.what.sentence(), "b is suspected by a");
         assert_eq!((world.sight(0, 1), world.worst_sight(1)), (Sight::Suspect, Sight::Suspect));
         assert!(world.was_told(mark, 0, &EventName::MemberSuspect, 1));
         assert!(!world.was_told(mark, 1, &EventName::MemberSuspect, 1));

@@ -108,7 +108,7 @@ impl Delivery {
             }
         }
         if let Event::Missed(missed) = &event {
-            warn!(target: "agent", "{} events were lost: the agent was held up for too long", missed.count);
+            warn!(target: "agent", "{} events were lost because the agent stalled for too long", missed.count);
             let now = self.now();
             self.coalescer.catch_up(now, &missed.members);
         }

@@ -98,7 +98,7 @@ async fn follow(topic: String, node: Node, hub: Arc<Hub>) {
             _ => {}
         }
         if !std::mem::replace(&mut is_told, true) {
-            info!(target: "agent", "A handler waits for topic '{topic}': {refused}");
+            info!(target: "agent", "A handler is waiting for topic '{topic}': {refused}");
         }
         sleep(LOOK_INTERVAL).await;
         // If the topic is created in the meantime, deliver its first messages, except those from before the agent
@@ -122,7 +122,7 @@ fn tell(topic: &Arc<str>, item: Delivery, place: OwnedSemaphorePermit, hub: &Hub
             hub.tell(&News::new(AgentEvent::Message(message)), Timing::Coalesced);
         }
         Delivery::Gap { count, .. } => {
-            warn!(target: "agent", "Handlers missed {count} messages of topic '{topic}': no member has them any more");
+            warn!(target: "agent", "Handlers missed {count} messages of topic '{topic}': no member retains them anymore");
         }
     }
 }

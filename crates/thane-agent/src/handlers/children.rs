@@ -55,7 +55,7 @@ mod orphans {
                 .is_ok_and(|stat| has_ended(&stat, std::process::id()));
             if is_zombie && let Some(pid) = i32::try_from(id).ok().and_then(Pid::from_raw) {
                 let taken = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
-                debug!(target: "agent", "Process {id}, which had lost its parent, has ended: {taken:?}");
+                debug!(target: "agent", "Reaped orphaned process {id}: {taken:?}");
             }
         }
     }

@@ -54,7 +54,7 @@ impl Group {
         match status.await {
             Ok(status) => status.success(),
             Err(error) => {
-                debug!(target: "agent", "The processes of group {id} could not be signalled: {error}");
+                debug!(target: "agent", "Failed to signal process group {id}: {error}");
                 false
             }
         }

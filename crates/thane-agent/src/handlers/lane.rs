@@ -170,7 +170,7 @@ impl Lane {
             let remedy = remedy(&self.specs);
             warn!(
                 target: "agent",
-                "Script '{script}' is too slow: {LANE_EVENTS_MAX} events wait for it and {count} were dropped so far; {remedy}"
+                "Script '{script}' is too slow: {LANE_EVENTS_MAX} events are queued and {count} were dropped so far; {remedy}"
             );
         }
     }
@@ -178,9 +178,11 @@ impl Lane {
 
 /// Returns advice for when one of these scripts is blocking later events.
 fn remedy(specs: &[HandlerSpec]) -> String {
-    let ends = "event_handler_timeout ends scripts that hang";
+    let ends = "set event_handler_timeout to kill scripts that hang";
     if specs.len() > 1 {
-        format!("{ends}, and with '{OWN_LANE}' among its filters it holds up no other")
+        format!(
+            "{ends}, or add '{OWN_LANE}' to this script's filters so that it does not block other scripts"
+        )
     } else {
         ends.to_owned()
     }
@@ -243,7 +245,8 @@ impl Runner {
             Some(Run::OutOfTime) => self.count_kill(script, limit),
             None => warn!(
                 target: "agent",
-                "Script '{script}' began before event_handler_timeout was set; it goes on, and no event waits for it any longer"
+                "Script '{script}' started before event_handler_timeout was set; it keeps running, but no longer \
+                 blocks other events"
             ),
         }
     }
@@ -252,7 +255,7 @@ impl Runner {
         let waiting = self.load.waiting();
         if waiting > 0 {
             let (seconds, remedy) = (since.as_secs(), remedy(&self.specs));
-            warn!(target: "agent", "Script '{script}' has run for {seconds}s and {waiting} events wait for it; {remedy}");
+            warn!(target: "agent", "Script '{script}' has been running for {seconds}s and {waiting} events are queued; {remedy}");
         }
     }
 
@@ -260,10 +263,10 @@ impl Runner {
         if let Some(metrics) = &self.metrics {
             metrics.handler_killed(script);
         }
-        let ended = limit.map_or_else(String::new, |limit| format!("it was ended after {limit:?}"));
+        let ended = limit.map_or_else(String::new, |limit| format!("it was killed after {limit:?}"));
         troubles::script_failed(script, ended, String::new());
         if let (Some(count), Some(limit)) = (self.kills.count(Instant::now()), limit) {
-            error!(target: "agent", "Script '{script}' was ended after {limit:?}, {count} times so far");
+            error!(target: "agent", "Script '{script}' was killed after {limit:?}, {count} times so far");
         }
     }
 }

@@ -48,7 +48,7 @@ pub(super) async fn write(mut caller: Caller, Path(key): Path<String>, request: 
     };
     let edits = vec![ConsistentEdit { value, ..edit(&request, key, EditAction::Put)? }];
     let written = caller.call(WriteConsistentKeys { edits }).await?;
-    let written = written.first().ok_or_else(|| Error::internal("The voters have reported no key."))?;
+    let written = written.first().ok_or_else(|| Error::internal("The voters' response contains no key."))?;
     document(&WrittenKey::of(written))
 }
 

@@ -39,13 +39,13 @@ pub(super) async fn stream(State(context): State<Context>, mut caller: Caller, r
     request.allow(&["filter", "immediate", "log-level"])?;
     let filters = EventFilter::parse_list(request.text("filter")).map_err(|part| {
         Error::invalid(format!(
-            "'{part}' is no filter: write filter=member-join,user:deploy or one of {}.",
+            "Invalid filter '{part}': expected a list such as filter=member-join,user:deploy. Valid filters are {}.",
             EventFilter::SYNTAX
         ))
     })?;
     if filters.iter().any(|filter| filter.topic().is_some() || filter.keys().is_some()) {
         return Err(Error::invalid(
-            "Topics and keys have streams of their own: topics/NAME/messages and kv/KEY.",
+            "Topics and keys have separate streams: use topics/NAME/messages or kv/KEY.",
         )
         .into());
     }
@@ -53,7 +53,7 @@ pub(super) async fn stream(State(context): State<Context>, mut caller: Caller, r
         LogLevel::parse(level).map_err(|_unknown| {
             Error::coded(
                 ErrorCode::InvalidLogLevel,
-                format!("'{level}' is no level of the log: there are trace, debug, info, warn and err."),
+                format!("Invalid log level '{level}': expected trace, debug, info, warn or err."),
             )
         })
     });
@@ -110,7 +110,8 @@ impl Sink {
         self.missed.fetch_add(missed, Ordering::Relaxed);
         losses::RPC_RECORDS.count();
         if self.notices.lock().unwrap_or_else(PoisonError::into_inner).is_due(Instant::now()) {
-            let text = format!("Dropping events to an HTTP client that does not read them ({missed} so far)");
+            let text =
+                format!("Dropping events for an HTTP client that is not reading them ({missed} so far)");
             return Taken::DroppedAndDue(text);
         }
         Taken::Dropped

@@ -36,7 +36,7 @@ pub(super) async fn open_session(mut caller: Caller, request: Request) -> Reply 
     request.allow(&["name", "lease"])?;
     // Reject a body: it most likely holds settings, as in Consul's API, which the client would expect to take effect.
     if !request.body().is_empty() {
-        return Err(Error::invalid("This route takes no body; write ?name=NAME&lease=15s.").into());
+        return Err(Error::invalid("This route takes no body; use ?name=NAME&lease=15s.").into());
     }
     let (name, lease) = (request.text("name"), request.duration("lease")?.unwrap_or(LEASE_DEFAULT));
     let lease_max = Duration::from_millis(LEASE_MS_MAX);

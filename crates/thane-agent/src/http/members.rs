@@ -55,7 +55,9 @@ pub(super) async fn round_trip(mut caller: Caller, Path(from): Path<String>, req
     };
     let [a, b] = [known_coordinate(&mut caller, &from).await?, known_coordinate(&mut caller, &to).await?];
     let round_trip = RoundTrip::between((&from, &a), (&to, &b)).ok_or_else(|| {
-        Error::invalid(format!("{from} and {to} cannot be compared; give all agents the same version."))
+        Error::invalid(format!(
+            "The coordinates of {from} and {to} are incompatible; run the same version on all agents."
+        ))
     })?;
     document(&round_trip)
 }
@@ -63,7 +65,7 @@ pub(super) async fn round_trip(mut caller: Caller, Path(from): Path<String>, req
 async fn known_coordinate(caller: &mut Caller, name: &str) -> Result<Coordinate, Error> {
     caller.call(ReadCoordinate(name)).await?.ok_or_else(|| {
         Error::not_found(format!(
-            "There is no coordinate of '{name}': a member has one when this agent has probed it once."
+            "There is no coordinate for '{name}': this agent must probe a member before it has the member's coordinate."
         ))
     })
 }
@@ -103,7 +105,7 @@ pub(super) async fn join(mut caller: Caller, request: Request) -> Reply {
     request.allow(&[])?;
     let JoinBody { addresses, replay } = request.json(r#"{"addresses": ["10.0.0.7"]}"#)?;
     if addresses.is_empty() {
-        return Err(Error::invalid("It takes the address of at least one member.").into());
+        return Err(Error::invalid("At least one member address is required.").into());
     }
     let contacted = caller.call(Join { addresses: &addresses, replay }).await?;
     document(&Joined { asked: addresses.len(), contacted: i64::try_from(contacted).unwrap_or(i64::MAX) })

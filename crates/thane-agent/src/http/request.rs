@@ -44,7 +44,7 @@ impl<S: Sync> FromRequest<S> for Request {
         let query = parts.uri.query().unwrap_or_default();
         let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_too_long_or_broken| {
             HttpError::body_too_large(format!(
-                "The body did not arrive whole, or has more than {BODY_BYTES_MAX} bytes."
+                "The body is incomplete, or larger than {BODY_BYTES_MAX} bytes."
             ))
         })?;
         Ok(Self { params: Params::parse(query), names: names(query), headers: parts.headers, body })
@@ -63,9 +63,11 @@ impl Request {
         let is_known = |name: &str| known.contains(&name) || COMMON.contains(&name);
         let Some(unknown) = self.names.iter().find(|name| !is_known(name)) else { return Ok(()) };
         Err(Error::invalid(match nearest(unknown, known.iter().copied()) {
-            Some(near) => format!("There is no parameter '{unknown}' here; did you mean '{near}'?"),
-            None if known.is_empty() => format!("There is no parameter '{unknown}' here, nor any other."),
-            None => format!("There is no parameter '{unknown}' here; there are {}.", known.join(", ")),
+            Some(near) => format!("Unknown parameter '{unknown}'; did you mean '{near}'?"),
+            None if known.is_empty() => {
+                format!("Unknown parameter '{unknown}': this route takes no parameters.")
+            }
+            None => format!("Unknown parameter '{unknown}': this route accepts {}.", known.join(", ")),
         }))
     }
 
@@ -88,7 +90,7 @@ impl Request {
     pub(super) fn tags(&self) -> Result<BTreeMap<String, String>, Error> {
         let pair = |tag: &str| match tag.split_once('=') {
             Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
-            None => Err(Error::invalid(format!("'{tag}' is no tag: write tag=KEY=VALUE."))),
+            None => Err(Error::invalid(format!("Invalid tag '{tag}': expected tag=KEY=VALUE."))),
         };
         self.params.all("tag").map(pair).collect()
     }
@@ -120,8 +122,10 @@ impl Request {
 
     /// Parses a boolean parameter, which defaults to false.
     pub(super) fn flag(&self, name: &str) -> Result<bool, Error> {
-        let flag =
-            self.params.flag(name).map_err(|_other| Error::invalid(format!("'{name}' is true or false.")))?;
+        let flag = self
+            .params
+            .flag(name)
+            .map_err(|_other| Error::invalid(format!("The parameter '{name}' must be true or false.")))?;
         Ok(flag.unwrap_or_default())
     }
 
@@ -129,7 +133,7 @@ impl Request {
     pub(super) fn number<N: FromStr>(&self, name: &str) -> Result<Option<N>, Error> {
         let parsed = self.optional(name).map(|text| {
             text.parse()
-                .map_err(|_error| Error::invalid(format!("'{text}' is no number that '{name}' can be.")))
+                .map_err(|_error| Error::invalid(format!("'{text}' is not a valid number for '{name}'.")))
         });
         parsed.transpose()
     }
@@ -138,7 +142,9 @@ impl Request {
     pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, Error> {
         let parsed = self.optional(name).map(|text| {
             let parsed = parse_duration(text).ok().and_then(GoDuration::to_std);
-            parsed.ok_or_else(|| Error::invalid(format!("'{text}' is no duration: write {name}=1m30s.")))
+            parsed.ok_or_else(|| {
+                Error::invalid(format!("Invalid duration '{text}': expected a value such as {name}=1m30s."))
+            })
         });
         parsed.transpose()
     }
@@ -200,9 +206,9 @@ struct JsonPayload {
 impl JsonPayload {
     fn bytes(self) -> Result<Vec<u8>, Error> {
         match self {
-            Self { base64: Some(base64), .. } => STANDARD
-                .decode(base64)
-                .map_err(|error| Error::invalid(format!("The base64 is none: {error}."))),
+            Self { base64: Some(base64), .. } => {
+                STANDARD.decode(base64).map_err(|error| Error::invalid(format!("Invalid base64: {error}.")))
+            }
             Self { text: Some(text), .. } => Ok(text.into_bytes()),
             _ => Err(Error::invalid(format!("The body is not {PAYLOAD}."))),
         }
@@ -234,7 +240,7 @@ mod tests {
             ("application/json", r#" [{"text":"a"},{"text":"b"}]"#, Ok(vec!["a", "b"])),
             ("application/json", r#"{"a":1}"#, Err("unknown field `a`")),
             ("application/json", "{}", Err("say Content-Type: text/plain")),
-            ("application/json", r#"{"base64":"?"}"#, Err("The base64 is none")),
+            ("application/json", r#"{"base64":"?"}"#, Err("Invalid base64")),
         ] {
             let found = request("/", kind, body).await.payloads();
             match (found, payloads) {
@@ -251,9 +257,12 @@ mod tests {
     async fn mistyped_parameters_are_named() {
         let request = request("/?form=oldest&token=x&wait=5&count=many", "", "").await;
         let error = request.allow(&["from", "wait", "count"]).unwrap_err();
-        assert_eq!(error.message(), "There is no parameter 'form' here; did you mean 'from'?");
+        assert_eq!(error.message(), "Unknown parameter 'form'; did you mean 'from'?");
         assert!(request.allow(&["form", "wait", "count"]).is_ok());
-        assert_eq!(request.duration("wait").unwrap_err().message(), "'5' is no duration: write wait=1m30s.");
+        assert_eq!(
+            request.duration("wait").unwrap_err().message(),
+            "Invalid duration '5': expected a value such as wait=1m30s."
+        );
         assert!(request.number::<u64>("count").is_err());
     }
 }

@@ -116,11 +116,15 @@ fn edit(
         (None, None) => (whole, ""),
         (Some(field), None) => (of_field, field),
         (None, Some(element)) => (of_element, element),
-        _ => return Err(Error::invalid("'field' is for maps and 'element' for sets; it takes one of them.")),
+        _ => {
+            return Err(Error::invalid(
+                "Specify either 'field' (for a map) or 'element' (for a set), not both.",
+            ));
+        }
     };
     let lasts = request.duration("ttl")?;
     if lasts.is_some_and(|lasts| lasts < Duration::from_millis(1)) {
-        return Err(Error::invalid("With so short a 'ttl' the key would end before it is there."));
+        return Err(Error::invalid("The 'ttl' must be at least 1ms."));
     }
     Ok(KeyEdit {
         name: name.to_owned(),

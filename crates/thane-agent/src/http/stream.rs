@@ -72,7 +72,7 @@ impl Context {
     pub(super) fn stream(&self, source: impl Source) -> Reply {
         let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_none_left| {
             Error::unavailable(format!(
-                "There are {STREAMS_MAX} streams already; end one, or ask another agent."
+                "This agent has reached the limit of {STREAMS_MAX} streams; close one, or use another agent."
             ))
         })?;
         let backend = Arc::clone(&self.backend);

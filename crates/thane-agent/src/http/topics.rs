@@ -133,7 +133,7 @@ pub(super) async fn read(
     let read = ReadTopic {
         count: request.number("count")?.unwrap_or_default(),
         wait_ns: u64::try_from(request.duration("wait")?.unwrap_or_default().as_nanos())
-            .map_err(|_too_long| Error::invalid("Nobody waits for so long."))?,
+            .map_err(|_too_long| Error::invalid("The 'wait' duration is too long."))?,
         ..part(request.optional("from").unwrap_or("oldest"))
     };
     let TopicPart { messages, cursor, note } = caller.call(read).await?;

@@ -115,7 +115,7 @@ fn run(jobs: &Receiver<Job>, lines: &Lines, out: &mut impl Write) {
                 }
                 let lost = lines.dropped.swap(0, Ordering::Relaxed);
                 if lost > 0 {
-                    let notice = format!("    ({lost} lines left out: standard output does not keep up)\n");
+                    let notice = format!("    ({lost} lines dropped: standard output cannot keep up)\n");
                     buffer.extend_from_slice(notice.as_bytes());
                 }
                 has_reader = has_reader && out.write_all(&buffer).and_then(|()| out.flush()).is_ok();
@@ -181,7 +181,7 @@ mod tests {
         let lines = text.lines().count();
         assert!((QUEUE_LINES_MAX..2 * QUEUE_LINES_MAX).contains(&lines), "{lines} lines");
         assert!(text.starts_with("    0\n"), "the oldest lines are kept");
-        assert!(text.contains("lines left out: standard output does not keep up"), "{}", &text[..200]);
+        assert!(text.contains("lines dropped: standard output cannot keep up"), "{}", &text[..200]);
         console.info("later");
         console.flush(Duration::from_secs(10));
         assert!(written.lock().unwrap().ends_with(b"    later\n"), "a drained queue accepts lines again");

@@ -71,7 +71,7 @@ impl Sentence {
     fn finish(mut self) -> String {
         if self.suppressed > 0 {
             // Writing to a String cannot fail.
-            _ = write!(self.text, " ({} similar lines left out)", self.suppressed);
+            _ = write!(self.text, " ({} similar lines suppressed)", self.suppressed);
         }
         self.text
     }

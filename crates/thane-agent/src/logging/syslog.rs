@@ -120,7 +120,7 @@ impl SyslogSink {
         let Some((_name, facility)) = FACILITIES.iter().find(|(name, _)| *name == upper) else {
             let names: Vec<&str> = FACILITIES.iter().map(|(name, _number)| *name).collect();
             return Err(format!(
-                "Syslog setup failed: invalid syslog facility: {facility}; syslog_facility is one of {}",
+                "Syslog setup failed: invalid syslog facility: {facility}; syslog_facility must be one of {}",
                 names.join(", ")
             ));
         };
@@ -141,8 +141,8 @@ impl SyslogSink {
         let first = shared.paths.first().map(|path| path.display().to_string()).unwrap_or_default();
         shared.lock().link.is_none().then(|| {
             format!(
-                "Warning: no system log listens at {first}: the log goes to standard output alone until one does. In a \
-                 container that is usual: leave out -syslog (enable_syslog), or give it the host's {first}"
+                "Warning: no syslog daemon is listening at {first}; logging only to standard output until one is. \
+                 This is common in containers: remove -syslog (enable_syslog), or mount the host's {first}"
             )
         })
     }
@@ -211,7 +211,7 @@ impl Shared {
                     state.queue.pop_front();
                     if state.dropped > 0 && state.queue.is_empty() {
                         let lost = std::mem::take(&mut state.dropped);
-                        let text = format!("agent: {lost} lines were lost on their way to syslog");
+                        let text = format!("agent: {lost} lines could not be sent to syslog");
                         state.queue.push_back(self.message(severity(LogLevel::Warn), &text));
                     }
                 }
@@ -390,7 +390,7 @@ mod tests {
         let sink = place.open("USER").unwrap();
         let warning = sink.warning().unwrap();
         assert!(
-            warning.contains("no system log listens at /") && warning.contains("enable_syslog"),
+            warning.contains("no syslog daemon is listening at /") && warning.contains("enable_syslog"),
             "{warning}"
         );
         sink.write(LogLevel::Info, "said to nobody");
@@ -427,7 +427,7 @@ mod tests {
         assert_eq!(sink.shared.lock().queue.len(), QUEUE_MAX);
         let reading = tokio::task::spawn_blocking(move || {
             let mut lines = Vec::new();
-            while !lines.last().is_some_and(|line: &String| line.contains("lines were lost")) {
+            while !lines.last().is_some_and(|line: &String| line.contains("lines could not be sent")) {
                 lines.push(receive(&listener));
             }
             lines
@@ -439,7 +439,7 @@ mod tests {
         let last = lines.last().unwrap();
         assert!(
             last.ends_with(&format!(
-                "serf[{}]: agent: {lost} lines were lost on their way to syslog\n",
+                "serf[{}]: agent: {lost} lines could not be sent to syslog\n",
                 std::process::id()
             )),
             "{last}"

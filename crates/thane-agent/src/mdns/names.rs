@@ -18,13 +18,13 @@ const NAME_BYTES_MAX: usize = 255;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NameProblem {
     /// A label is empty or too long.
-    #[error("\"{label}\" has {} bytes between two dots, DNS takes 1 to {LABEL_BYTES_MAX}", label.len())]
+    #[error("\"{label}\" has a label of {} bytes, but DNS allows 1 to {LABEL_BYTES_MAX}", label.len())]
     Label {
         /// The label, with its prefix.
         label: String,
     },
     /// The whole name is too long.
-    #[error("\"{name}\" needs {bytes} bytes, DNS takes {NAME_BYTES_MAX}")]
+    #[error("\"{name}\" needs {bytes} bytes, but DNS allows at most {NAME_BYTES_MAX}")]
     Name {
         /// The name.
         name: String,
@@ -118,7 +118,7 @@ mod tests {
         let problem = service(&long).unwrap_err();
         assert_eq!(
             problem.to_string(),
-            format!("\"_serf_{long}\" has 64 bytes between two dots, DNS takes 1 to 63")
+            format!("\"_serf_{long}\" has a label of 64 bytes, but DNS allows 1 to 63")
         );
         assert!(service(&"x".repeat(57)).is_ok());
         assert_eq!(service("a..b").unwrap_err(), NameProblem::Label { label: String::new() });

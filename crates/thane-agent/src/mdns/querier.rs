@@ -101,6 +101,7 @@ async fn receive(asker: &Asker, buffer: &mut [u8]) -> io::Result<(usize, SocketA
 
 fn question_id() -> io::Result<u16> {
     let mut bytes = [0; 2];
-    getrandom::fill(&mut bytes).map_err(|_unavailable| io::Error::other("no random numbers"))?;
+    getrandom::fill(&mut bytes)
+        .map_err(|_unavailable| io::Error::other("the system's random number generator is unavailable"))?;
     Ok(u16::from_be_bytes(bytes))
 }

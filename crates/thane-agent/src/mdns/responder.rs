@@ -19,12 +19,12 @@ pub(super) async fn run(socket: UdpSocket, identity: Identity) {
             Ok((length, from)) => {
                 for answer in identity.answers(&buffer[..length]) {
                     if let Err(error) = socket.send_to(&answer, from).await {
-                        debug!(target: "agent.mdns", "Failed to answer {from}: {error}");
+                        debug!(target: "agent.mdns", "Failed to respond to {from}: {error}");
                     }
                 }
             }
             Err(error) => {
-                debug!(target: "agent.mdns", "Failed to read a question: {error}");
+                debug!(target: "agent.mdns", "Failed to read a query: {error}");
                 sleep(FAILURE_PAUSE).await;
             }
         }

@@ -85,7 +85,7 @@ pub(super) fn listen(interfaces: &[Interface], port: u16) -> io::Result<Vec<UdpS
     let mut add = |result: io::Result<UdpSocket>, what: &str| match result {
         Ok(socket) => sockets.push(socket),
         Err(error) => {
-            debug!(target: "agent.mdns", "No mDNS questions over {what}: {error}");
+            debug!(target: "agent.mdns", "Cannot listen for mDNS queries over {what}: {error}");
             failure.get_or_insert(error);
         }
     };
@@ -177,7 +177,7 @@ impl Asker {
         let v4 = (!v4_interfaces.is_empty()).then(open_v4);
         let v6 = (!v6_interfaces.is_empty()).then(open_v6);
         let (v4, v6) = match (v4, v6) {
-            (None, None) => return Err(io::Error::other("no interface has an address that may be used")),
+            (None, None) => return Err(io::Error::other("no interface has a usable address")),
             (Some(Err(error)), None | Some(Err(_))) | (None, Some(Err(error))) => return Err(error),
             (v4, v6) => (v4.and_then(Result::ok), v6.and_then(Result::ok)),
         };
@@ -197,7 +197,7 @@ impl Asker {
     /// # Errors
     /// The first failure, if sending failed on every interface.
     pub(super) async fn ask(&self, question: &[u8]) -> io::Result<()> {
-        let mut outcome = Err(io::Error::other("there is no interface to ask on"));
+        let mut outcome = Err(io::Error::other("there is no interface to send the query on"));
         let mut failure = None;
         let mut note = |result: io::Result<usize>| match result {
             Ok(_bytes) => outcome = Ok(()),

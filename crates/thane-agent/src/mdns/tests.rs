@@ -458,9 +458,9 @@ async fn what_cannot_work_is_refused_with_a_reason() {
     let refused = |config: MdnsConfig| start(config, never).unwrap_err().to_string();
     let good = on_loopback("cl", "node", "127.0.0.1:7946");
     let both_off = MdnsConfig { disable_ipv4: true, disable_ipv6: true, ..good.clone() };
-    assert!(refused(both_off).contains("both turned off"));
+    assert!(refused(both_off).contains("disabled for both IPv4 and IPv6"));
     let long = MdnsConfig { cluster: "x".repeat(60), ..good.clone() };
-    assert!(refused(long).contains("66 bytes between two dots"));
+    assert!(refused(long).contains("a label of 66 bytes"));
     let nowhere = MdnsConfig { interface: Some("nowhere0".to_owned()), ..good };
     assert_eq!(refused(nowhere), "interface 'nowhere0' does not exist; check mdns.interface and interface");
 }

@@ -72,13 +72,13 @@ impl Watcher {
         let names = if names.is_empty() { "no interface".to_owned() } else { names.join(", ") };
         match sockets::listen(found, self.pace.port) {
             Ok(listeners) => {
-                info!(target: "agent.mdns", "Interfaces have changed: listening for mDNS questions on {names}");
+                info!(target: "agent.mdns", "Interfaces have changed: listening for mDNS queries on {names}");
                 self.failed = false;
                 self.answer_on(listeners);
             }
             Err(error) => {
                 if !self.failed {
-                    warn!(target: "agent.mdns", "Others cannot find this node by mDNS: cannot listen on {names}: {error}; trying again");
+                    warn!(target: "agent.mdns", "Peers cannot find this node by mDNS: cannot listen on {names}: {error}; retrying");
                 }
                 self.failed = true;
             }

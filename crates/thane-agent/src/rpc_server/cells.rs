@@ -69,7 +69,7 @@ impl FanOut {
         AskCells { cells, command, body }: AskCells,
     ) -> Result<Self, Error> {
         let request = Request::decode(&Command::from_name(&command), &body)
-            .map_err(|error| Error::invalid(format!("the body of '{command}' cannot be read: {error}")))?;
+            .map_err(|error| Error::invalid(format!("cannot decode the body of '{command}': {error}")))?;
         Ok(match request {
             Request::Event { name, payload, coalesce } => {
                 let request = SendEvent { name: &name, payload: payload.unwrap_or_default(), coalesce };
@@ -153,9 +153,9 @@ fn response(body: Option<ResponseBody>) -> Vec<u8> {
 fn check_remote(request: &Request) -> Result<(), Error> {
     match request.command() {
         command if REMOTE.contains(&command.name()) => Ok(()),
-        command => {
-            Err(Error::invalid(format!("'{command}' stays in the own cell; give it to an agent there")))
-        }
+        command => Err(Error::invalid(format!(
+            "'{command}' cannot be forwarded to another cell; send it to an agent in that cell"
+        ))),
     }
 }
 
@@ -170,7 +170,7 @@ async fn execute(mut caller: Caller, request: &[u8]) -> Result<Vec<u8>, Error> {
     let mut decoder = RequestDecoder::new();
     decoder.push(request);
     let request = decoder.next_request().ok().flatten();
-    let (_, request) = request.ok_or_else(|| Error::invalid("the command cannot be read"))?;
+    let (_, request) = request.ok_or_else(|| Error::invalid("cannot decode the command"))?;
     check_remote(&request)?;
     let response = match ThaneRequest::try_from(request) {
         Ok(request) => request.serve(0, &mut Dispatcher::new(caller)).await,
@@ -190,7 +190,7 @@ async fn whole_query(caller: &mut Caller, query: rpc::Query) -> Result<Vec<u8>, 
             );
             if bytes.len() > BODY_BYTES_MAX {
                 return Err(Error::invalid(
-                    "the query was sent, but its answers have more than 1 MiB; ask fewer members",
+                    "the query was sent, but its responses exceed 1 MiB; query fewer members",
                 ));
             }
         }

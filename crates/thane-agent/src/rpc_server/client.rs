@@ -51,12 +51,12 @@ pub(super) async fn serve(mut stream: TcpStream, peer: SocketAddr, shared: Arc<S
         // The client sees end-of-file after the last response.
         Ok(()) => {
             if let Err(reason) = write_half.shutdown().await {
-                debug!(target: "agent.ipc", "Connection of client {peer} broke: {reason}");
+                debug!(target: "agent.ipc", "Connection to client {peer} failed: {reason}");
             }
         }
         Err(reason) if reason.kind() == io::ErrorKind::TimedOut => {
             let patience = PATIENCE.as_secs();
-            warn!(target: "agent.ipc", "Client {peer} has read nothing for {patience}s; its connection is closed");
+            warn!(target: "agent.ipc", "Client {peer} has read nothing for {patience}s; closing its connection");
         }
         Err(reason) => debug!(target: "agent.ipc", "Failed to write to client {peer}: {reason}"),
     }
@@ -79,7 +79,7 @@ async fn read_requests(
             Ok(0) => return,
             Ok(bytes) => bytes,
             Err(reason) => {
-                debug!(target: "agent.ipc", "Connection of client {client} broke: {reason}");
+                debug!(target: "agent.ipc", "Connection to client {client} failed: {reason}");
                 return;
             }
         };
@@ -105,7 +105,7 @@ async fn read_requests(
         if unfinished_bytes > REQUEST_BYTES_MAX {
             warn!(
                 target: "agent.ipc",
-                "Client {client} sent a request of more than {REQUEST_BYTES_MAX} bytes; its connection is closed"
+                "Client {client} sent a request of more than {REQUEST_BYTES_MAX} bytes; closing its connection"
             );
             return;
         }

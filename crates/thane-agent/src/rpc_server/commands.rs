@@ -259,7 +259,7 @@ impl Session {
         while self.queries.try_join_next().is_some() {}
         if self.queries.len() >= QUERIES_MAX {
             return Err(Error::overloaded(format!(
-                "This connection has {QUERIES_MAX} queries under way; wait until some of them end"
+                "This connection has {QUERIES_MAX} queries in progress; wait for some of them to finish"
             )));
         }
         let replies = self.call(query).await?;
@@ -273,17 +273,17 @@ impl Session {
         let filters =
             EventFilter::parse_list(filter).map_err(|_part| Error::invalid(error_text::INVALID_FILTER))?;
         if filters.iter().any(|filter| filter.topic().is_some()) {
-            return Err(Error::invalid("Messages of topics are no events; read them with 'read-topic'"));
+            return Err(Error::invalid("Topic messages are not events; read them with 'read-topic'"));
         }
         if filters.iter().any(|filter| filter.keys().is_some()) {
-            return Err(Error::invalid("Changes of keys are no events; watch them with 'kv-watch'"));
+            return Err(Error::invalid("Key changes are not events; watch them with 'kv-watch'"));
         }
         if self.streams.contains_key(&seq) {
             return Err(Error::conflict(error_text::STREAM_EXISTS));
         }
         if self.streams.len() >= STREAMS_MAX {
             return Err(Error::overloaded(format!(
-                "This connection has {STREAMS_MAX} streams already; stop one or open another connection"
+                "This connection has reached the limit of {STREAMS_MAX} streams; stop one or open another connection"
             )));
         }
         let hub = self.call(OpenEvents).await?;

@@ -33,9 +33,11 @@ impl Service<AskCells> for Dispatcher {
     async fn call(&mut self, request: AskCells) -> Result<CellAnswers, Error> {
         let mut fan_out = match self.fan_out.take() {
             _ if !request.command.is_empty() => Box::pin(FanOut::begin(&mut self.caller, request)).await?,
-            begun => {
-                begun.ok_or_else(|| Error::invalid("this connection waits for no cell; name a Command"))?
-            }
+            begun => begun.ok_or_else(|| {
+                Error::invalid(
+                    "this connection has no request to other cells in progress; set Command to start one",
+                )
+            })?,
         };
         let answers = fan_out.poll().await;
         self.fan_out = (!answers.is_done).then_some(fan_out);

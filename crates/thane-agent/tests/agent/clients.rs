@@ -226,7 +226,7 @@ fn a_client_that_does_not_read_is_let_go_and_costs_the_others_nothing() {
     let payload = vec![b'x'; 400];
     let mut seq = 2;
     let deadline = Instant::now() + 2 * DEADLINE;
-    while !agent.said().contains("has read nothing for 10s; its connection is closed") {
+    while !agent.said().contains("has read nothing for 10s; closing its connection") {
         assert!(Instant::now() < deadline, "the client was not let go:\n{}", agent.said().len());
         for _burst in 0..50 {
             seq += 1;
@@ -243,7 +243,7 @@ fn a_client_over_the_limit_is_refused() {
     let agent = Agent::start(&["-node=alpha"]);
     let clients: Vec<_> = (0..256).map(|_client| agent.client()).collect();
     assert_eq!(agent.connect().until_closed(), Vec::<Value>::new());
-    agent.wait_for("256 clients are connected already");
+    agent.wait_for("reached the limit of 256 clients");
     drop(clients);
     let deadline = Instant::now() + DEADLINE;
     loop {

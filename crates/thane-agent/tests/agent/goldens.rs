@@ -130,7 +130,7 @@ const DIFFERENT: &[Different] = &[
         name: "syslog_none",
         why: "an agent goes on without a system log, and says so",
         differences: &["comes up: true"],
-        says: "==> Warning: no system log listens at /dev/log",
+        says: "==> Warning: no syslog daemon is listening at /dev/log",
     },
     Different {
         name: "snapshot_life",

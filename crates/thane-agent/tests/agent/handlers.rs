@@ -182,11 +182,11 @@ fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     let said = agent.said();
     let lines = said.lines().filter(|line| line.contains(&script));
     // On a slow machine it is told each minute that it still runs.
-    let lines: Vec<&str> = lines.filter(|line| !line.contains("has run for")).collect();
+    let lines: Vec<&str> = lines.filter(|line| !line.contains("has been running for")).collect();
     let about = |words: &str| lines.iter().filter(|line| line.contains(words)).count();
     assert_eq!(about("slow, execution exceeding 1s"), 1, "{lines:#?}");
     assert_eq!(
-        about("is too slow: 4096 events wait for it and 1 were dropped so far; event_handler_timeout ends"),
+        about("is too slow: 4096 events are queued and 1 were dropped so far; set event_handler_timeout"),
         1,
         "{lines:#?}"
     );
@@ -207,13 +207,13 @@ fn a_handler_with_a_time_limit_is_ended_and_the_next_event_gets_its_turn() {
     client.ask(2, &event("one", ""), 1);
     client.ask(3, &event("two", ""), 1);
     assert_eq!(file.wait_for("two"), "one\ntwo\n");
-    agent.wait_for("was ended after 6s, 1 times so far");
+    agent.wait_for("was killed after 6s, 1 times so far");
     let deadline = Instant::now() + DEADLINE;
     while sample(&metrics(&metrics_addr), "thane_handler_kills_total{") < 2.0 {
         assert!(Instant::now() < deadline, "{}", metrics(&metrics_addr));
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert_eq!(agent.said().matches("was ended after").count(), 1, "one line a minute");
+    assert_eq!(agent.said().matches("was killed after").count(), 1, "one line a minute");
 }
 
 /// A worker that a script started, that has closed its output and ignores the request to end, is ended with it.

@@ -268,7 +268,7 @@ fn who_reads_slowly_misses_no_message_and_is_told_of_missed_events() {
         assert_eq!(text.split(' ').next(), Some(number.to_string().as_str()));
     }
 
-    let notice = "Dropping events to an HTTP client that does not read them";
+    let notice = "Dropping events for an HTTP client that is not reading them";
     while !alpha.agent.said().contains(notice) {
         let payload = "x".repeat(400);
         assert_eq!(alpha.ask("POST", "events/load?coalesce=false", &payload).status, 200);
@@ -396,10 +396,10 @@ fn mistakes_are_answered_with_a_sentence() {
         ("GET", "explain/alpah", "", 404, "no member is named \"alpah\"; did you mean \"alpha\"?"),
         ("GET", "members?nam=a", "", 400, "did you mean 'name'?"),
         ("GET", "members?name=we**b", "", 400, "Failed to compile regex"),
-        ("GET", "members?tag=role", "", 400, "write tag=KEY=VALUE"),
-        ("GET", "rtt/nobody", "", 404, "There is no coordinate of 'nobody'"),
-        ("GET", "events?filter=bogus", "", 400, "'bogus' is no filter"),
-        ("GET", "events?log-level=loud", "", 400, "'loud' is no level of the log"),
+        ("GET", "members?tag=role", "", 400, "expected tag=KEY=VALUE"),
+        ("GET", "rtt/nobody", "", 404, "There is no coordinate for 'nobody'"),
+        ("GET", "events?filter=bogus", "", 400, "Invalid filter 'bogus'"),
+        ("GET", "events?log-level=loud", "", 400, "Invalid log level 'loud'"),
         ("POST", "events/deploy", &"x".repeat(2000), 400, "exceeds configured limit"),
         ("POST", "queries/_serf_x", "", 400, "'_serf_' prefix"),
         ("POST", "responses/7", "", 404, "No pending queries"),
@@ -409,9 +409,9 @@ fn mistakes_are_answered_with_a_sentence() {
         ("GET", "topics/t/messages?from=there", "", 400, "is no cursor"),
         ("PUT", "topics/x?order=bogus", "", 400, "bogus"),
         ("GET", "kv/none", "", 404, "There is no key 'none'"),
-        ("PUT", "kv/a?ttl=5", "", 400, "'5' is no duration"),
-        ("PUT", "kv/a?field=b&element=c", "", 400, "it takes one of them"),
-        ("POST", "kv", "[{\"key\": \"a\"}]", 400, "the store knows no edit"),
+        ("PUT", "kv/a?ttl=5", "", 400, "Invalid duration '5'"),
+        ("PUT", "kv/a?field=b&element=c", "", 400, "'element' (for a set), not both"),
+        ("POST", "kv", "[{\"key\": \"a\"}]", 400, "unknown action \"\" for the store"),
         ("POST", "join", "{}", 400, "missing field `addresses`"),
         ("POST", "join", "{\"addresses\": [\"127.0.0.1:1\"]}", 502, "Failed to join"),
         ("PUT", "keyring", "", 400, "The body must be a key"),

@@ -89,7 +89,7 @@ fn the_document_has_exactly_the_query_parameters_that_are_accepted() {
                 Response::of(&agent, &method, &format!("{}?not-a-parameter", example(path)), &headers, KEY);
             let (status, error) = (response.status, response.text());
             assert!(status == 400 && error.contains("not-a-parameter"), "{method} {path}: {status} {error}");
-            let names = error.split_once("; there are ").map_or("", |(_, names)| names);
+            let names = error.split_once(": this route accepts ").map_or("", |(_, names)| names);
             accepted.extend(names.trim_end_matches(['.', '\n']).split_terminator(", ").map(str::to_owned));
         }
         let described = query_parameters(&document, operation).into_iter().map(str::to_owned);

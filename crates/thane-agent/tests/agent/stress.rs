@@ -161,7 +161,7 @@ fn a_reader_of_the_log_that_hangs_costs_lines_and_nothing_else() {
         let event = Request::Event { name: "said".to_owned(), payload: payload.clone(), coalesce: false };
         assert_eq!(client.ask(seq, &event, 1), [ok(seq)]);
     }
-    let told = read_until("lines left out: standard output does not keep up");
+    let told = read_until("lines dropped: standard output cannot keep up");
     let count: u64 = told.trim().trim_start_matches('(').split(' ').next().unwrap().parse().unwrap();
     assert!(count > 100, "{told}");
     assert_eq!(client.ask(2_000, &event("after"), 1), [ok(2_000)]);
@@ -186,7 +186,7 @@ fn a_script_that_never_ends_holds_up_neither_the_agent_nor_its_end() {
     for seq in 2..4200 {
         assert_eq!(client.ask(seq, &event("load"), 1), [ok(seq)]);
     }
-    agent.wait_for("Script 'exec sleep 1000' is too slow: 4096 events wait for it");
+    agent.wait_for("Script 'exec sleep 1000' is too slow: 4096 events are queued");
     let children = Command::new("pgrep").arg("-P").arg(agent.id().to_string()).stderr(Stdio::null()).output();
     agent.signal("INT");
     let (status, output) = agent.wait();

@@ -172,7 +172,7 @@ fn a_cursor_of_another_topic_loses_nothing_and_says_so() {
             command(&alone, &["subscribe", topic, "-from=oldest", &file, "-count=2"]).output().unwrap();
         assert_eq!((read.status.success(), &read.stdout[..]), (true, &b"v1\nv2\n"[..]));
         let noted = String::from_utf8(read.stderr).unwrap();
-        assert_eq!(noted.contains("the cursor is of another topic"), topic == "other", "{noted}");
+        assert_eq!(noted.contains("the cursor belongs to another topic"), topic == "other", "{noted}");
     }
 }
 

@@ -147,10 +147,10 @@ fn a_majority_that_is_missing_is_named_with_what_to_do() {
     wait_for(&a, |status| {
         status["works"] == false && status["missing"].as_array().is_some_and(|it| it.len() == 2)
     });
-    let (is_well, all) = wait_until_said(&a, &["order", "status"], "b has been gone for");
+    let (is_well, all) = wait_until_said(&a, &["order", "status"], "b has been unreachable for");
     assert!(!is_well, "{all}");
-    assert!(all.contains("1 of 3 voters can take part, and 2 are needed"), "{all}");
-    assert!(all.contains("Start the agents of b, c again"), "{all}");
+    assert!(all.contains("1 of 3 voters are available, and a quorum requires 2"), "{all}");
+    assert!(all.contains("Restart b, c with the same -data-dir"), "{all}");
     let (is_well, all) = said(&a, &["doctor"]);
     assert!(!is_well && all.contains("1 voters can take part, but it takes 2"), "{all}");
     assert!(!all.contains("thane order remove"), "that needs a majority: {all}");

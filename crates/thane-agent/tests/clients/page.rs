@@ -266,7 +266,7 @@ impl Simulation {
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(process.stdout.take().unwrap()).lines().map_while(Result::ok);
         let address = output.into_iter().find_map(|line| {
-            let (_, address) = line.split_once("page is at ")?;
+            let (_, address) = line.split_once("web UI is at ")?;
             Some(address.split(';').next()?.to_owned())
         });
         Self { address: address.unwrap(), _process: Reaped(process) }

@@ -127,7 +127,8 @@ impl Operation for PageAddress {
 
     async fn run(self, cx: Context<'_>) -> Result<String, Error> {
         let address = cx.agent().http.get().cloned();
-        address
-            .ok_or_else(|| Error::disabled("this agent has no page: start it with -http-addr=127.0.0.1:8500"))
+        address.ok_or_else(|| {
+            Error::disabled("the web UI is disabled on this agent: start it with -http-addr=127.0.0.1:8500")
+        })
     }
 }

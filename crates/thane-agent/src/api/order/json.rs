@@ -98,10 +98,12 @@ impl MissingVoter {
     pub(crate) fn sentence(&self) -> String {
         let Self { member, seconds, problem } = self;
         match seconds {
-            _ if !problem.is_empty() => format!("{member} takes no part: {problem}"),
-            Some(0) => format!("{member} has just gone."),
-            Some(seconds) => format!("{member} has been gone for {}.", span(Duration::from_secs(*seconds))),
-            None => format!("{member} cannot be reached."),
+            _ if !problem.is_empty() => format!("{member} is not participating: {problem}"),
+            Some(0) => format!("{member} just became unreachable."),
+            Some(seconds) => {
+                format!("{member} has been unreachable for {}.", span(Duration::from_secs(*seconds)))
+            }
+            None => format!("{member} is unreachable."),
         }
     }
 }
@@ -138,15 +140,17 @@ impl Outlook {
     pub(crate) fn sentence(&self) -> String {
         match self {
             Self { works: false, needed, there, voters, .. } if there < needed => format!(
-                "Nothing can be ordered: {there} of {voters} voters can take part, and {needed} are needed."
+                "Nothing can be ordered: {there} of {voters} voters are available, and a quorum requires {needed}."
             ),
             Self { works: false, .. } => {
-                "Nobody leads: nothing can be ordered until one is elected.".to_owned()
+                "There is no leader: nothing can be ordered until one is elected.".to_owned()
             }
-            Self { voters: 1, .. } => "There is one voter. If it fails, nothing can be ordered.".to_owned(),
-            Self { may_fail: 0, .. } => "If one more fails, nothing can be ordered.".to_owned(),
-            Self { may_fail: 1, .. } => "If one more fails, the others go on.".to_owned(),
-            Self { may_fail, .. } => format!("If {may_fail} more fail, the others go on."),
+            Self { voters: 1, .. } => {
+                "There is only one voter. If it fails, nothing can be ordered.".to_owned()
+            }
+            Self { may_fail: 0, .. } => "If one more voter fails, nothing can be ordered.".to_owned(),
+            Self { may_fail: 1, .. } => "The cluster can tolerate one more voter failure.".to_owned(),
+            Self { may_fail, .. } => format!("The cluster can tolerate {may_fail} more voter failures."),
         }
     }
 
@@ -162,16 +166,18 @@ impl Outlook {
     /// Returns advice for when nothing can be ordered.
     pub(crate) fn remedy(&self, missing: &[MissingVoter]) -> String {
         if self.there >= self.needed || missing.is_empty() {
-            return "An election takes a second or two; then look again.".to_owned();
+            return "An election takes a second or two. Check again shortly.".to_owned();
         }
         if missing.iter().all(|it| !it.problem.is_empty()) {
-            return "Mend what they name. If most voters are lost for good, see 'thane order recover -h'."
+            return "Fix the problems that these voters report. If a majority of the voters is permanently lost, see \
+                 'thane order recover -h'."
                 .to_owned();
         }
         let gone: Vec<_> =
             missing.iter().filter(|it| it.problem.is_empty()).map(|it| it.member.as_str()).collect();
         format!(
-            "Start the agents of {} again, with their -data-dir. If those are lost for good, one voter can go on alone: 'thane order recover -h'.",
+            "Restart {} with the same -data-dir. If the data is permanently lost, one voter can continue alone: see \
+             'thane order recover -h'.",
             gone.join(", ")
         )
     }
@@ -210,16 +216,16 @@ mod tests {
             Outlook::of(&[voter("a", "follows"), voter("b", "unreachable"), voter("c", "unreachable")]);
         assert_eq!(
             outlook.sentence(),
-            "Nothing can be ordered: 1 of 3 voters can take part, and 2 are needed."
+            "Nothing can be ordered: 1 of 3 voters are available, and a quorum requires 2."
         );
         let missing = |seconds: Option<u64>, problem: &str| MissingVoter {
             member: "b".to_owned(),
             seconds,
             problem: problem.to_owned(),
         };
-        assert_eq!(missing(Some(90), "").sentence(), "b has been gone for 90s.");
-        assert_eq!(missing(None, "").sentence(), "b cannot be reached.");
-        assert_eq!(missing(None, "disk full").sentence(), "b takes no part: disk full");
-        assert!(outlook.remedy(&[missing(None, "")]).starts_with("Start the agents of b again"));
+        assert_eq!(missing(Some(90), "").sentence(), "b has been unreachable for 90s.");
+        assert_eq!(missing(None, "").sentence(), "b is unreachable.");
+        assert_eq!(missing(None, "disk full").sentence(), "b is not participating: disk full");
+        assert!(outlook.remedy(&[missing(None, "")]).starts_with("Restart b with the same -data-dir"));
     }
 }

@@ -75,12 +75,12 @@ fn text(value: &[u8]) -> Result<String, String> {
 }
 
 pub(crate) fn decoded(text: &str) -> Result<Vec<u8>, Error> {
-    STANDARD.decode(text).map_err(|error| Error::invalid(format!("its base64 is none: {error}")))
+    STANDARD.decode(text).map_err(|error| Error::invalid(format!("invalid base64: {error}")))
 }
 
 /// Parses a key's version. It is a string in JSON, because it exceeds JavaScript's integer range.
 pub(crate) fn version(text: &str) -> Result<u64, Error> {
-    text.parse().map_err(|_error| Error::invalid(format!("'{text}' is no version of a key")))
+    text.parse().map_err(|_error| Error::invalid(format!("'{text}' is not a valid key version")))
 }
 
 impl KeyDocument {
@@ -182,8 +182,9 @@ impl KeyDocument {
         let lasts_ms = match &self.ends {
             None => 0,
             Some(ends) => {
-                let ends: Timestamp =
-                    ends.parse().map_err(|error| Error::invalid(format!("\"ends\" is no time: {error}")))?;
+                let ends: Timestamp = ends
+                    .parse()
+                    .map_err(|error| Error::invalid(format!("\"ends\" is not a valid time: {error}")))?;
                 let left: i64 = ends.as_millisecond() - Timestamp::now().as_millisecond();
                 match u64::try_from(left) {
                     Ok(left @ 1..) => left,
@@ -250,7 +251,9 @@ impl EditDocument {
         let lasts = ttl.map(|text| {
             let lasts = parse_duration(&text).ok().and_then(GoDuration::to_std);
             let lasts = lasts.map(|lasts| lasts.as_millis()).filter(|millis| *millis > 0);
-            lasts.ok_or_else(|| Error::invalid(format!("'{text}' is no \"ttl\": write \"30s\"")))
+            lasts.ok_or_else(|| {
+                Error::invalid(format!("invalid \"ttl\" '{text}': expected a duration such as \"30s\""))
+            })
         });
         Ok(KeyEdit {
             key,
@@ -329,7 +332,7 @@ mod tests {
             (r#"{"key":"k","value":"a","counter":1}"#, "one of"),
             (r#"{"key":"k","valve":"a"}"#, "valve"),
             (r#"{"key":"k","base64":"?"}"#, "base64"),
-            (r#"{"key":"k","value":"a","ends":"soon"}"#, "no time"),
+            (r#"{"key":"k","value":"a","ends":"soon"}"#, "not a valid time"),
             ("blue", "expected"),
         ] {
             let found = shape(line).unwrap_err();

@@ -71,6 +71,6 @@ async fn of_member(node: &Node, member: &str) -> Result<Vec<rpc::MemberKey>, Err
 
 fn read(key: &str) -> Result<PublicKey, Error> {
     base64_key::decode(key).ok().and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| {
-        Error::invalid(format!("{key:?} is no key of a member: take one that 'thane topics keys' shows"))
+        Error::invalid(format!("{key:?} is not a valid signing key: use one listed by 'thane topics keys'"))
     })
 }

@@ -8,21 +8,21 @@ use crate::goflags::Parsed;
 
 /// Rejects positional arguments.
 pub(super) fn no_arguments(parsed: &Parsed) -> Result<(), Failure> {
-    if parsed.args().is_empty() { Ok(()) } else { Err(Failure::Usage("It takes no arguments.")) }
+    if parsed.args().is_empty() { Ok(()) } else { Err(Failure::Usage("This command takes no arguments.")) }
 }
 
 /// Reads a flag that must not be negative.
 pub(super) fn number(parsed: &Parsed, name: &'static str) -> Result<u64, Failure> {
     let given = parsed.int(name);
     u64::try_from(given).map_err(|_negative| {
-        Failure::mendable(format!("-{name} is {given}"), format!("-{name} takes a number of 0 or more."))
+        Failure::mendable(format!("Invalid -{name}: {given}"), format!("-{name} must be 0 or greater."))
     })
 }
 
 /// Reads a flag that must be positive.
 pub(super) fn count(parsed: &Parsed, name: &'static str) -> Result<usize, Failure> {
     match number(parsed, name)? {
-        0 => Err(Failure::mendable(format!("-{name} is 0"), format!("-{name} takes a number of 1 or more."))),
+        0 => Err(Failure::mendable(format!("Invalid -{name}: 0"), format!("-{name} must be 1 or greater."))),
         count => Ok(usize::try_from(count).unwrap_or(usize::MAX)),
     }
 }
@@ -38,8 +38,8 @@ pub(super) fn threads(parsed: &Parsed) -> Result<NonZeroUsize, Failure> {
             Ok(NonZeroUsize::new(given as usize).unwrap_or_else(all))
         }
         given => Err(Failure::mendable(
-            format!("-threads is {given}"),
-            format!("-threads takes a number from 0 to {THREADS_MAX}; 0 stands for all processors."),
+            format!("Invalid -threads: {given}"),
+            format!("-threads must be between 0 and {THREADS_MAX}; 0 means one per CPU."),
         )),
     }
 }
@@ -52,8 +52,8 @@ pub(super) fn cases(parsed: &Parsed, name: &'static str) -> Result<usize, Failur
     match count(parsed, name)? {
         count if count <= CASES_MAX => Ok(count),
         count => Err(Failure::mendable(
-            format!("-{name} is {count}"),
-            format!("-{name} takes a number from 1 to {CASES_MAX}."),
+            format!("Invalid -{name}: {count}"),
+            format!("-{name} must be between 1 and {CASES_MAX}."),
         )),
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn none_of(parsed: &Parsed, names: &[&'static str], case: &str) -> Re
     match names.iter().find(|name| parsed.is_set(name)) {
         None => Ok(()),
         Some(name) => {
-            Err(Failure::mendable(format!("-{name} means nothing {case}"), format!("Leave out -{name}.")))
+            Err(Failure::mendable(format!("-{name} cannot be used {case}"), format!("Remove -{name}.")))
         }
     }
 }

@@ -11,8 +11,8 @@ pub(super) fn flags() -> FlagSet {
     with_runs(with_setup(FlagSet::new(
         "sim compare",
         "sim compare [flags] A B",
-        "Runs two settings over the same seeds, and shows each measure of both and how B is beside A. The flags hold for both; A\n\
-         and B say what differs: a scenario, a file, or keys and values with commas between them. - changes nothing.",
+        "Simulates two configurations with the same seeds, and compares their measurements. The flags apply to both. A and B\n\
+         specify the differences: each is a scenario, a file, a comma-separated list of KEY=VALUE pairs, or - for no change.",
     )))
     .example("thane sim compare -scenario crash -seeds 5 - suspicion_mult=2")
     .example("thane sim compare -scenario lossy detector=serf detector=thane")
@@ -21,7 +21,7 @@ pub(super) fn flags() -> FlagSet {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [a, b] = parsed.args() else {
-        return Err(Failure::Usage("Two settings must be given, A and B."));
+        return Err(Failure::Usage("Specify two configurations, A and B."));
     };
     let base = begun(&parsed.without_args())?;
     let side = |argument: &str| {
@@ -66,7 +66,7 @@ fn command(base: &Setup, a: &str, b: &str, runs: &Runs) -> String {
 }
 
 fn stopped() -> Failure {
-    Failure::told("It was stopped before both were measured.")
+    Failure::told("Interrupted before both configurations were measured.")
 }
 
 fn tell(both: &Comparison, command: &str, output: &mut Output) -> Result<(), Failure> {

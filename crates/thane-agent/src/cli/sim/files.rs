@@ -35,7 +35,11 @@ pub(super) fn text(path: &str) -> Result<String, String> {
 pub(super) fn table(path: &str) -> Result<String, String> {
     let size = home::expand(path).ok().and_then(|path| std::fs::metadata(path).ok()).map_or(0, |it| it.len());
     if let Some(room) = room::of_this_process().filter(|room| room.bytes / TABLE_COPIES < size) {
-        return Err(format!("it has {}, and {} leaves too little to read it", room::told(size), room.limit));
+        return Err(format!(
+            "it is {}, and {} leaves too little memory to read it",
+            room::told(size),
+            room.limit
+        ));
     }
     let bytes = bytes(path, TABLE_BYTES_MAX)?;
     match decode(&bytes) {
@@ -64,7 +68,7 @@ fn bytes(path: &str, most: u64) -> Result<Vec<u8>, String> {
     let mut rest = head.into_inner().take(most);
     rest.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     if bytes.len() as u64 > most {
-        return Err(format!("it has more than {}", room::told(most)));
+        return Err(format!("it is larger than {}", room::told(most)));
     }
     Ok(bytes)
 }
@@ -72,7 +76,7 @@ fn bytes(path: &str, most: u64) -> Result<Vec<u8>, String> {
 /// Rejects a file whose first bytes show that it is not text.
 fn check_head(head: &[u8]) -> Result<(), String> {
     match head {
-        [0x1f, 0x8b, ..] => Err("it is compressed; unpack it first, as with gunzip".to_owned()),
+        [0x1f, 0x8b, ..] => Err("it is compressed; decompress it first, for example with gunzip".to_owned()),
         [b'P', b'K', 3, 4, ..] => Err("it is a spreadsheet or an archive; save the table as CSV".to_owned()),
         _ => match decode(head) {
             Err(error @ TextError { what: Fault::Zero | Fault::Utf32, .. }) => Err(error.to_string()),

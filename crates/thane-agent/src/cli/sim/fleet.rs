@@ -27,19 +27,19 @@ pub(super) fn flags() -> FlagSet {
     FlagSet::new(
         "sim fleet",
         "sim fleet [flags]",
-        "Runs a fleet of cells, 100,000 members by default: an event to all of them, a search by name, and a calm minute.\n\
-         That takes 4 GiB and some minutes. Round trips between cells take 20 to 120 ms. All promises of cells are\n\
-         checked meanwhile.",
+        "Simulates a fleet of cells, with 100,000 members by default: an idle minute, an event to all members, and a search\n\
+         by name. This needs 4 GiB of memory and takes a few minutes. Round trips between cells take 20 to 120 ms. All\n\
+         guarantees of cells are checked throughout the run.",
     )
-    .int("cells", 500, "The number of cells; 20 with -faults.")
-    .int("members", 200, "The members of each cell; 50 with -faults.")
-    .int("seconds", 60, "How long the calm lasts.")
-    .int("seed", 1, "The same seed gives the same run.")
-    .bool("cold", false, "Members start within a minute, and know only three seeds.")
-    .bool("aged", false, "The fleet has run for hours, so cells renew their summaries during the calm.")
-    .bool("shared", false, "After the calm, a shared key is written.")
-    .int("end", 0, "At last, this percentage of the processes ends at once, and another event is sent.")
-    .int("faults", 0, "Instead, run so many faults, each drawn from a seed.")
+    .int("cells", 500, "Number of cells. Defaults to 20 with -faults.")
+    .int("members", 200, "Number of members per cell. Defaults to 50 with -faults.")
+    .int("seconds", 60, "Duration of the idle (calm) phase, in seconds.")
+    .int("seed", 1, "Random seed. The same seed reproduces the same run.")
+    .bool("cold", false, "Start the members over one minute, each knowing only three seed members.")
+    .bool("aged", false, "Simulate a fleet that has run for hours, so that cells renew their summaries during the idle phase.")
+    .bool("shared", false, "Write a shared key after the idle phase.")
+    .int("end", 0, "At the end, crash this percentage of the processes simultaneously, and send another event.")
+    .int("faults", 0, "Run this many fault scenarios instead, each generated from a seed.")
     .example("thane sim fleet")
     .example("thane sim fleet -cells=20 -members=500 -end=80")
     .example("thane sim fleet -faults=28")
@@ -47,7 +47,7 @@ pub(super) fn flags() -> FlagSet {
 
 impl From<Violation> for Failure {
     fn from(violation: Violation) -> Self {
-        Self::Aside(format!("A promise of cells does not hold. {violation}."))
+        Self::Aside(format!("A guarantee of cells was violated. {violation}."))
     }
 }
 
@@ -56,11 +56,14 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let (seed, seconds, end) =
         (number(parsed, "seed")?, count(parsed, "seconds")? as u64, number(parsed, "end")?);
     if end > 99 {
-        return Err(Failure::mendable(format!("-end is {end}."), "It is a percentage from 0 to 99."));
+        return Err(Failure::mendable(
+            format!("Invalid -end: {end}"),
+            "-end must be a percentage between 0 and 99.",
+        ));
     }
     let shape = shape(parsed)?;
     if parsed.is_set("faults") {
-        none_of(parsed, &["seconds", "cold", "aged", "shared", "end"], "beside -faults")?;
+        none_of(parsed, &["seconds", "cold", "aged", "shared", "end"], "with -faults")?;
         return drills(seed, count(parsed, "faults")?, shape, output);
     }
     let members = shape.cells * shape.members;
@@ -81,7 +84,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if parsed.bool("cold") {
         fleet.start_cold(60 * SECOND);
         say(format!(
-            "start   all cells are whole {:.1?} after the last start",
+            "start   all cells converged {:.1?} after the last member started",
             fleet.become_whole(600 * SECOND)?
         ))?;
     } else {
@@ -94,30 +97,33 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     run(&mut fleet, seconds, "calm")?;
     let rate = (fleet.bytes_sent() - before) / members as u64 / seconds;
     say(format!(
-        "calm    a member sends {rate} bytes a second; {seconds} virtual seconds took {:.0?}",
+        "calm    each member sends {rate} bytes per second; {seconds} virtual seconds took {:.0?}",
         begun.elapsed()
     ))?;
 
-    progress.note("an event, and a search");
+    progress.note("sending an event and searching");
     say(format!("event   {}", event(&mut fleet)?))?;
     let (asker, sought) = (fleet.any_member(), fleet.any_member());
     let name = fleet.world.name(sought).to_owned();
     let search = fleet.search(asker, &name)?;
     say(format!(
-        "search  {name} is in {}; all cells have answered after {:.0?}",
+        "search  {name} is in {}; all cells responded within {:.0?}",
         search.found_in.join(", "),
         search.took
     ))?;
     if parsed.bool("shared") {
         fleet.edit_shared(asker, "color", thane::kv::Action::Put("blue".into()));
-        say(format!("shared  all members have a key after {:.1?}", fleet.agree_on("color", Some("blue"))?))?;
+        say(format!(
+            "shared  the key reached all members in {:.1?}",
+            fleet.agree_on("color", Some("blue"))?
+        ))?;
     }
     if end > 0 {
-        progress.note("members end");
+        progress.note("crashing members");
         fleet.crash_share(end as f64 / 100.0, Crash::Process);
-        say(format!("loss    {end} % end; an event of that moment {}", event(&mut fleet)?))?;
+        say(format!("loss    {end} % crash; an event sent at the same time {}", event(&mut fleet)?))?;
     }
-    Ok(say("All promises hold.".to_owned())?)
+    Ok(say("All guarantees hold.".to_owned())?)
 }
 
 fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
@@ -127,8 +133,8 @@ fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
     let (cells, members) = (size("cells", DRILLED.cells)?, size("members", DRILLED.members)?);
     if !(2..=CELLS_MAX).contains(&cells) || !(3..=10_000).contains(&members) {
         return Err(Failure::mendable(
-            format!("There is no fleet of {cells} cells with {members} members each."),
-            format!("-cells is 2 to {CELLS_MAX}, and -members 3 to 10000."),
+            format!("Cannot simulate a fleet of {cells} cells with {members} members each."),
+            format!("-cells must be between 2 and {CELLS_MAX}, and -members between 3 and 10000."),
         ));
     }
     // Members share one copy of the directory until it changes.
@@ -141,11 +147,11 @@ fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
     match room::of_this_process() {
         Some(room) if room.bytes < needed => Err(Failure::mendable(
             format!(
-                "This fleet needs about {} of memory, and there are {}.",
+                "This fleet needs about {} of memory, but only {} is available.",
                 room::told(needed),
                 room::told(room.bytes)
             ),
-            "Take fewer -cells or -members.",
+            "Reduce -cells or -members.",
         )),
         _ => Ok(Shape { cells, members }),
     }
@@ -171,7 +177,7 @@ fn drills(first: u64, count: usize, shape: Shape, output: &mut Output) -> Result
     for seed in (first..).take(count) {
         let fault = Fault::of_seed(seed);
         let Err(violation) = drill(seed, shape, fault) else {
-            output.line(&format!("seed {seed}, {fault:?}: all promises hold"))?;
+            output.line(&format!("seed {seed}, {fault:?}: all guarantees hold"))?;
             continue;
         };
         failed += 1;
@@ -184,6 +190,6 @@ fn drills(first: u64, count: usize, shape: Shape, output: &mut Output) -> Result
     if failed == 0 {
         Ok(())
     } else {
-        Err(Failure::Aside(format!("{failed} of {count} faults broke a promise.")))
+        Err(Failure::Aside(format!("{failed} of {count} fault scenarios violated a guarantee.")))
     }
 }

@@ -7,7 +7,7 @@ use crate::cli::{Failure, Output};
 use crate::goflags::{FlagSet, Parsed};
 
 pub(super) fn list_flags() -> FlagSet {
-    FlagSet::new("sim list", "sim list", "Lists the scenarios that are built in, each with what it sets.")
+    FlagSet::new("sim list", "sim list", "Lists the built-in scenarios and their settings.")
         .example("thane sim list")
         .example("thane sim -scenario partition -nodes 30")
 }
@@ -25,8 +25,8 @@ pub(super) fn keys_flags() -> FlagSet {
     FlagSet::new(
         "sim keys",
         "sim keys",
-        "Lists everything that can be set: in a file, with -set KEY=VALUE, or after other. for the members that other_share\n\
-         tells apart. The settings of members bear the names that they have in the library.",
+        "Lists all simulation settings. Set them in a file or with -set KEY=VALUE. With the prefix 'other.', a setting applies\n\
+         to the members selected by other_share. Member settings have the same names as in the library.",
     )
     .example("thane sim -set gossip_interval=100ms -set other_share=50% -set other.detector=serf")
 }
@@ -34,8 +34,8 @@ pub(super) fn keys_flags() -> FlagSet {
 pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
     let mut rows = vec![
-        ["scenario".to_owned(), "Begin with this one of the gallery.".to_owned()],
-        ["fault".to_owned(), "Something that goes wrong; can be given more than once.".to_owned()],
+        ["scenario".to_owned(), "Start from this built-in scenario.".to_owned()],
+        ["fault".to_owned(), "A fault to inject. Can be specified multiple times.".to_owned()],
     ];
     let mut group = "";
     for key in KEYS {

@@ -18,24 +18,24 @@ pub(super) fn flags() -> FlagSet {
     FlagSet::new(
         "sim heal",
         "sim heal [flags]",
-        "Divides clusters for a while, joins the network again, and measures how long the parts take to be one cluster, beside\n\
-         the longest time that their settings allow. Draws clusters of 2 to 500 members, partitions of 1 s to 72 h, seeds that\n\
-         live or die, and up to 30 % loss; or takes one division from the flags.",
+        "Partitions clusters, restores the network, and compares the time they take to merge again with the maximum that their\n\
+         settings allow. By default it generates random cases: 2 to 500 members, partitions of 1 s to 72 h, seed members that\n\
+         survive or die, and up to 30 % packet loss. Use -nodes to specify a single partition instead.",
     )
-    .int("cases", 20, "How many are drawn.")
-    .int("base", 0, "The number that they are drawn from; another one gives other cases.")
-    .int("seed", 0, "The case that is drawn from this seed alone; with -nodes, the seed of that division.")
+    .int("cases", 20, "Number of random cases.")
+    .int("base", 0, "Base number from which the cases are generated. Change it to get different cases.")
+    .int("seed", 0, "Run only the case generated from this seed. With -nodes, the seed for that partition.")
     .int(
         "inputs",
         3_000_000,
-        "What one case may cost, in messages and timers; a larger cluster or a longer partition runs at a slower pace.",
+        "Budget per case, in messages and timers. Larger clusters and longer partitions run at a slower pace to fit.",
     )
-    .int("nodes", 0, "One division of this many members, instead of drawn ones.")
-    .int("here", 1, "With -nodes: members on the first one's side.")
-    .int("seconds", 3600, "With -nodes: how long the partition lasts.")
-    .int("loss", 0, "With -nodes: percent of packets that are lost, all the time.")
-    .int("dead-seeds", 0, "With -nodes: members, from the first on, that die when the partition begins.")
-    .int("pace", 1, "With -nodes: how many times slower than in a LAN members are probed and gossiped to.")
+    .int("nodes", 0, "Simulate one partition of a cluster of this size, instead of random cases.")
+    .int("here", 1, "With -nodes: number of members on the first member's side.")
+    .int("seconds", 3600, "With -nodes: duration of the partition, in seconds.")
+    .int("loss", 0, "With -nodes: percentage of packets lost throughout the run.")
+    .int("dead-seeds", 0, "With -nodes: number of members, starting with the first, that die when the partition begins.")
+    .int("pace", 1, "With -nodes: factor by which probing and gossip are slower than in the LAN profile.")
     .example("thane sim heal -cases 100 -base 7")
     .example("thane sim heal -nodes 50 -here 25 -seconds 259200 -loss 10 -pace 100")
 }
@@ -44,7 +44,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
     let is_given = parsed.is_set("nodes");
     let divisions = if is_given {
-        none_of(parsed, &["cases", "base", "inputs"], "beside -nodes")?;
+        none_of(parsed, &["cases", "base", "inputs"], "with -nodes")?;
         vec![given(parsed)?]
     } else {
         none_of(parsed, &["here", "seconds", "loss", "dead-seeds", "pace"], "without -nodes")?;
@@ -52,16 +52,16 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     };
     let count = divisions.len();
     let threads = available_parallelism().map_or(1, NonZeroUsize::get);
-    let progress = Progress::start(&format!("0 of {count} divisions"));
+    let progress = Progress::start(&format!("0 of {count} partitions"));
     let results =
-        heal_all(&divisions, threads, |done| progress.note(&format!("{done} of {count} divisions")));
+        heal_all(&divisions, threads, |done| progress.note(&format!("{done} of {count} partitions")));
     drop(progress);
     let mut failed = 0;
     for (division, result) in divisions.iter().zip(results) {
         match result {
             Ok(Healed { took, bound, .. }) => {
                 let (took, bound) = (took.as_secs(), bound.as_secs());
-                output.line(&format!("{division}: one again after {took} s, at most {bound} s"))?;
+                output.line(&format!("{division}: healed after {took} s, limit {bound} s"))?;
             }
             Err(unhealed) => {
                 failed += 1;
@@ -75,21 +75,19 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     match failed {
         0 => Ok(()),
-        failed => {
-            Err(Failure::Aside(format!("{failed} of {count} clusters did not become one again in time.")))
-        }
+        failed => Err(Failure::Aside(format!("{failed} of {count} clusters did not heal in time."))),
     }
 }
 
 fn drawn(parsed: &Parsed, output: &mut Output) -> Result<Vec<Division>, Failure> {
     let inputs = count(parsed, "inputs")? as u64;
     if parsed.is_set("seed") {
-        none_of(parsed, &["cases", "base"], "beside -seed")?;
+        none_of(parsed, &["cases", "base"], "with -seed")?;
         return Ok(vec![Division::draw(number(parsed, "seed")?, inputs)]);
     }
     let (cases, base) = (cases(parsed, "cases")?, number(parsed, "base")?);
     output.line(&format!(
-        "{cases} cases from the number {base}: thane sim heal -cases {cases} -base {base} -inputs {inputs}"
+        "{cases} cases from base {base}: thane sim heal -cases {cases} -base {base} -inputs {inputs}"
     ))?;
     Ok(seeds(base, cases).into_iter().map(|seed| Division::draw(seed, inputs)).collect())
 }
@@ -98,8 +96,8 @@ fn given(parsed: &Parsed) -> Result<Division, Failure> {
     let loss = number(parsed, "loss")?;
     if loss >= 100 {
         return Err(Failure::mendable(
-            format!("-loss is {loss}"),
-            "-loss takes per cent of packets, from 0 to 99; with all of them lost nothing is ever one.",
+            format!("Invalid -loss: {loss}"),
+            "-loss must be a percentage between 0 and 99; a cluster that loses every packet cannot heal.",
         ));
     }
     let division = Division {
@@ -119,8 +117,11 @@ fn given(parsed: &Parsed) -> Result<Division, Failure> {
         || !(1..=100_000).contains(&division.pace)
     {
         return Err(Failure::mendable(
-            format!("-nodes {hosts} -here {here} -dead-seeds {dead} -pace {} is no division", division.pace),
-            "-here is at least 1 and less than -nodes, -dead-seeds less than -here, -pace at least 1.",
+            format!(
+                "Invalid partition: -nodes {hosts} -here {here} -dead-seeds {dead} -pace {}",
+                division.pace
+            ),
+            "-here must be at least 1 and less than -nodes, -dead-seeds less than -here, and -pace at least 1.",
         ));
     }
     // Estimate the cost from a setup of the same size and duration.

@@ -25,61 +25,61 @@ use crate::goflags::{FlagSet, Parsed};
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "compare",
-        synopsis: "Set two settings beside each other, over the same seeds",
+        synopsis: "Compare two configurations using the same seeds",
         flags: compare::flags,
         run: Run::Parsed(compare::run),
     },
     Command {
         name: "fleet",
-        synopsis: "Run 100,000 members in cells, calm or under faults",
+        synopsis: "Simulate 100,000 members in cells, idle or with faults",
         flags: fleet::flags,
         run: Run::Parsed(fleet::run),
     },
     Command {
         name: "heal",
-        synopsis: "Divide clusters for a while, and measure when they are one again",
+        synopsis: "Partition clusters and measure how long they take to heal",
         flags: heal::flags,
         run: Run::Parsed(heal::run),
     },
     Command {
         name: "keys",
-        synopsis: "List everything that can be set",
+        synopsis: "List all simulation settings",
         flags: gallery::keys_flags,
         run: Run::Parsed(gallery::keys),
     },
     Command {
         name: "list",
-        synopsis: "List the scenarios that are built in",
+        synopsis: "List the built-in scenarios",
         flags: gallery::list_flags,
         run: Run::Parsed(gallery::list),
     },
     Command {
         name: "paper",
-        synopsis: "Measure again what papers published, and print both",
+        synopsis: "Reproduce published experiments and compare the results",
         flags: paper::flags,
         run: Run::Parsed(paper::run),
     },
     Command {
         name: "replay",
-        synopsis: "Play a recorded life of an agent again, and tell why it decided as it did",
+        synopsis: "Replay an agent's recording and explain its decisions",
         flags: replay::flags,
         run: Run::Parsed(replay::run),
     },
     Command {
         name: "rules",
-        synopsis: "Compare the rules that end gossip of a message",
+        synopsis: "Compare the rules for when to stop gossiping a message",
         flags: rules::flags,
         run: Run::Parsed(rules::run),
     },
     Command {
         name: "run",
-        synopsis: "Simulate a cluster; the same as without a command",
+        synopsis: "Simulate a cluster (the default command)",
         flags: run::flags,
         run: Run::Parsed(run::run),
     },
     Command {
         name: "sweep",
-        synopsis: "Look for bugs of Thane itself: random faults under all checkers",
+        synopsis: "Search for bugs in Thane by injecting random faults",
         flags: sweep::flags,
         run: Run::Parsed(sweep::run),
     },
@@ -89,9 +89,9 @@ pub(super) fn flags() -> FlagSet {
     run::with_runs(run::with_setup(FlagSet::new(
         "sim",
         "sim [COMMAND] [flags] [SCENARIO|FILE.toml|KEY=VALUE]...",
-        "Tells what a cluster would do: with your settings, on such a network, when such things go wrong. It runs the very code that\n\
-         an agent runs, on virtual machines with a virtual network and in virtual time: minutes pass in seconds. Everything is\n\
-         drawn from one number, the seed; the same seed gives the same run. Without a command it is thane sim run.",
+        "Simulates how a cluster behaves with your settings, network conditions and faults. It runs the same code as an agent,\n\
+         on a virtual network and in virtual time, so minutes pass in seconds. All randomness comes from one seed, and the\n\
+         same seed reproduces the same run. The default command is 'thane sim run'.",
     )))
     .example("thane sim crash")
     .example("thane sim -nodes 1000 -loss 0.05 -crash 10 -html report.html")

@@ -8,7 +8,7 @@ use crate::goflags::{FlagSet, Parsed};
 
 /// Adds `-html` to a command.
 pub(super) fn with_page(flags: FlagSet) -> FlagSet {
-    flags.string("html", "", "Write a report with charts into this file; it opens without a network.")
+    flags.string("html", "", "Write an HTML report with charts to this file. The report works offline.")
 }
 
 /// The report file, if one was requested.
@@ -23,8 +23,8 @@ impl Page {
         }
         let file: File = File::create(path).map_err(|error: std::io::Error| {
             Failure::mendable(
-                format!("The report '{path}' cannot be written: {error}"),
-                "-html takes the name of a file in a folder that is there.",
+                format!("Cannot write the report '{path}': {error}"),
+                "-html must name a file in an existing directory.",
             )
         })?;
         Ok(Self(Some((path.to_owned(), file))))
@@ -35,7 +35,10 @@ impl Page {
         let Some((path, file)) = &self.0 else { return Ok(()) };
         let mut file: &File = file;
         file.write_all(page().as_bytes()).map_err(|error: std::io::Error| {
-            Failure::mendable(format!("The report '{path}' cannot be written: {error}"), "Is the disk full?")
+            Failure::mendable(
+                format!("Cannot write the report '{path}': {error}"),
+                "Check whether the disk is full.",
+            )
         })
     }
 }

@@ -14,15 +14,15 @@ pub(super) fn flags() -> FlagSet {
     let flags = FlagSet::new(
         "sim paper",
         "sim paper [flags] [NAME]",
-        "Runs a published experiment again with the very code that an agent runs, and prints its tables with the paper's\n\
-         figures beside. Without a name it lists the papers. The plain rules must come out as published; if they did not,\n\
-         nothing that the simulator says about other rules would count.",
+        "Reproduces a published experiment with the same code that an agent runs, and prints the results next to the paper's\n\
+         figures. Without a name, lists the papers. This validates the simulator: its results for other rules can be trusted\n\
+         only if the original rules give the published results.",
     );
     with_format(flags)
-        .int("repeats", 1, "How often each cell is run, each time with another seed.")
-        .bool("full", false, "Run all cells and repeats that the paper had. That can take hours.")
-        .int("base", 0, "The number that the seeds are drawn from; another one gives other seeds.")
-        .int("threads", 0, "Runs at a time; 0 for as many as there are processors.")
+        .int("repeats", 1, "Number of runs per table cell, each with a different seed.")
+        .bool("full", false, "Run all of the paper's table cells and repetitions. This can take hours.")
+        .int("base", 0, "Base number from which the seeds are generated. Change it to get different seeds.")
+        .int("threads", 0, "Number of parallel runs; 0 means one per CPU.")
         .example("thane sim paper swim")
         .example("thane sim paper -format json lifeguard")
 }
@@ -52,7 +52,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         {
             one(paper, &late, output)
         }
-        Ok(_) => Err(Failure::told("Flags go before the paper's name, and there is one name.")),
+        Ok(_) => Err(Failure::told("Specify exactly one paper, and put the flags before its name.")),
         Err(FlagError::Help) => Err(Failure::NothingToDo),
         Err(error) => Err(Failure::mendable(error.to_string(), "'thane sim paper -h' lists the flags.")),
     }
@@ -62,8 +62,8 @@ fn no_such(name: &str) -> Failure {
     let meant = nearest(name, PAPERS.iter().map(|paper| paper.name));
     let meant = meant.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
     Failure::mendable(
-        format!("There is no paper '{}'{meant}", for_terminal(name)),
-        "'thane sim paper' without a name lists them.",
+        format!("Unknown paper '{}'{meant}", for_terminal(name)),
+        "Run 'thane sim paper' to list the papers.",
     )
 }
 
@@ -96,7 +96,7 @@ fn one(paper: &Paper, parsed: &Parsed, output: &mut Output) -> Result<(), Failur
         threads,
         base: number(parsed, "base")?,
     };
-    let progress = Progress::start(&format!("{}: the first runs", paper.name));
+    let progress = Progress::start(&format!("{}: starting", paper.name));
     let tables = (paper.run)(&options, &|done, all| progress.note(&format!("{done} of {all} runs")));
     drop(progress);
     if format == Format::Json {
@@ -111,7 +111,7 @@ fn one(paper: &Paper, parsed: &Parsed, output: &mut Output) -> Result<(), Failur
     let full = if options.full { " -full" } else { "" };
     let (repeats, base) = (options.repeats, options.base);
     output.line(&format!(
-        "The same again: thane sim paper -repeats {repeats} -base {base}{full} {}",
+        "To run it again: thane sim paper -repeats {repeats} -base {base}{full} {}",
         paper.name
     ))?;
     Ok(())

@@ -50,13 +50,13 @@ pub(super) fn too_large(nodes: usize, needed: u64, room: Room, fitting: usize) -
     let fitting = fitting / scale * scale;
     Failure::mendable(
         format!(
-            "{nodes} members need about {} of memory, and {} leaves {}; {fitting} members would fit",
+            "{nodes} members need about {} of memory, but {} leaves only {}; {fitting} members would fit",
             told(needed),
             room.limit,
             told(room.bytes)
         ),
         format!(
-            "Try -nodes {fitting}, or a machine with more memory; it grows with the square of the members."
+            "Try -nodes {fitting}, or a machine with more memory. Memory use grows with the square of the cluster size."
         ),
     )
 }
@@ -65,12 +65,12 @@ pub(super) fn too_large(nodes: usize, needed: u64, room: Room, fitting: usize) -
 pub(super) fn check_patience(work: Duration, what: &str) -> Result<(), Failure> {
     if work > ENDLESS {
         return Err(Failure::mendable(
-            format!("That would take a processor {} or more", lasting(work)),
-            format!("Ask for less: {what}."),
+            format!("This simulation would take {} or more of CPU time", lasting(work)),
+            format!("Try {what}."),
         ));
     }
     if work > LONG {
-        complain(&format!("This may take {} of a processor's time. Ctrl-C ends it.\n", lasting(work)));
+        complain(&format!("This may take {} of CPU time. Press Ctrl-C to stop.\n", lasting(work)));
     }
     Ok(())
 }
@@ -106,10 +106,10 @@ fn below(root: &Path) -> Option<Room> {
     let left = |limit: Option<u64>, used: u64| limit.map(|limit| limit.saturating_sub(used + RESERVED_BYTES));
     let swap = kilobytes(&memory, "SwapFree:").unwrap_or(0);
     let limits = [
-        (left(soft_limit("Max address space"), used("VmSize:")), "the limit on address space (ulimit -v)"),
-        (left(soft_limit("Max data size"), used("VmData:")), "the limit on data (ulimit -d)"),
-        (control_group(root, &read("proc/self/cgroup")), "the limit of the control group or container"),
-        (kilobytes(&memory, "MemAvailable:").map(|free| free + swap), "what else runs here"),
+        (left(soft_limit("Max address space"), used("VmSize:")), "the address space limit (ulimit -v)"),
+        (left(soft_limit("Max data size"), used("VmData:")), "the data size limit (ulimit -d)"),
+        (control_group(root, &read("proc/self/cgroup")), "the cgroup or container limit"),
+        (kilobytes(&memory, "MemAvailable:").map(|free| free + swap), "other memory use on this machine"),
     ];
     let rooms = limits.into_iter().filter_map(|(bytes, limit)| Some(Room { bytes: bytes?, limit }));
     rooms.min_by_key(|room| room.bytes)
@@ -187,7 +187,7 @@ mod tests {
             "free",
             &[memory, ("proc/self/limits", "Max address space  unlimited  unlimited  bytes\n")],
         );
-        assert_eq!(below(&free.0), Some(Room { bytes: 5 * GIB, limit: "what else runs here" }));
+        assert_eq!(below(&free.0), Some(Room { bytes: 5 * GIB, limit: "other memory use on this machine" }));
         let limits =
             "Limit  Soft Limit  Hard Limit  Units\nMax address space    2147483648    2147483648    bytes\n";
         let narrow = Machine::with(
@@ -197,7 +197,7 @@ mod tests {
         let room = below(&narrow.0).unwrap();
         assert_eq!(
             (room.bytes, room.limit),
-            (2 * GIB - 1024 * 1024 - RESERVED_BYTES, "the limit on address space (ulimit -v)")
+            (2 * GIB - 1024 * 1024 - RESERVED_BYTES, "the address space limit (ulimit -v)")
         );
         for (name, own, folder, files) in [
             ("v2", "0::/a/b\n", "sys/fs/cgroup/a", ["memory.max", "memory.current", "inactive_file"]),
@@ -220,7 +220,7 @@ mod tests {
                     (&path("memory.stat"), &format!("anon 1\n{cached} 268435456\n")),
                 ],
             );
-            let limit = "the limit of the control group or container";
+            let limit = "the cgroup or container limit";
             assert_eq!(below(&machine.0), Some(Room { bytes: GIB * 3 / 4, limit }), "{name}");
         }
         assert_eq!(below(Path::new("/nowhere")), None);

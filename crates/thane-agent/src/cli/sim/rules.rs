@@ -27,17 +27,17 @@ pub(super) fn flags() -> FlagSet {
     let flags: FlagSet = FlagSet::new(
         "sim rules",
         "sim rules [flags]",
-        "Passes one message on in your cluster, by each rule that a topic can have and by Serf's, and shows whom gossip misses, what a\n\
-         member sends, and how long it takes. It simulates rounds, not whole members.",
+        "Simulates gossiping one message under Serf's stop rule and each stop rule that a topic can use. Reports how many members\n\
+         miss the message, how much each member sends, and how long delivery takes. It models gossip rounds, not full members.",
     )
     .string("nodes", NODES, help("nodes"))
     .string("profile", "", help("profile"))
-    .string("interval", "", "The time between two rounds of gossip, as 200ms; that of the profile if none is given.")
+    .string("interval", "", "Interval between gossip rounds, such as 200ms. Defaults to the profile's interval.")
     .string("loss", "", help("loss"))
-    .int("bytes", 256, "Bytes of the message.")
-    .int("runs", 300, "How many runs each rule has.")
-    .int("base", 0, "The number that the seeds are drawn from; another one gives other seeds.")
-    .int("threads", 0, "Runs at a time; 0 for as many as there are processors.");
+    .int("bytes", 256, "Message size in bytes.")
+    .int("runs", 300, "Number of runs per rule.")
+    .int("base", 0, "Base number from which the seeds are generated. Change it to get different seeds.")
+    .int("threads", 0, "Number of parallel runs; 0 means one per CPU.");
     with_format(with_page(flags))
         .example("thane sim rules")
         .example("thane sim rules -nodes 50 -loss 5% -bytes 2000")
@@ -60,7 +60,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     // Open the file last, so that invalid flags do not destroy an existing report.
     let page: Page = Page::of(parsed)?;
     let command: String = command(parsed);
-    let progress: Progress = Progress::start("the first runs");
+    let progress: Progress = Progress::start("starting");
     let compared: Compared = compare(&question, threads, |done: usize, all: usize| {
         progress.note(&format!("{done} of {all} runs"));
     });
@@ -83,16 +83,16 @@ fn question(parsed: &Parsed) -> Result<Question, Failure> {
     }
     if setup.config.gossip_interval.is_zero() {
         return Err(Failure::mendable(
-            "-interval is 0, which turns gossip off",
-            "-interval takes a time over 0.",
+            "-interval is 0, which disables gossip",
+            "-interval must be greater than 0.",
         ));
     }
     let runs: usize = match count(parsed, "runs")? {
         runs if runs <= RUNS_MAX => runs,
         runs => {
             return Err(Failure::mendable(
-                format!("-runs is {runs}"),
-                format!("-runs takes a number from 1 to {RUNS_MAX}."),
+                format!("Invalid -runs: {runs}"),
+                format!("-runs must be between 1 and {RUNS_MAX}."),
             ));
         }
     };

@@ -22,7 +22,7 @@ pub(super) fn flags() -> FlagSet {
     with_runs(with_setup(FlagSet::new(
         "sim run",
         "sim run [flags] [SCENARIO|FILE.toml|KEY=VALUE]...",
-        "The same as thane sim: simulates a cluster and tells what was measured.",
+        "Simulates a cluster and reports the measurements. Same as 'thane sim'.",
     )))
 }
 
@@ -30,31 +30,27 @@ pub(super) fn flags() -> FlagSet {
 pub(super) fn with_setup(flags: FlagSet) -> FlagSet {
     let flags = flags
         .mixed()
-        .string("scenario", "", "Begin with this scenario; 'thane sim list' shows them.")
-        .string("file", "", "Begin with what this TOML file says.");
+        .string("scenario", "", "Start from this scenario. 'thane sim list' lists the scenarios.")
+        .string("file", "", "Start from the settings in this TOML file.");
     let flags =
         KEYS.iter().filter(|key| key.has_flag).fold(flags, |flags, key| flags.string(key.name, "", key.help));
     flags
-        .string("crash", "", "So many processes die: the same as -fault 'crash N at 10s'.")
+        .string("crash", "", "Number of processes to crash. Same as -fault 'crash N at 10s'.")
         .list(
             "fault",
-            "Something that goes wrong, as 'partition 30% at 10s for 60s'; can be given more than once.",
+            "A fault to inject, such as 'partition 30% at 10s for 60s'. Can be specified multiple times.",
         )
-        .list("set", "Any setting, as KEY=VALUE; 'thane sim keys' lists them; can be given more than once.")
+        .list("set", "A setting, as KEY=VALUE; see 'thane sim keys'. Can be specified multiple times.")
 }
 
 /// Adds the flags for the number of runs and the results.
 pub(super) fn with_runs(flags: FlagSet) -> FlagSet {
     with_format(with_page(
         flags
-            .string(
-                "seed",
-                "",
-                "The number that all chance comes from; a new one each time if none is given.",
-            )
-            .bool("ui", false, "Show one run on the live page while it happens, in real time.")
-            .int("seeds", 1, "How many runs, with this seed and those that follow it.")
-            .int("threads", 0, "Runs at a time; 0 for as many as there are processors."),
+            .string("seed", "", "Random seed. Defaults to a new seed on each run.")
+            .bool("ui", false, "Show one run in the web UI, in real time.")
+            .int("seeds", 1, "Number of runs, using consecutive seeds starting at -seed.")
+            .int("threads", 0, "Number of parallel runs; 0 means one per CPU."),
     ))
 }
 
@@ -81,7 +77,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn tell(study: &Study, command: &str, output: &mut Output) -> Result<(), Failure> {
     if study.reports.is_empty() {
-        return Err(Failure::told("It was stopped before anything was measured."));
+        return Err(Failure::told("Interrupted before anything was measured."));
     }
     output.line("")?;
     for finding in text::findings(study) {
@@ -122,7 +118,10 @@ pub(super) fn begun(parsed: &Parsed) -> Result<Setup, Failure> {
     }
     for pair in parsed.list("set") {
         let (key, value) = pair.split_once('=').ok_or_else(|| {
-            Failure::mendable(format!("-set has '{pair}'"), "Write -set KEY=VALUE, as -set suspicion_mult=6.")
+            Failure::mendable(
+                format!("Invalid -set: '{pair}'"),
+                "Use -set KEY=VALUE, for example -set suspicion_mult=6.",
+            )
         })?;
         set(key.trim(), value.trim())?;
     }
@@ -155,19 +154,19 @@ pub(super) fn with_argument(setup: Setup, argument: &str) -> Result<Setup, Failu
 fn from_file(setup: Setup, path: &str) -> Result<Setup, Failure> {
     let text = files::text(path).map_err(|error| {
         Failure::mendable(
-            format!("The file '{path}' cannot be read: {error}"),
-            "It should be a TOML file; docs/how-to/simulator.md tells what may be in it.",
+            format!("Cannot read the file '{path}': {error}"),
+            "Expected a TOML file; docs/how-to/simulator.md describes the format.",
         )
     })?;
     setup.with_toml_beside(&text, &|name| files::beside(path, name)).map_err(|wrong| {
-        Failure::mendable(format!("{path}: {wrong}"), "'thane sim keys' lists what can be set.")
+        Failure::mendable(format!("{path}: {wrong}"), "'thane sim keys' lists the settings.")
     })
 }
 
 pub(super) fn told(wrong: &SetupError) -> Failure {
     Failure::mendable(
-        format!("This cannot be simulated: {wrong}"),
-        "'thane sim list' shows the scenarios, 'thane sim keys' what can be set.",
+        format!("Invalid simulation: {wrong}"),
+        "'thane sim list' lists the scenarios, and 'thane sim keys' lists the settings.",
     )
 }
 
@@ -185,15 +184,18 @@ impl Runs {
         let seed = match parsed.string("seed") {
             "" => fresh_seed(),
             given => given.parse().map_err(|_not_a_number| {
-                Failure::mendable(format!("-seed is '{given}'"), "-seed takes a whole number of 0 or more.")
+                Failure::mendable(
+                    format!("Invalid -seed: '{given}'"),
+                    "-seed must be a non-negative integer.",
+                )
             })?,
         };
         let count = match parsed.int("seeds") {
             count @ 1..=SEEDS_MAX => count as u64,
             other => {
                 return Err(Failure::mendable(
-                    format!("-seeds is {other}"),
-                    format!("-seeds takes a number from 1 to {SEEDS_MAX}."),
+                    format!("Invalid -seeds: {other}"),
+                    format!("-seeds must be between 1 and {SEEDS_MAX}."),
                 ));
             }
         };
@@ -246,11 +248,12 @@ impl Runs {
             let run = if several.is_empty() { String::new() } else { format!("run {run}{several}, ") };
             let lab::Progress { now, of, up, differing, .. } = *progress;
             line.note(&if progress.is_forming {
-                format!("{what}{run}forming the cluster: {up} of {} nodes are up, {differing} do not know all", setup.nodes)
+                format!("{what}{run}forming the cluster: {up} of {} nodes up, {differing} with an incomplete member list", setup.nodes)
             } else {
                 let speed = speed(now, since.elapsed());
                 let (now, of) = (now.as_secs_f64(), of.as_secs_f64());
-                format!("{what}{run}{now:.0} of {of:.0} s of virtual time{speed}, {up} nodes up, {differing} with a wrong list")
+                format!("{what}{run}{now:.0} of {of:.0} s of virtual time{speed}, {up} nodes up, {differing} with a \
+                     wrong member list")
             });
             !stop.load(Ordering::Relaxed)
         });

@@ -14,14 +14,14 @@ pub(super) fn flags() -> FlagSet {
     FlagSet::new(
         "sim sweep",
         "sim sweep [flags]",
-        "Draws a cluster, its settings and a mix of faults from each of many seeds, runs them, and holds every step against\n\
-         the rules of the protocol. A run that breaks one is told in full, with the command that repeats it.",
+        "Generates a random cluster, settings and faults from each seed, runs them, and checks the protocol's invariants after\n\
+         every step. A run that violates an invariant is reported in full, with the command that reproduces it.",
     )
-    .int("seeds", 100, "How many runs.")
-    .int("base", 0, "The number that the seeds are drawn from; another one gives other seeds.")
-    .int("seed", 0, "Run this seed alone, and tell what was drawn.")
-    .string("plan", "", "Run the plan in this file, a line that a failure printed, perhaps changed by hand.")
-    .int("threads", 0, "Runs at a time; 0 for as many as there are processors.")
+    .int("seeds", 100, "Number of runs.")
+    .int("base", 0, "Base number from which the seeds are generated. Change it to get different seeds.")
+    .int("seed", 0, "Run only this seed, and print the generated plan.")
+    .string("plan", "", "Run the plan in this file. A failed run prints its plan as one line, which you can edit.")
+    .int("threads", 0, "Number of parallel runs; 0 means one per CPU.")
     .example("thane sim sweep -seeds 1000 -base 7")
     .example("thane sim sweep -seed 123")
     .example("thane sim sweep -plan failure.json")
@@ -30,18 +30,16 @@ pub(super) fn flags() -> FlagSet {
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
     if parsed.is_set("plan") {
-        none_of(parsed, &["seed", "seeds", "base", "threads"], "beside -plan")?;
+        none_of(parsed, &["seed", "seeds", "base", "threads"], "with -plan")?;
         return plan(parsed.string("plan"), output);
     }
     if parsed.is_set("seed") {
-        none_of(parsed, &["seeds", "base", "threads"], "beside -seed")?;
+        none_of(parsed, &["seeds", "base", "threads"], "with -seed")?;
         return one(number(parsed, "seed")?, output);
     }
     let (count, base) = (cases(parsed, "seeds")?, number(parsed, "base")?);
     let threads = threads(parsed)?.get();
-    output.line(&format!(
-        "{count} seeds from the number {base}: thane sim sweep -seeds {count} -base {base}"
-    ))?;
+    output.line(&format!("{count} seeds from base {base}: thane sim sweep -seeds {count} -base {base}"))?;
     let progress = Progress::start(&format!("0 of {count} runs"));
     let summary = sweep(&seeds(base, count), threads, |news| match news {
         News::Done(done) => progress.note(&format!("{done} of {count} runs")),
@@ -60,10 +58,11 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let run = summary.passed + failed;
     match (failed, summary.not_run) {
         (0, _) => Ok(()),
-        (_, 0) => Err(Failure::Aside(format!("{failed} of {run} runs broke a rule."))),
+        (_, 0) => Err(Failure::Aside(format!("{failed} of {run} runs violated an invariant."))),
         (_, left) => {
-            let told =
-                format!("{failed} of {run} runs broke a rule; it was stopped, and {left} were not run.");
+            let told = format!(
+                "{failed} of {run} runs violated an invariant; the sweep stopped early and skipped {left} runs."
+            );
             Err(Failure::Aside(told))
         }
     }
@@ -73,7 +72,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn at_once(failure: &thane_sim::Failure) -> String {
     let (seed, at, cause) = (failure.scenario.parameters.seed, failure.at, &failure.cause);
     format!(
-        "seed {seed} FAILED at {at}: {cause}\n  again: thane sim sweep -seed {seed}\n  It is made smaller now."
+        "seed {seed} FAILED at {at}: {cause}\n  again: thane sim sweep -seed {seed}\n  Minimizing the failing case."
     )
 }
 
@@ -84,13 +83,13 @@ fn one(seed: u64, output: &mut Output) -> Result<(), Failure> {
     match scenario.run() {
         Ok(report) => {
             output.line(&format!("{report:#?}"))?;
-            output.line(&format!("seed {seed} kept all rules: thane sim sweep -seed {seed}"))?;
+            output.line(&format!("seed {seed} passed all checks: thane sim sweep -seed {seed}"))?;
             Ok(())
         }
         Err(failure) => {
             output.line(&at_once(&failure))?;
             output.line(&shrink(failure, &|_| {}).to_string())?;
-            Err(Failure::Aside(format!("Seed {seed} broke a rule.")))
+            Err(Failure::Aside(format!("Seed {seed} violated an invariant.")))
         }
     }
 }
@@ -100,7 +99,7 @@ fn plan(path: &str, output: &mut Output) -> Result<(), Failure> {
     let unreadable = |error: String| {
         Failure::mendable(
             format!("{path}: {error}"),
-            "A plan is the line that begins with {\"parameters\" in what a failed run printed.",
+            "A plan is the line that starts with {\"parameters\" in the output of a failed run.",
         )
     };
     let text = files::text(path).map_err(unreadable)?;
@@ -108,12 +107,12 @@ fn plan(path: &str, output: &mut Output) -> Result<(), Failure> {
     output.line(&scenario.to_string())?;
     match scenario.run() {
         Ok(report) => {
-            output.line(&format!("{report:#?}\nThe plan kept all rules."))?;
+            output.line(&format!("{report:#?}\nThe plan passed all checks."))?;
             Ok(())
         }
         Err(failure) => {
             output.line(&failure.to_string())?;
-            Err(Failure::Aside("The plan broke a rule.".into()))
+            Err(Failure::Aside("The plan violated an invariant.".into()))
         }
     }
 }

@@ -35,8 +35,8 @@ pub(super) fn begin(
     };
     let (page, player) = Played::page(about, since);
     let address = server::serve(&page)
-        .map_err(|error| Failure::told(format!("The page cannot be served on 127.0.0.1: {error}")))?;
-    output.line(&format!("The live page is at {address}; Ctrl-C ends it."))?;
+        .map_err(|error| Failure::told(format!("Cannot serve the web UI on 127.0.0.1: {error}")))?;
+    output.line(&format!("The web UI is at {address}; press Ctrl-C to stop."))?;
     browser::open(&address);
     Ok(player)
 }

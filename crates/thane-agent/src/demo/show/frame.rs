@@ -239,12 +239,12 @@ mod tests {
             ["started", "joined", "stopped", "suspected", "failed", "back", "event", "left"].map(|name| {
                 let proof = match name {
                     "left" => "all three left one by one, with exit code 0",
-                    _ => "everybody sees three members alive again",
+                    _ => "each agent sees three members alive again",
                 };
                 let proof = proof.to_owned();
                 Tick { name, done: Some((Duration::from_secs(12), proof)) }
             });
-        let headline = "Starting three agents on 127.0.0.1, each a process of its own.";
+        let headline = "Starting three agents on 127.0.0.1, each in a separate process.";
         for (columns, rows) in [(80, 24), (60, 30), (200, 50)] {
             let size = Size { columns, rows };
             let table = table_lines(&world, Colours::None, columns);
@@ -286,7 +286,7 @@ mod tests {
                 "  > Joining.",
                 "",
                 "  EVENTS, AS EACH AGENT SEES THEM",
-                "    1.2s  ash     birch is suspected to have failed, by ash",
+                "    1.2s  ash     birch is suspected by ash",
             ]
         );
         assert_eq!(

@@ -141,7 +141,7 @@ impl Follower {
         let pattern = &self.pattern;
         if self.kv.status().await.is_err() {
             let is_shared = Store::split(pattern).0 == Store::Shared;
-            let why = if is_shared { "this agent has no cell" } else { "disable_kv is set" };
+            let why = if is_shared { "this agent is not part of a cell" } else { "disable_kv is set" };
             warn!(target: "agent", "The handler of {pattern} will never run: {why}");
             return;
         }
