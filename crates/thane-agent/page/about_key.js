@@ -17,11 +17,11 @@ export function aboutKey(app, name) {
       h('p.quiet', {}, `written ${ago(app.model.now() - found.at)}`),
       h('pre', {}, found.value),
       found.others.length > 0 && [
-        h('h3', {}, 'Written at the same time'),
+        h('h3', {}, 'Concurrent values'),
         found.others.map((other) => h('pre', {}, other)),
-        h('p', {}, 'All stay until somebody writes again.'),
+        h('p', {}, 'All values are kept until the next write to this key.'),
       ],
-      h('p.command', {}, 'The same in a terminal: ', h('code', {}, `thane kv get -all ${shell(name)}`)),
+      h('p.command', {}, 'Command line: ', h('code', {}, `thane kv get -all ${shell(name)}`)),
     );
   }
 }
@@ -40,13 +40,13 @@ export function aboutConsistentKey(app, name) {
       h('p.quiet', {}, `Version ${found.version} in this agent's replica`),
       h('pre', {}, found.value),
       found.session && h('p.command', {}, 'Locked by session ', h('code', {}, found.session)),
-      h('p.command', {}, 'The same in a terminal: ', h('code', {}, `thane kv -consistent get ${shell(name)}`)),
+      h('p.command', {}, 'Command line: ', h('code', {}, `thane kv -consistent get ${shell(name)}`)),
     );
   }
 }
 
 /** @param {string} name @param {null|false|undefined} found */
 function missing(name, found) {
-  const failed = found === null ? 'This agent has no such key.' : 'The agent cannot read this key right now.';
-  return h('div', {}, h('h2', {}, name), h('p', {}, found === undefined ? 'Asking the agent …' : failed));
+  const failed = found === null ? 'Key not found on this agent.' : 'The agent cannot read this key right now.';
+  return h('div', {}, h('h2', {}, name), h('p', {}, found === undefined ? 'Loading …' : failed));
 }

@@ -15,7 +15,7 @@ export function aboutMember(app, name) {
   return { looks: [it, found, services], make };
 
   function make() {
-    if (!it) return h('p', {}, `Nobody here is called ${name}. It may have been forgotten.`);
+    if (!it) return h('p', {}, `No member is named ${name}. It may have been removed from the member list.`);
     const level = LEVELS[it.state];
     return h(
       'div',
@@ -32,7 +32,7 @@ export function aboutMember(app, name) {
       found && [
         found.advice.map((advice) => h('p.advice', {}, advice)),
         it.state !== 'alive' && witnessed(),
-        h('h3', {}, 'How that was found'),
+        h('h3', {}, 'State changes'),
         h(
           'ol.evidence',
           {},
@@ -46,14 +46,14 @@ export function aboutMember(app, name) {
           ),
       ],
       services.length > 0 && [
-        h('h3', {}, 'Its services'),
+        h('h3', {}, 'Services'),
         h(
           'ul.checks',
           {},
           services.map(({ service, instance }) => check(app, service, `service/${service}`, instance)),
         ),
       ],
-      h('h3', {}, 'About it'),
+      h('h3', {}, 'Details'),
       h(
         'dl',
         {},
@@ -62,7 +62,7 @@ export function aboutMember(app, name) {
           h('dd', {}, value),
         ]),
       ),
-      h('p.command', {}, 'The same in a terminal: ', h('code', {}, `thane explain ${shell(name)}`)),
+      h('p.command', {}, 'Command line: ', h('code', {}, `thane explain ${shell(name)}`)),
     );
   }
 
@@ -75,15 +75,15 @@ export function aboutMember(app, name) {
     return (
       places.size > 0 &&
       model.members.size > model.places.length &&
-      h('p', {}, `Nobody could reach it from ${names([...places], 6)}.`)
+      h('p', {}, `Unreachable from ${names([...places], 6)}.`)
     );
   }
 }
 
 /** Describes when and how it last responded to a probe from the agent. */
 function answered({ agent, last_answer: { at, rtt_ms: ms, way } }) {
-  const how = ms != null ? `with a round trip of ${trip(ms)}` : way === 'tcp-only' ? 'over TCP only' : 'in a roundabout way';
-  return `Its last answer to ${agent} came at ${clock(Date.parse(at))}, ${how}.`;
+  const how = ms != null ? `with a round trip of ${trip(ms)}` : way === 'tcp-only' ? 'over TCP only' : 'late or indirectly';
+  return `Last responded to ${agent} at ${clock(Date.parse(at))}, ${how}.`;
 }
 
 /** Renders a state change, with the time since the previous one. */

@@ -39,10 +39,10 @@ export function cells(app) {
     const found = (answer?.members ?? []).map(columns).filter((it) => fits(it.join(' ')));
     found.sort((a, b) => +(b[1] === 'failed') - +(a[1] === 'failed') || byName(a[0], b[0]));
     back.hidden = rows.hidden = !cell;
-    if (answer === undefined) say(title, 'Asking…');
-    else if (!answer) say(title, cell ? `${cell} does not answer.` : 'This agent has not found its fleet.');
-    else if (cell) say(title, `${many(found.length, 'member')} in ${cell}${found.length > ROWS ? `, the first ${ROWS}` : ''}`);
-    else say(title, `${many(answer.live, 'live member')} in ${many(answer.cells.length, 'cell')}, the nearest first.`);
+    if (answer === undefined) say(title, 'Loading …');
+    else if (!answer) say(title, cell ? `${cell} is not responding.` : 'This agent has not found its fleet.');
+    else if (cell) say(title, `${many(found.length, 'member')} in ${cell}${found.length > ROWS ? `, showing the first ${ROWS}` : ''}`);
+    else say(title, `${many(answer.live, 'live member')} in ${many(answer.cells.length, 'cell')}, nearest first.`);
     each(tiles, all, (it) => it.name, JSON.stringify, tile);
     each(
       rows,

@@ -35,7 +35,7 @@ function way(pen, block, other, ms, lost) {
   const [start, end] = [edge(block, other), edge(other, block)];
   pen.line(start, end, lost ? 'bad' : 'line-strong', 1, lost ? [4, 4] : []);
   if (ms == null && !lost) return;
-  const words = lost ? 'no answer' : trip(ms);
+  const words = lost ? 'no response' : trip(ms);
   const width = pen.width(words);
   if (Math.hypot(start.x - end.x, start.y - end.y) > width + 16)
     pen.tag(words, { x: (start.x + end.x - width) / 2, y: (start.y + end.y) / 2 }, lost ? 'bad-text' : 'quiet');

@@ -24,7 +24,7 @@ export function happened(app) {
     max: 0,
     step: STEP,
     value: 0,
-    'aria-label': 'Look at an earlier time',
+    'aria-label': 'View an earlier time',
     oninput: slide,
   });
   const now = h('button.quiet', { type: 'button', onclick: () => app.look(null) }, 'Back to now');
@@ -33,8 +33,8 @@ export function happened(app) {
   const list = h('ol.story');
   const element = h(
     'section.happened',
-    { 'aria-label': 'What happened' },
-    h('h2', {}, 'What happened', now),
+    { 'aria-label': 'Recent events' },
+    h('h2', {}, 'Recent events', now),
     h('div.hour', {}, bars, slider, h('div.axis', { 'aria-hidden': 'true' }, begin, h('span', {}, 'now'))),
     quiet,
     list,
@@ -64,7 +64,7 @@ export function happened(app) {
     quiet.hidden = items.length > 0;
     say(
       quiet,
-      meant ? 'Nothing of these members is remembered.' : `Nothing has happened since ${model.agent.name} started.`,
+      meant ? 'No recent events match the filter.' : `No events since ${model.agent.name} started.`,
     );
     now.hidden = app.at == null;
     say(begin, reach() === HOUR_MS ? 'an hour ago' : clock(model.now() - reach()));

@@ -66,7 +66,7 @@ export function locks(app) {
     const none = found.freshness === 'stale' ? 'No lock was held at that time.' : 'No lock is held.';
     say(note, more ? `${many(more, 'more lock')} not shown.` : all.length ? '' : none);
     const percent = Math.floor((100 * used.bytes) / max);
-    say(usage, `${many(used.keys, 'key')}, ${size(used.bytes)} (${percent}% of the capacity). ${many(used.sessions, 'session')}.`);
+    say(usage, `${many(used.keys, 'key')}, ${size(used.bytes)} (${percent}% of capacity). ${many(used.sessions, 'session')}.`);
     keys.draw(prefix, list);
   }
 
@@ -102,5 +102,5 @@ function freshness(found) {
   if (!found) return ['bad', 'The agent did not return its locks and consistent keys. Retrying.'];
   if (found.freshness === 'loading') return ['warn', 'Loading. This agent has not caught up with the voters yet.'];
   if (found.freshness === 'current') return ['ok', 'Current. This agent is in contact with the leader.'];
-  return ['bad', `Stale for ${span(found.age_ms)}. This agent has lost the leader, so the locks and keys below may have changed.`];
+  return ['bad', `Stale for ${span(found.age_ms)}. This agent has lost contact with the leader, so the locks and keys below may have changed.`];
 }

@@ -23,6 +23,8 @@ const DRAW_EVERY_MS = 150;
 const STILL_MS = 4000;
 /** How often relative times such as "2 min ago" are refreshed. */
 const CLOCK_MS = 10_000;
+/** At this width (see style.css) the side panel is above the view, so selecting a view closes the panel. */
+const NARROW = matchMedia('(max-width: 900px)');
 
 const root = document.documentElement;
 const app = new App(() => draw());
@@ -115,6 +117,11 @@ function navigation() {
         {
           // A directory of one key space means nothing in another.
           href: app.href({ view, prefix: '' }),
+          onclick: (event) => {
+            if (!app.show || !NARROW.matches) return;
+            event.preventDefault();
+            app.go({ view, prefix: '', show: '' });
+          },
           'aria-current': app.view === view ? 'page' : null,
         },
         view[0].toUpperCase() + view.slice(1),

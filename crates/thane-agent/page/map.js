@@ -158,7 +158,7 @@ export function map(app) {
     );
     key.hidden = !witnesses(app).size;
     const places = scene.plan.blocks.map((block) => `${block.name}, ${many(block.members.length, 'member')}`);
-    text.textContent = `A map of ${many(places.length, 'place')}: ${places.join('; ')}. The list of members has the same.`;
+    text.textContent = `A map of ${many(places.length, 'location')}: ${places.join('; ')}. The Members view lists the same information.`;
   }
 
   /** Returns the member under the pointer. */

@@ -13,7 +13,7 @@ export function overview(app) {
   const { model } = app;
   const services = h('ul.chips', { 'aria-label': 'Services' });
   const more = h('a', { href: app.href({ view: 'services' }) });
-  const shared = h('ul.chips', { 'aria-label': 'What all members share' });
+  const shared = h('ul.chips', { 'aria-label': 'Replicated state' });
   const element = h('section.overview', {}, services, more, shared);
 
   /** Shows only the present, so it is disabled while a past time is viewed. */
@@ -59,18 +59,18 @@ export function overview(app) {
     const found = [];
     if (order) {
       const leader = order.voters.find((voter) => voter.state === 'leads')?.member;
-      const spare = order.may_fail ? `${many(order.may_fail, 'voter')} may fail` : 'no voter may fail';
+      const spare = order.may_fail ? `can lose ${many(order.may_fail, 'voter')}` : 'cannot lose any voter';
       found.push({
         view: 'locks',
         level: order.works ? 'ok' : 'bad',
-        words: order.works ? `${leader} leads the order; ${spare}` : 'nothing can be ordered',
+        words: order.works ? `Raft leader: ${leader}; ${spare}` : 'no Raft leader',
       });
     }
     if (topics.size)
       found.push({
         view: 'topics',
         level: apart.length ? 'warn' : 'ok',
-        words: apart.length ? `${names(apart)}: members differ` : `${many(topics.size, 'topic')} in step`,
+        words: apart.length ? `${names(apart)}: out of sync` : `${many(topics.size, 'topic')} in sync`,
       });
     if (catalog && catalog.freshness !== 'current')
       found.push({ view: 'services', level: 'warn', words: `the service catalog is ${catalog.freshness}` });
@@ -80,7 +80,7 @@ export function overview(app) {
       found.push({
         view: 'store',
         level: store.differs ? 'warn' : 'ok',
-        words: `${many(store.keys, 'key')}, ${store.differs ? 'others differ' : 'the same everywhere'}`,
+        words: `${many(store.keys, 'key')}, ${store.differs ? 'out of sync' : 'in sync'}`,
       });
     return found;
   }

@@ -55,7 +55,7 @@ export function services(app) {
     return failing.length
       ? `${failing[0].member}: ${failing[0].output || `${failing[0].check} is ${failing[0].state}`}`
       : gone.length
-        ? `${names(gone)} ${gone.length > 1 ? 'are' : 'is'} not there`
+        ? `${names(gone)} ${gone.length > 1 ? 'are' : 'is'} unavailable`
         : '';
   }
 

@@ -36,9 +36,9 @@ function sentences({ keys, bytes, conflicts, differs, to_come: coming, freshness
     freshness === 'stale'
       ? `Stale for ${span(age * 1000)}: this agent has lost contact with other replicas, and may be missing changes.`
       : coming
-        ? `${many(coming, 'key')} are on their way.`
+        ? `Fetching ${many(coming, 'key')} from other members.`
         : differs
-          ? `Other members have had different keys for ${differs} s.`
-          : 'Every member has the same.';
+          ? `Out of sync with other members for ${differs} s.`
+          : 'In sync with other members.';
   return `${many(keys, 'key')}, ${size(bytes)}. ${state}${conflicts ? ` ${many(conflicts, 'conflict')}.` : ''}`;
 }

@@ -87,29 +87,29 @@ export function tell(item, model) {
   const them = group([...item.about], model);
   const several = item.about.size > 1;
   const over = item.away.size === 0 && item.longest > 0;
-  const after = `${span(item.longest)}${several ? ' at most' : ''}`;
-  const some = !over && item.longest > 0 ? `; ${item.about.size - item.away.size} are back` : '';
+  const after = `${several ? 'up to ' : ''}${span(item.longest)}`;
+  const some = !over && item.longest > 0 ? `; ${item.about.size - item.away.size} came back` : '';
   const { change } = item;
   switch (item.kind) {
     case 'failed':
       return over
-        ? { level: 'ok', what: `${them} failed, and ${several ? 'were' : 'was'} back after ${after}`, why: item.why }
+        ? { level: 'ok', what: `${them} failed and came back after ${after}`, why: item.why }
         : { level: 'bad', what: `${them} failed`, why: item.why + some };
     case 'left':
       return over
-        ? { level: 'ok', what: `${them} restarted`, why: `away for ${after}` }
+        ? { level: 'ok', what: `${them} restarted`, why: `down for ${after}` }
         : { level: 'gone', what: `${them} left`, why: item.why + some };
     case 'back':
       return { level: 'ok', what: `${them} came back`, why: item.why };
     case 'joined':
       return { level: 'ok', what: `${them} joined`, why: item.why };
     case 'updated':
-      return { level: 'note', what: `${them} ${several ? 'have' : 'has'} other tags`, why: '' };
+      return { level: 'note', what: `${them} changed tags`, why: '' };
     case 'forgotten':
-      return { level: 'gone', what: `${them} forgotten`, why: item.why };
+      return { level: 'gone', what: `${them} removed from the member list`, why: item.why };
     case 'check': {
-      if (change.state === 'passing') return { level: 'ok', what: `${change.service} passes again on ${them}`, why: '' };
-      const verb = change.state === 'critical' ? 'fails' : 'warns';
+      if (change.state === 'passing') return { level: 'ok', what: `${change.service} is healthy again on ${them}`, why: '' };
+      const verb = change.state === 'critical' ? 'is failing' : 'has a warning';
       return over
         ? {
             level: 'ok',
@@ -123,11 +123,11 @@ export function tell(item, model) {
           };
     }
     case 'registered':
-      return { level: 'note', what: `${change.service} runs on ${them}`, why: '' };
+      return { level: 'note', what: `${change.service} registered on ${them}`, why: '' };
     case 'deregistered':
-      return { level: 'note', what: `${change.service} no longer runs on ${them}`, why: '' };
+      return { level: 'note', what: `${change.service} deregistered from ${them}`, why: '' };
     case 'leader':
-      return { level: 'note', what: `${change.member} leads the order now`, why: item.why };
+      return { level: 'note', what: `${change.member} became the Raft leader`, why: item.why };
     case 'event':
       return { level: 'note', what: `${change.name} ${change.payload}`, why: '' };
     case 'key':

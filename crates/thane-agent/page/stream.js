@@ -87,6 +87,9 @@ export function follow(tell, linked) {
     if (document.hidden) hiding = setTimeout(() => stop.abort(), HIDDEN_AFTER_MS);
     else wake();
   });
+  // A page in the back/forward cache is frozen, so the timer above never fires and its connection would stay open.
+  addEventListener('pagehide', () => stop.abort());
+  addEventListener('pageshow', () => wake());
   run();
 }
 

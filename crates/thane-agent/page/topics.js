@@ -10,7 +10,7 @@ export function topics(app) {
   const { model } = app;
   const group = voters(app);
   const rows = h('div.rows', { role: 'rowgroup' });
-  const none = h('p.quiet', {}, 'There are no topics. Create the first: ', h('code', {}, 'thane topics create deploys'));
+  const none = h('p.quiet', {}, 'No topics yet. To create one, run ', h('code', {}, 'thane topics create deploys'));
   const element = h(
     'section.list',
     { 'aria-label': 'Topics and order' },
@@ -18,7 +18,7 @@ export function topics(app) {
     h(
       'div.table.topics',
       { role: 'table', 'aria-label': 'Topics' },
-      h('div', { role: 'rowgroup' }, row(['Topic', 'Order', 'Kept', 'In step'], 'columnheader')),
+      h('div', { role: 'rowgroup' }, row(['Topic', 'Order', 'Retained', 'In sync'], 'columnheader')),
       rows,
     ),
     none,
@@ -38,7 +38,7 @@ export function topics(app) {
             h('b', {}, it.name),
             it.order,
             `${many(it.messages, 'message')}, ${size(it.bytes)}`,
-            it.differs ? [mark('warn'), ` others differ for ${it.differs} s`] : [mark('ok'), ' yes'],
+            it.differs ? [mark('warn'), ` out of sync for ${it.differs} s`] : [mark('ok'), ' yes'],
           ],
           'cell',
         ),

@@ -29,16 +29,16 @@ export function verdict(app) {
 
 /** @returns {[import('./marks.js').Level, string, string]} */
 function sentence({ model, link, heard, at }) {
-  if (link === 'loading') return ['gone', 'Asking the agent …', ''];
+  if (link === 'loading') return ['gone', 'Connecting to the agent …', ''];
   if (link === 'refused')
-    return ['bad', 'The agent wants a token', 'Open this page with the address that "thane ui" prints.'];
+    return ['bad', 'Authentication required', 'Run "thane ui" and open the URL that it prints, which includes the token.'];
   if (link === 'gone') {
     return [
       'bad',
-      `${model.agent.name || 'The agent'} does not answer`,
+      `${model.agent.name || 'The agent'} is not responding`,
       model.ready
-        ? `What you see is from ${clock(heard)}. This page goes on by itself. Other agents may know more.`
-        : 'This page tries again by itself.',
+        ? `Showing data from ${clock(heard)}. Reconnecting automatically. Other agents may have newer data.`
+        : 'Retrying automatically.',
     ];
   }
   if (at != null) {
@@ -46,23 +46,26 @@ function sentence({ model, link, heard, at }) {
     const with_ = (state) => count(then.filter((it) => it === state).length);
     return [
       'gone',
-      `As it was at ${clock(at)}`,
+      `Cluster state at ${clock(at)}`,
       `${ago(model.now() - at)}: ${with_('alive')} alive, ${with_('failed')} failed.`,
     ];
   }
   const { findings, compared } = model;
   const members = [...model.members.values()];
   const played = model.agent.played && `${model.agent.played}${model.until ? `, which ended at ${clock(model.until)}` : ''}. `;
+  // A comparison counts only if that member is still alive, and no member has changed state since.
+  const isCurrent =
+    compared?.same && model.members.get(compared.with)?.state === 'alive' && members.every((it) => it.since <= compared.at);
   const seen = `${played || ''}${model.agent.name} ${model.until ? 'saw' : 'sees'} ${count(members.filter((it) => it.state === 'alive').length)} of ${many(members.length, 'member')} alive${
-    compared?.same ? `, and ${compared.with} sees the same` : ''
+    isCurrent ? `, and ${compared.with} agrees` : ''
   }.`;
   if (members.length === 1)
-    return ['gone', `${model.agent.name} is alone`, `On another machine: thane agent -retry-join=${members[0].addr}`];
+    return ['gone', `${model.agent.name} is alone`, `To add a member, run on another host: thane agent -retry-join=${members[0].addr}`];
   if (!findings.length)
     return [
       'ok',
-      'All is well',
-      `${seen} ${model.services.size ? `${many(model.services.size, 'service')} can be used everywhere.` : ''}`,
+      'No problems found',
+      `${seen} ${model.services.size ? `${many(model.services.size, 'service')}, all healthy.` : ''}`,
     ];
   const errors = findings.filter((it) => it.severity === 'error').length;
   const warnings = findings.length - errors;
@@ -70,8 +73,8 @@ function sentence({ model, link, heard, at }) {
     findings.length === 1
       ? findings[0].what
       : [
-          errors && `${many(errors, 'thing')} ${errors === 1 ? 'is' : 'are'} wrong`,
-          warnings && `${errors ? warnings : many(warnings, 'thing')} to look at`,
+          errors && many(errors, 'error'),
+          warnings && many(warnings, 'warning'),
         ]
           .filter(Boolean)
           .join(', ');

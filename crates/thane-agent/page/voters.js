@@ -23,7 +23,7 @@ export function voters(app) {
   const absent = h(
     'p.quiet',
     {},
-    'This agent knows no voters. Locks, consistent keys and total order need three agents with ',
+    'This agent does not know of any voters. To use locks, consistent keys and total order, start three agents with ',
     h('code', {}, '-order-voters'),
     '.',
   );
@@ -38,7 +38,7 @@ export function voters(app) {
     say(
       summary,
       works
-        ? `${leader?.member} is the leader. ${spare ? `${many(spare, 'more voter')} may fail.` : 'No more voters may fail.'}`
+        ? `${leader?.member} is the leader. ${spare ? `The cluster can lose ${many(spare, 'voter')} and keep its quorum.` : 'Losing a voter would break the quorum.'}`
         : 'There is no leader: a majority of the voters is unreachable, or an election is in progress.',
     );
     each(

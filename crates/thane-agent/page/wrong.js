@@ -18,7 +18,7 @@ export function wrong(app) {
       draw();
     },
   });
-  const element = h('section.wrong', { 'aria-label': 'What is wrong' }, list, more);
+  const element = h('section.wrong', { 'aria-label': 'Problems' }, list, more);
   let all = false;
 
   function draw() {

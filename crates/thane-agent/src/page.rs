@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use thane::Error;
@@ -130,11 +130,11 @@ impl Page {
     }
 }
 
-/// Responds with a JSON document.
+/// Responds with a JSON document. It may contain the values of keys, so browsers and proxies must not store it.
 fn document(value: &impl serde::Serialize) -> Reply {
     let text =
         json_line(value).map_err(|error| Error::internal(format!("Cannot encode the response: {error}.")))?;
-    Ok(([(CONTENT_TYPE, "application/json")], text).into_response())
+    Ok(([(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")], text).into_response())
 }
 
 async fn explain(State(page): State<Page>, Path(name): Path<String>) -> Reply {
@@ -146,7 +146,7 @@ async fn keys(State(page): State<Page>, params: Params) -> Reply {
 }
 
 async fn key(State(page): State<Page>, Path(key): Path<String>) -> Reply {
-    document(&page.source().key(key).await?.ok_or_else(|| Error::not_found("There is no such key."))?)
+    document(&page.source().key(key).await?.ok_or_else(|| Error::not_found("Key not found."))?)
 }
 
 async fn consistent(State(page): State<Page>, params: Params) -> Reply {
@@ -155,7 +155,7 @@ async fn consistent(State(page): State<Page>, params: Params) -> Reply {
 
 async fn consistent_key(State(page): State<Page>, Path(key): Path<String>) -> Reply {
     let found = page.source().consistent_key(key).await?;
-    document(&found.ok_or_else(|| Error::not_found("There is no such key."))?)
+    document(&found.ok_or_else(|| Error::not_found("Key not found."))?)
 }
 
 /// Returns the Unix time in milliseconds.

@@ -128,6 +128,8 @@ pub(crate) struct Located {
 pub(crate) struct Instance {
     pub(super) id: String,
     pub(super) port: i64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) tags: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) state: Option<&'static str>,
     #[serde(skip_serializing_if = "String::is_empty")]

@@ -141,17 +141,17 @@ fn accusers(cause: &Cause) -> &[Arc<str>] {
 /// Describes the cause in a few words. `thane explain` has the full sentence.
 fn reason(kind: Kind, cause: &Cause) -> &'static str {
     match cause {
-        Cause::Refused { .. } => "it refuses connections: its process has ended, its machine lives",
-        Cause::SuspicionExpired { .. } => "nobody gets an answer",
-        Cause::Unsteady { .. } => "it answers only few pings",
-        Cause::DeclaredDead { .. } => "other members found that",
-        Cause::ProbeFailed(_) | Cause::Accused { .. } => "it did not answer",
-        Cause::Steady { .. } => "it answers again",
-        Cause::Announced { .. } | Cause::JoinIntent { .. } if kind == Kind::Back => "it answers again",
-        Cause::SaidGoodbye { .. } => "it said goodbye",
-        Cause::LeaveIntent { .. } => "somebody removed it with force-leave",
-        Cause::Pruned => "somebody removed it with force-leave -prune",
-        Cause::TimedOut { .. } => "it had been gone for long",
+        Cause::Refused { .. } => "connection refused: the host is up, but the agent is not running",
+        Cause::SuspicionExpired { .. } => "no response to probes from any member",
+        Cause::Unsteady { .. } => "most pings to it are lost",
+        Cause::DeclaredDead { .. } => "reported by other members",
+        Cause::ProbeFailed(_) | Cause::Accused { .. } => "no response to a probe",
+        Cause::Steady { .. } => "responding again",
+        Cause::Announced { .. } | Cause::JoinIntent { .. } if kind == Kind::Back => "responding again",
+        Cause::SaidGoodbye { .. } => "left gracefully",
+        Cause::LeaveIntent { .. } => "removed with force-leave",
+        Cause::Pruned => "removed with force-leave -prune",
+        Cause::TimedOut { .. } => "expired after a long absence",
         _ => "",
     }
 }
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(kinds, [Kind::Joined, Kind::Failed, Kind::Back, Kind::Forgotten, Kind::Joined]);
         let failed = serde_json::to_value(&changes[1]).unwrap();
         let wanted = serde_json::json!({
-            "number": 2, "at": 7, "kind": "failed", "members": ["b"], "why": "other members found that", "by": ["c"],
+            "number": 2, "at": 7, "kind": "failed", "members": ["b"], "why": "reported by other members", "by": ["c"],
         });
         assert_eq!(failed, wanted);
     }

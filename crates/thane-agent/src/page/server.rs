@@ -39,6 +39,7 @@ async fn guard(request: Request, next: Next) -> Response {
     if name == "localhost" || name.parse().is_ok_and(|address: IpAddr| address.is_loopback()) {
         next.run(request).await
     } else {
-        (StatusCode::FORBIDDEN, "Open this page as 127.0.0.1.\n").into_response()
+        (StatusCode::FORBIDDEN, "Host name not allowed. Open the web UI at 127.0.0.1 or localhost.\n")
+            .into_response()
     }
 }

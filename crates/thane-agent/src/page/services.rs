@@ -41,6 +41,7 @@ fn instance(found: &services::Instance) -> Instance {
     Instance {
         id: found.service.id.clone(),
         port: found.service.port,
+        tags: found.service.tags.clone(),
         state: (health != Health::Passing).then(|| health.as_str()),
         check: worst.map(name).unwrap_or_default(),
         output: worst.map(|check| check.output.chars().take(OUTPUT_MAX).collect()).unwrap_or_default(),

@@ -39,7 +39,10 @@ pub(super) async fn events(
     params: Params,
 ) -> Result<Response, ApiError> {
     let permit = Arc::clone(&page.0.streams).try_acquire_owned().map_err(|_none_left| {
-        let text = format!("There are {STREAMS_MAX} open pages already; close one, or ask another agent.\n");
+        let text = format!(
+            "This agent is at its limit of {STREAMS_MAX} open web UI tabs. Close one, or use another \
+            agent.\n"
+        );
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)
     })?;
     let accepted = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|it| it.to_str().ok());

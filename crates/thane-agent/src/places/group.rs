@@ -94,9 +94,9 @@ fn by_distance(coordinates: &Coordinates, centres: &mut Vec<Arc<str>>) -> BTreeM
     }
     let is_one = around.len() == 1;
     let name = |centre: &str, count: usize| match count {
-        _ if is_one => "all in one place".to_owned(),
+        _ if is_one => "single location".to_owned(),
         1 => centre.to_owned(),
-        _ => format!("around {centre}"),
+        _ => format!("near {centre}"),
     };
     around.into_iter().map(|(centre, members)| (name(centre, members.len()), members)).collect()
 }

@@ -50,12 +50,12 @@ fn without_tags_places_are_found_by_round_trips() {
     let mut places = Places::default();
     coordinates.coordinates.remove("m1-03");
     places.update("m0-00", &members, &coordinates);
-    assert_eq!(names(&places), ["around m0-00", "around m1-02"]);
+    assert_eq!(names(&places), ["near m0-00", "near m1-02"]);
     assert_eq!(places.spot("m1-03"), Spot::default(), "it was not measured yet");
     let (members, coordinates) = cluster(&[("", 0.0, 9)]);
     let mut places = Places::default();
     places.update("m0-00", &members, &coordinates);
-    assert_eq!(names(&places), ["all in one place"]);
+    assert_eq!(names(&places), ["single location"]);
 }
 
 #[test]

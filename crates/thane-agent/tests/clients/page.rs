@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -56,6 +56,16 @@ fn filter(browser: &mut Browser) {
     browser.wait("location.hash === '#/map'", "location.hash");
 }
 
+/// A service's panel shows its tags, and on a narrow screen it closes when the user selects another view.
+fn check_service_panel(browser: &mut Browser) {
+    browser.look(400, 800, false);
+    browser.js("location.hash = '#/services?show=service/api'");
+    says(browser, SIDE, "Tags: canary");
+    browser.js("document.querySelector('nav a').click()");
+    browser.wait("location.hash === '#/map'", "location.hash");
+    browser.look(1280, 800, false);
+}
+
 #[test]
 fn the_live_page_tells_what_happens_and_why() {
     let (Some(axe), Some(mut browser)) = (installed("axe"), start_browser()) else { return };
@@ -67,7 +77,7 @@ fn the_live_page_tells_what_happens_and_why() {
     browser.look(1280, 800, false);
     browser.open(&format!("http://{}/ui/", a.http()));
     says(&mut browser, MAIN, "3 alive");
-    says(&mut browser, HEADLINE, "All is well");
+    says(&mut browser, HEADLINE, "No problems found");
 
     // Whatever a member is called, it is text.
     browser.js("location.hash = '#/members'");
@@ -75,18 +85,19 @@ fn the_live_page_tells_what_happens_and_why() {
         "[...document.querySelectorAll('.members a')].find((it) => it.textContent === {}).click()",
         Value::from(ODD_NAME)
     ));
-    says(&mut browser, SIDE, "How that was found");
+    says(&mut browser, SIDE, "State changes");
     assert_eq!(browser.js("document.images.length"), 0);
     browser.js("location.hash = '#/map'");
 
     let site = Site::start(104, "web");
     a.register_web("web-1", &site);
-    says(&mut browser, SIDE, "web runs on web-1");
+    says(&mut browser, SIDE, "web registered on web-1");
     for id in ["-id=api-1", "-id=api-2"] {
-        thane(&["services", "register", "-name=api", id], &a.env());
+        thane(&["services", "register", "-name=api", "-tag=canary", id], &a.env());
     }
     says(&mut browser, MAIN, "2 of 2");
-    says(&mut browser, SIDE, "api runs on web-1");
+    says(&mut browser, SIDE, "api registered on web-1");
+    check_service_panel(&mut browser);
     thane(&["event", "deploy", "v42"], &a.env());
     says(&mut browser, SIDE, "deploy v42");
     thane(&["kv", "put", "config/color", "blue"], &a.env());
@@ -98,7 +109,10 @@ fn the_live_page_tells_what_happens_and_why() {
     says(&mut browser, SIDE, "web is unhealthy on web-1");
     drop(db);
     says(&mut browser, MAIN, "1 failed");
-    says(&mut browser, SIDE, "db-1 has failed: its process has ended, its machine lives");
+    says(&mut browser, SIDE, "db-1 has failed: the host is up, but the agent is not running");
+    assert_eq!(browser.js("document.body.textContent.includes('db-1 agrees')"), false);
+    let caching = "fetch('/v1/thane/ui/key/config/color').then((it) => it.headers.get('cache-control'))";
+    assert_eq!(browser.js(caching), "no-store");
     browser.js(
         "[...document.querySelectorAll('.wrong a')].find((it) => it.textContent.includes('db-1')).click()",
     );
@@ -111,9 +125,9 @@ fn the_live_page_tells_what_happens_and_why() {
     browser.js(
         "{ const it = document.querySelector('[type=range]'); it.value = -5; it.dispatchEvent(new Event('input')); }",
     );
-    says(&mut browser, HEADLINE, "As it was at");
+    says(&mut browser, HEADLINE, "Cluster state at");
     browser.js("document.querySelector('.happened h2 button').click()");
-    says(&mut browser, HEADLINE, "2 things are wrong");
+    says(&mut browser, HEADLINE, "2 errors");
     assert_eq!(browser.complaints(), [""; 0]);
     drop(odd);
     hang(&mut browser, &a);
@@ -126,9 +140,9 @@ fn hang(browser: &mut Browser, agent: &Agent) {
         assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
     };
     signal("-STOP");
-    says(browser, HEADLINE, "web-1 does not answer");
+    says(browser, HEADLINE, "web-1 is not responding");
     signal("-CONT");
-    says(browser, HEADLINE, "wrong");
+    says(browser, HEADLINE, "error");
 }
 
 #[test]
@@ -139,7 +153,7 @@ fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
     // The helper waits for an answer without a token.
     let a = Agent::start_with_token(105, &["-node=a", &format!("-config-file={config}")], "open sesame#1");
     browser.open(&format!("http://{}/ui/", a.http()));
-    says(&mut browser, HEADLINE, "The agent wants a token");
+    says(&mut browser, HEADLINE, "Authentication required");
     browser.forget_complaints();
     let mut env = a.env();
     env.insert("SERF_RPC_AUTH".to_owned(), "open sesame#1".to_owned());
@@ -154,6 +168,20 @@ fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
         if address.contains("sesame") { Err(address) } else { Ok(()) }
     });
     assert_eq!(browser.complaints(), [""; 0]);
+}
+
+/// Browsers allow six connections per host, and keep pages that the user has left in a cache.
+#[test]
+fn a_page_that_was_left_closes_its_stream() {
+    let Some(mut browser) = start_browser() else { return };
+    let a = Agent::start(107, &["-node=a"]);
+    for visit in 1..=8 {
+        browser.open("about:blank");
+        let began = Instant::now();
+        browser.open(&format!("http://{}/ui/", a.http()));
+        says(&mut browser, HEADLINE, "a is alone");
+        assert!(began.elapsed() < Duration::from_secs(20), "visit {visit} took {:?}", began.elapsed());
+    }
 }
 
 #[test]
