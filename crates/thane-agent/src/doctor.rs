@@ -71,7 +71,7 @@ impl<'a> Report<'a> {
             .filter(|(count, _)| *count > 0)
             .map(|(count, name)| format!("{count} {name}{}", if count == 1 { "" } else { "s" }))
             .collect();
-        if counts.is_empty() { "nothing found".to_owned() } else { counts.join(", ") }
+        if counts.is_empty() { "no problems found".to_owned() } else { counts.join(", ") }
     }
 
     pub(crate) fn as_text(&self, width: usize) -> String {
@@ -94,7 +94,7 @@ impl<'a> Report<'a> {
         }
         if !self.unchecked.is_empty() {
             lines.push(String::new());
-            lines.push("Not looked at:".to_owned());
+            lines.push("Not checked:".to_owned());
             lines.extend(self.unchecked.iter().map(|text| wrap(&format!("- {text}"), width, 2)));
         }
         lines.join("\n")
@@ -116,7 +116,7 @@ impl<'a> Report<'a> {
             subject: (*state).to_owned(),
             what: match *state {
                 "failed" => format!("{count} members have failed"),
-                _ => format!("{count} members do not answer"),
+                _ => format!("{count} members are not responding"),
             },
             remedy: checks::ONE_CAUSE.to_owned(),
             since: None,

@@ -102,8 +102,8 @@ fn a_killed_and_a_suspended_member_are_explained_and_found() {
     let silent = probes.filter(|record| record["kind"] == "probe-failed");
     assert!(silent.filter(|record| record["probe"]["tcp"] == "no-answer").count() > 0, "{suspended:?}");
     let text = ask(1, &["explain", "n2"]).stdout;
-    let first = format!("n2 ({}:7946) is failed since ", address(2));
-    assert!(text.starts_with(&first) && text.contains("What to look at:\n- "), "{text}");
+    let first = format!("n2 ({}:7946): failed since ", address(2));
+    assert!(text.starts_with(&first) && text.contains("What to check:\n- "), "{text}");
     assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
 
     let peer = format!("-peer-rpc={}:7373", address(4));
@@ -140,12 +140,15 @@ fn a_killed_and_a_suspended_member_are_explained_and_found() {
         if kinds(&own).contains(&"refuted") { Ok(()) } else { Err(own.to_string()) }
     });
     let own = ask(3, &["doctor"]);
-    assert!(own.stdout.contains("this agent did not run for longer"), "{own:?}");
+    assert!(own.stdout.contains("this agent stalled for longer"), "{own:?}");
 
     assert_eq!(ask(1, &["force-leave", "n2"]).exit_code, Some(0));
     wait_for_status(1, "n2", "left");
     let text = ask(1, &["explain", "n2"]).stdout;
-    assert!(text.contains("it was force-left") || text.contains("Somebody decided"), "{text}");
+    assert!(
+        text.contains("it was force-left") || text.contains("was removed with force-leave"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -165,5 +168,5 @@ fn a_name_that_nobody_has_is_an_error_with_the_nearest_one() {
     assert_eq!((answer.exit_code, answer.stdout.as_str()), (Some(1), ""));
     assert_eq!(answer.stderr, format!("{expected}'thane members' lists the names.\n"));
     let usage = ask(9, &["explain"]);
-    assert!(usage.exit_code == Some(1) && usage.stderr.starts_with("The name of one member must be given."));
+    assert!(usage.exit_code == Some(1) && usage.stderr.starts_with("Specify exactly one member name."));
 }

@@ -132,7 +132,7 @@ fn a_recorded_agent_tells_afterwards_why_a_member_was_declared_failed() {
     assert_eq!(evidence(&then["explanation"]), evidence(&live), "{then} {live}");
     assert_eq!(then["explanation"]["member"]["status"], "failed");
     let text = run(&["sim", "replay", "-member=n3", "-until", &until, path]).stdout;
-    assert!(text.contains("n3 failed: ") && text.contains("What to look at:\n- "), "{text}");
+    assert!(text.contains("n3 failed: ") && text.contains("What to check:\n- "), "{text}");
     assert!(text.contains("Same as recorded: "), "{text}");
     assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
     let everybody = run(&["sim", "replay", "-until", &until, path]).stdout;

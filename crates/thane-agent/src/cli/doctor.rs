@@ -15,20 +15,19 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "doctor",
         "doctor [flags]",
-        "Looks for what is wrong with an agent or its cluster as operators meet it: members that fail or are stuck, ports\n\
-         that are closed one way, packets that cannot be read, keys that do not agree, names in use twice, a machine that\n\
-         pauses, queues that grow, and more. Each finding says what to do about it. An agent knows its own view only;\n\
-         name others with -peer-rpc to have their views compared.\n\n\
-         Exit code 0: nothing but notes; 1: errors or warnings were found, or the agent could not be asked.",
+        "Checks an agent and its cluster for common problems: failed or stuck members, ports blocked in one direction,\n\
+         undecodable packets, mismatched keys, duplicate names, stalled hosts, growing queues, and more. Each finding\n\
+         includes a remedy. An agent knows only its own view of the cluster; use -peer-rpc to compare it with others.\n\n\
+         Exits with status 0 if there are no errors or warnings, and 1 if there are any or the agent cannot be queried.",
     ))))
-    .list("peer-rpc", "RPC address of another agent of the cluster, to compare its view. May be repeated.")
+    .list("peer-rpc", "RPC address of another agent in the cluster, whose view to compare. May be repeated.")
     .example("thane doctor")
     .example("thane doctor -peer-rpc=10.0.0.2:7373 -peer-rpc=10.0.0.3:7373")
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
-    let progress = Progress::start("asking the agent...");
+    let progress = Progress::start("querying the agent...");
     let mut client = connect(parsed)?;
     let own = view(parsed.string("rpc-addr"), &mut client)?;
     let mut troubled = Vec::new();
@@ -44,7 +43,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let voters = client.call(&OrderStatus).unwrap_or_default();
     let (mut peers, mut silent) = (Vec::new(), Vec::new());
     for address in parsed.list("peer-rpc") {
-        progress.note(&format!("asking {address}..."));
+        progress.note(&format!("querying {address}..."));
         match connect_to(address, parsed).and_then(|mut client| view(address, &mut client)) {
             Ok(peer) => peers.push(peer),
             Err(failure) => silent.push(SilentPeer { rpc_addr: address.clone(), reason: reason(failure) }),
@@ -73,7 +72,7 @@ fn severity_colour(line: &str) -> Option<(usize, Style)> {
 
 /// Fetches an agent's view.
 fn view(address: &str, client: &mut Client) -> Result<View, Failure> {
-    let asked = |error: RpcError| failed("asking for a diagnosis", &error);
+    let asked = |error: RpcError| failed("requesting a diagnosis", &error);
     let diagnosis = client.call(&Diagnose).map_err(asked)?;
     let mut view = View::new(address, diagnosis, client.members().map_err(asked)?);
     // Read the wall clock again, because the first request may have taken seconds.
@@ -86,6 +85,6 @@ fn view(address: &str, client: &mut Client) -> Result<View, Failure> {
 fn reason(failure: Failure) -> String {
     match failure {
         Failure::Told { message, .. } => message,
-        _ => "it could not be asked".to_owned(),
+        _ => "the agent could not be queried".to_owned(),
     }
 }

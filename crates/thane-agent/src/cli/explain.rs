@@ -27,9 +27,9 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "explain",
         "explain [flags] NAME",
-        "Tells why a member is in the state it is in: each of its last changes as the agent saw it, who accused it and\n\
-         over which way that came, what the agent's own probe tried, how well the agent itself was, and what to look at\n\
-         next. At most eight changes are kept. Agents may see a member differently: ask another one with -rpc-addr.",
+        "Explains a member's current state. Shows its recent state changes (up to eight), which members accused it and\n\
+         how the accusations arrived, the results of this agent's probes, this agent's health score at the time, and\n\
+         what to check next. Agents can see a member differently; use -rpc-addr to query another agent.",
     )))
     .example("thane explain web-3")
     .example("thane explain -rpc-addr=10.0.0.2:7373 web-3")
@@ -37,7 +37,7 @@ pub(super) fn flags() -> FlagSet {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [name] = parsed.args() else {
-        return Err(Failure::Usage("The name of one member must be given."));
+        return Err(Failure::Usage("Specify exactly one member name."));
     };
     let explanation = call(parsed, &format!("explaining '{name}'"), &Explain { node: name.clone() })?;
     match Format::of(parsed)? {
@@ -51,7 +51,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 pub(super) fn print(explanation: &Explanation, output: &mut Output) -> Result<(), Failure> {
     let text = as_text(explanation, &local_time::zone(), width());
     output.styled_lines(&text, |line| {
-        line.starts_with("What to look at:").then_some((line.len(), Style::Bold))
+        line.starts_with("What to check:").then_some((line.len(), Style::Bold))
     })?;
     Ok(())
 }
@@ -65,24 +65,28 @@ pub(super) fn width() -> usize {
 fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
     let clock = |at_ns: i64| clock_text(at_ns, why.now_ns, zone);
     let state = match (why.status.as_str(), why.state.as_str()) {
-        ("alive", "suspect") => "suspected to have failed",
+        ("alive", "suspect") => "suspect",
         (status, _) => status,
     };
     let (name, addr, agent) = (&why.name, &why.addr, &why.agent);
     let since = format!("since {} ({} ago)", clock(why.since_ns), ago(why.since_ns, why.now_ns));
-    let mut lines = vec![wrap(&format!("{name} ({addr}) is {state} {since}, as {agent} sees it."), width, 0)];
+    let mut lines = vec![wrap(&format!("{name} ({addr}): {state} {since}, according to {agent}."), width, 0)];
     if !why.network.is_empty() {
         let (at, network) = (&why.reached_at, &why.network);
         lines.push(wrap(&format!("{agent} reaches it at {at}, on network {network}."), width, 0));
     }
     if let Some(verdict) = why.verdict_ns {
         let left = ago(why.now_ns, verdict);
-        lines.push(wrap(&format!("Unless it refutes, it is declared failed within {left}."), width, 0));
+        lines.push(wrap(
+            &format!("It will be declared failed within {left} unless it refutes the suspicion."),
+            width,
+            0,
+        ));
     }
     lines.extend(last_answer(why, &clock).map(|text| wrap(&text, width, 0)));
     lines.push(String::new());
     if why.evidence.is_empty() {
-        lines.push(format!("{agent} has seen no change of {name}."));
+        lines.push(format!("{agent} has recorded no state changes for {name}."));
     }
     let times: Vec<[String; 2]> = why
         .evidence
@@ -97,7 +101,7 @@ fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
     }
     if !why.advice.is_empty() {
         lines.push(String::new());
-        lines.push("What to look at:".to_owned());
+        lines.push("What to check:".to_owned());
         lines.extend(why.advice.iter().map(|advice| wrap(&format!("- {advice}"), width, 2)));
     }
     lines.join("\n")
@@ -119,17 +123,17 @@ fn last_answer(why: &Explanation, clock: &impl Fn(i64) -> String) -> Option<Stri
     }
     let agent = &why.agent;
     Some(match &why.answered {
-        None => format!("It has never answered a probe of {agent}."),
+        None => format!("It has never responded to a probe from {agent}."),
         Some(answered) => {
             let how = match (answered.way.as_str(), answered.rtt_ns) {
                 (_, Some(rtt)) => format!("round trip {}", span(duration(rtt))),
-                ("tcp", _) => "over TCP, which was tried together with UDP".to_owned(),
-                ("tcp-only", _) => "over TCP only, UDP did not come through".to_owned(),
-                _ => "late, or through another member".to_owned(),
+                ("tcp", _) => "over TCP (tried in parallel with UDP)".to_owned(),
+                ("tcp-only", _) => "over TCP only (no response over UDP)".to_owned(),
+                _ => "late or through a relay".to_owned(),
             };
             let at = answered.at_ns;
             format!(
-                "Its last answer to a probe of {agent} came at {} ({} ago), {how}.",
+                "It last responded to a probe from {agent} at {} ({} ago), {how}.",
                 clock(at),
                 ago(at, why.now_ns)
             )

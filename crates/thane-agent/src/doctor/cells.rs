@@ -15,12 +15,16 @@ const NAMED_MAX: usize = 8;
 pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
     let numbers = |section| view.section(section).keys().map(move |cell| (cell, view.number(section, cell)));
     let silent = numbers("cells_silent").map(|(cell, seconds)| {
-        let what = format!("not heard of for {}", span(Duration::from_secs(seconds)));
-        let remedy = format!("Look at its members and the network. If it is gone for good: 'thane kv -shared delete cells/{cell}'.");
+        let what = format!("no update received for {}", span(Duration::from_secs(seconds)));
+        let remedy = format!(
+            "Check the cell's members and the network. If the cell is permanently gone, run 'thane \
+            kv -shared delete cells/{cell}'."
+        );
         Finding::new(Severity::Warning, "cell-silent", format!("cell {cell}"), what, remedy)
     });
     let large = numbers("cells_live").filter(|(_, live)| *live > MEMBERS_MAX).map(|(cell, live)| {
-        let remedy = format!("Divide it into cells of about 1,000: -cell={cell}/{}.", live.div_ceil(1000));
+        let remedy =
+            format!("Split it into cells of about 1,000 members with -cell={cell}/{}.", live.div_ceil(1000));
         Finding::new(
             Severity::Warning,
             "cell-large",
@@ -36,8 +40,9 @@ fn mixing(view: &View) -> Option<Finding> {
     let refused = view.number("recent", "cell_merges_refused");
     (refused > 0).then(|| {
         let what =
-            format!("members of other cells were refused {refused} times within {}", span(view.window()));
-        let remedy = "The log names them. Look for a wrong join, or a member that has moved without a leave.";
+            format!("members of other cells were rejected {refused} times in the last {}", span(view.window()));
+        let remedy = "The agent's log names them. Check for a wrong join address, or a member that changed cells \
+            without leaving first.";
         Finding::new(Severity::Warning, "cells-mixing", view.name(), what, remedy)
     })
 }
@@ -45,12 +50,13 @@ fn mixing(view: &View) -> Option<Finding> {
 fn not_found(view: &View) -> Option<Finding> {
     (view.text("cell", "has_fleet") == "false").then(|| {
         let remedy =
-            "The log says why. A seed must be reachable, and have the same -fleet and a key of this agent.";
+            "See the agent's log for the reason. A seed must be reachable, use the same -fleet, and share a gossip \
+             key with this agent.";
         Finding::new(
             Severity::Warning,
             "fleet-not-found",
             view.name(),
-            "no seed has led to its fleet",
+            "could not find its fleet through any seed",
             remedy,
         )
     })
@@ -67,13 +73,13 @@ fn without_cell(view: &View) -> Option<Finding> {
         String::new()
     };
     let remedy = format!(
-        "Any cell admits them. Start Thane's agents with -cell, and give Serf's the tag {CELL_TAG}={tag}."
+        "Any cell will admit these members. Start Thane agents with -cell, and give Serf agents the tag {CELL_TAG}={tag}."
     );
     Some(Finding::new(
         Severity::Note,
         "no-cell",
         "cluster",
-        format!("without a cell: {}{more}", names.join(", ")),
+        format!("members without a cell: {}{more}", names.join(", ")),
         remedy,
     ))
 }

@@ -22,7 +22,7 @@ const LEAVE_MAX: Duration = Duration::from_secs(60);
 
 /// Advice for when many members have failed.
 pub(super) const ONE_CAUSE: &str =
-    "So many at once have one cause: a network, a switch, a power line, a deployment.";
+    "Simultaneous failures usually share a cause. Check the network, switches, power and recent deployments.";
 
 /// The number of characters of a key that are shown.
 const KEY_CHARS: usize = 4;
@@ -60,7 +60,7 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
     let mut unchecked = Vec::new();
     if peers.is_empty() && own.members.len() > 1 {
         unchecked.push(
-            "whether other members see the same: name the RPC addresses of their agents with -peer-rpc"
+            "other members' views: pass their agents' RPC addresses with -peer-rpc to compare them"
                 .to_owned(),
         );
     }
@@ -71,7 +71,8 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
     let size = own.number("settings", "udp_buffer_size");
     if size > 0 && own.members.len() > 1 {
         unchecked.push(format!(
-            "the MTU of the paths to the members: 'ping -M do -s {size} ADDRESS' shows whether packets of udp_buffer_size pass unsplit"
+            "the path MTU to other members: run 'ping -M do -s {size} ADDRESS' to test whether packets of \
+             udp_buffer_size pass without fragmentation"
         ));
     }
     unchecked
@@ -79,7 +80,8 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
 
 /// Reports an agent given with `-peer-rpc` that could not be queried.
 pub(super) fn unreachable_peer(SilentPeer { rpc_addr, reason }: &SilentPeer) -> Finding {
-    let remedy = "Its view was not compared. Is it Thane's agent, is its RPC listening there, and is the token the same?";
+    let remedy = "This agent's view was not compared. Check that it is a Thane agent, that its RPC listens on this \
+        address, and that it uses the same token.";
     Finding::new(Severity::Warning, "peer-unreachable", rpc_addr, reason, remedy)
 }
 
@@ -95,7 +97,7 @@ fn members(own: &View, troubled: &[Explanation]) -> Vec<Finding> {
         .map(|member| member.name.as_str())
         .collect();
     if !more.is_empty() {
-        let what = format!("{} more members are failed", more.len());
+        let what = format!("{} more members have failed", more.len());
         findings.push(Finding::new(Severity::Error, "member-failed", some_of(&more), what, ONE_CAUSE));
     }
     findings
@@ -106,7 +108,7 @@ fn troubled_member(why: &Explanation) -> Option<Finding> {
     let ago = Duration::from_nanos(u64::try_from(for_ns).unwrap_or(0));
     let subject = format!("{} ({})", why.name, why.addr);
     let advice = why.advice.first().cloned().unwrap_or_default();
-    let remedy = format!("{advice} 'thane explain {}' tells all.", why.name);
+    let remedy = format!("{advice} Run 'thane explain {}' for details.", why.name);
     let cause = why
         .evidence
         .iter()
@@ -138,7 +140,7 @@ fn troubled_member(why: &Explanation) -> Option<Finding> {
         }
         (_, "suspect") => {
             let what = format!("suspected for {}{cause}", span(ago));
-            let headline = format!("{} does not answer", why.name);
+            let headline = format!("{} is not responding", why.name);
             let finding = Finding::new(Severity::Warning, "member-suspect", subject, what, remedy.trim());
             Some(finding.in_short(&why.name, headline, advice, u64::try_from(why.since_ns / 1_000_000).ok()))
         }
@@ -151,9 +153,9 @@ fn in_short(why: &Explanation) -> &'static str {
     let recent = || why.evidence.iter().rev().take_while(|record| record.state != "alive");
     let has_tcp = |tcp: &str| recent().any(|record| record.tcp == tcp);
     if recent().any(|record| record.kind == "connections-refused") || has_tcp("refused") {
-        ": its process has ended, its machine lives"
+        ": the host is up, but the agent is not running"
     } else if has_tcp("no-answer") {
-        ": nothing there answers"
+        ": no response from its address"
     } else {
         ""
     }
@@ -171,7 +173,7 @@ fn alone(own: &View) -> Option<Finding> {
             "alone",
             own.name(),
             what,
-            "Nothing, if that was intended.",
+            "No action is needed if this was intended.",
         ));
     }
     // Check for outgoing streams too, or this could be other agents trying to join with the wrong key.
@@ -179,18 +181,22 @@ fn alone(own: &View) -> Option<Finding> {
         && own.number("recent", "streams_undecryptable") > 0
         && own.number("recent", "streams_dialed") > 0
     {
-        let what = "it is alone, since those it tries to join use another key";
-        let remedy = "Put the key that they use first into its key ring file, or into -encrypt, and start it again: 'thane keys -list' on one of them shows it. If they do not encrypt, start it without a key.";
+        let what = "cannot join the cluster, because the members it contacts use a different gossip key";
+        let remedy = "Run 'thane keys -list' on one of those members to find their key. Put it first in this agent's \
+            keyring file, or pass it with -encrypt, and restart the agent. If they do not use encryption, start the \
+            agent without a key.";
         return Some(Finding::new(Severity::Error, "alone", own.name(), what, remedy));
     }
     let (severity, what) = match own.members.len() {
         1 if own.section("cells_live").len() > 1 => return None,
-        0 | 1 => (Severity::Note, "it has joined nobody: it is a cluster of its own"),
-        _ => {
-            (Severity::Error, "no other member is alive: all others fell at once, or this machine is cut off")
-        }
+        0 | 1 => (Severity::Note, "has not joined a cluster, and is running as its only member"),
+        _ => (
+            Severity::Error,
+            "no other member is alive: either they all failed together, or this host is cut off",
+        ),
     };
-    let remedy = "'thane join ADDRESS' makes it join; -retry-join does so at every start. If it should have company, look at this machine's network and firewall.";
+    let remedy = "Run 'thane join ADDRESS' to join a cluster, or set -retry-join to join at every start. If the agent \
+        should already have peers, check this host's network and firewall.";
     Some(Finding::new(severity, "alone", own.name(), what, remedy))
 }
 
@@ -201,9 +207,10 @@ fn tcp_only(own: &View) -> Vec<Finding> {
             Severity::Warning,
             "udp-blocked",
             format!("{name} ({addr})"),
-            format!("it answers {} over TCP but not over UDP", own.name()),
+            format!("responds to {} over TCP but not over UDP", own.name()),
             format!(
-                "Open UDP port {port} between the two machines, both ways. Gossip and probes need it; TCP alone keeps a member only just alive."
+                "Open UDP port {port} between the two hosts, in both directions. Gossip and probes need UDP; TCP is \
+                 only enough to keep the member from being declared failed."
             ),
         )
     };
@@ -223,11 +230,9 @@ fn versions(own: &View) -> Option<Finding> {
     let groups = speakers.iter().map(|((protocol, serf), names)| {
         format!("memberlist {protocol} with Serf {serf}: {} ({})", names.len(), some_of(names))
     });
-    let what = format!(
-        "members speak different versions of the protocols; {}",
-        groups.collect::<Vec<_>>().join("; ")
-    );
-    let remedy = "That works during an upgrade. Afterwards raise -protocol where it is low, so that all can use what the newest offers.";
+    let what = format!("members use different protocol versions; {}", groups.collect::<Vec<_>>().join("; "));
+    let remedy = "This is normal during an upgrade. Afterward, raise -protocol on the members with the lower version, \
+        so that all members can use the newest features.";
     Some(Finding::new(Severity::Note, "versions-differ", "cluster", what, remedy))
 }
 
@@ -245,25 +250,28 @@ fn keys(own: &View) -> Vec<Finding> {
     let failure = own.text("health", "keys_failure");
     if !failure.is_empty() {
         let remedy =
-            "'thane keys -list' asks again; a member that does not answer is named by 'thane reachability'.";
-        findings.push(Finding::new(Severity::Warning, "keys-unknown", "key ring", failure, remedy));
+            "Run 'thane keys -list' to retry, and 'thane reachability' to find members that do not respond.";
+        findings.push(Finding::new(Severity::Warning, "keys-unknown", "keyring", failure, remedy));
         return findings;
     }
     let (asked, answered) = (own.number("health", "keys_asked"), own.number("health", "keys_answered"));
     if answered < asked {
-        let what = format!("{} of {asked} members did not tell their keys", asked - answered);
-        let remedy = "Change no key until all answer: a member that is silent may lack the new one. 'thane reachability' names who is silent.";
-        findings.push(Finding::new(Severity::Warning, "keys-silent", "key ring", what, remedy));
+        let what = format!("{} of {asked} members did not report their keys", asked - answered);
+        let remedy = "Do not change keys until all members respond, or some may miss the new key. Run 'thane \
+            reachability' to find the members that do not respond.";
+        findings.push(Finding::new(Severity::Warning, "keys-silent", "keyring", what, remedy));
     }
     for (name, message) in own.section("key_messages") {
-        let remedy = "Look at the agent's log on that member.";
+        let remedy = "Check the agent's log on that member.";
         findings.push(Finding::new(Severity::Warning, "keys-failure", name.clone(), message.clone(), remedy));
     }
     for (key, count) in own.section("keys") {
         let count: u64 = count.parse().unwrap_or(0);
         if count < answered {
-            let what = format!("{count} of {answered} members have this key");
-            let remedy = "Finish the rotation: 'thane keys -list' shows the whole key, 'thane keys -install KEY' gives it to all, 'thane keys -remove KEY' takes it from all. Members without a common key cannot talk.";
+            let what = format!("only {count} of {answered} members have this key");
+            let remedy = "Finish the key rotation: run 'thane keys -list' to see the full key, then either 'thane \
+                keys -install KEY' to add it everywhere or 'thane keys -remove KEY' to remove it. Members without a \
+                common key cannot communicate.";
             let subject = format!("key {}", abbreviated(key));
             findings.push(Finding::new(Severity::Error, "key-coverage", subject, what, remedy));
         }
@@ -271,10 +279,10 @@ fn keys(own: &View) -> Vec<Finding> {
     let primary = own.section("primary_keys");
     if primary.len() > 1 {
         let groups: Vec<String> =
-            primary.iter().map(|(key, count)| format!("{} by {count}", abbreviated(key))).collect();
-        let what = format!("members seal with different keys: {}", groups.join(", "));
-        let remedy = "Choose one that all have and say 'thane keys -use KEY'.";
-        findings.push(Finding::new(Severity::Warning, "primary-keys-differ", "key ring", what, remedy));
+            primary.iter().map(|(key, count)| format!("{} on {count}", abbreviated(key))).collect();
+        let what = format!("members encrypt with different primary keys: {}", groups.join(", "));
+        let remedy = "Choose a key that every member has, and run 'thane keys -use KEY'.";
+        findings.push(Finding::new(Severity::Warning, "primary-keys-differ", "keyring", what, remedy));
     }
     findings
 }
@@ -291,7 +299,8 @@ fn differences(own: &View, peer: &View) -> Vec<Finding> {
     if !ours.contains_key(b) && !theirs.contains_key(a) {
         let what = format!("{a} and {b} do not know each other: they are in different clusters");
         let remedy = format!(
-            "'thane join' one to the other if they belong together. {} or {} may be the wrong address.",
+            "If they belong in one cluster, connect them with 'thane join'. Otherwise, check whether {} or {} is the \
+             wrong address.",
             own.rpc_addr, peer.rpc_addr
         );
         findings.push(Finding::new(Severity::Error, "views-differ", format!("{a} and {b}"), what, remedy));
@@ -300,25 +309,26 @@ fn differences(own: &View, peer: &View) -> Vec<Finding> {
     for name in names {
         let what = match (ours.get(name), theirs.get(name)) {
             (Some(our), Some(their)) if our.status != their.status => {
-                format!("{a} holds it for {}, {b} for {}", our.status, their.status)
+                format!("{a} sees it as {}, but {b} sees it as {}", our.status, their.status)
             }
             (Some(our), Some(their)) if (ip_of(our), our.port) != (ip_of(their), their.port) => {
-                format!("{a} has it at {}, {b} at {}", address(our), address(their))
+                format!("{a} sees it at {}, but {b} sees it at {}", address(our), address(their))
             }
             (Some(our), Some(their)) if our.tags != their.tags => {
-                format!("{a} and {b} know different tags of it")
+                format!("{a} and {b} see different tags for it")
             }
             (Some(our), None) if our.status == "alive" => {
-                format!("{a} holds it for alive, {b} does not know it")
+                format!("{a} sees it as alive, but {b} does not list it")
             }
             (None, Some(their)) if their.status == "alive" => {
-                format!("{b} holds it for alive, {a} does not know it")
+                format!("{b} sees it as alive, but {a} does not list it")
             }
             // Agents may forget departed members at different times.
             _ => continue,
         };
         let remedy = format!(
-            "News takes some seconds to spread: look again. If it stays, compare 'thane explain {name}' with -rpc-addr of both; a partition or a one-way firewall is likely."
+            "Updates take a few seconds to spread, so check again. If the difference persists, run 'thane explain \
+             {name}' against both agents with -rpc-addr. The likely cause is a partition or a one-way firewall rule."
         );
         findings.push(Finding::new(Severity::Warning, "views-differ", name.clone(), what, remedy));
     }
@@ -332,8 +342,9 @@ fn clocks(own: &View, peer: &View) -> Option<Finding> {
     }
     let way = if apart > 0 { "ahead of" } else { "behind" };
     let by = span(Duration::from_millis(apart.unsigned_abs()));
-    let what = format!("its wall clock is {by} {way} that of {}", own.name());
-    let remedy = "The protocol does not mind, but log lines and 'explain' of the two do not fit together. Look at NTP there.";
+    let what = format!("its wall clock is {by} {way} the clock on {}", own.name());
+    let remedy = "Clock skew does not affect the protocol, but timestamps in the two agents' logs and 'explain' \
+        output will not line up. Check NTP on both hosts.";
     Some(Finding::new(Severity::Note, "clocks-differ", peer.name(), what, remedy))
 }
 

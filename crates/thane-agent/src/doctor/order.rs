@@ -28,16 +28,19 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
             "order-stopped",
             "order",
             "there is no leader, so locks, consistent keys and topics with order=total are unavailable",
-            "A majority of the voters is there, and elects one within seconds: look again. If it stays so, look at their logs.",
+            "A quorum of voters is available and should elect a leader within seconds, so check again. If there is \
+             still no leader, check the voters' logs.",
         )),
         Majority::IsMissing { there, needed } => findings.push(Finding::new(
             Severity::Error,
             "order-stopped",
             "order",
             format!(
-                "{there} voters can take part, but it takes {needed}: locks, consistent keys and topics with order=total are unavailable"
+                "no quorum ({there} of the {needed} required voters available), so locks, consistent keys and topics \
+                 with order=total are unavailable"
             ),
-            "Start the agents of the others again, with their -data-dir. No voter can be added or removed until then. If they are lost for good, one voter can go on alone: 'thane order recover -h'.",
+            "Restart the other voters with their -data-dir. Voters cannot be added or removed without a quorum. If \
+             the others are permanently lost, recover from one remaining voter: see 'thane order recover -h'.",
         )),
     }
     let votes: usize = by_name.values().filter(|it: &&&OrderVoter| it.state != "learns").count();
@@ -46,8 +49,8 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
             Severity::Warning,
             "order-even",
             "order",
-            format!("{votes} voters stand the loss of no more than {} do", votes - 1),
-            "Add one with 'thane order add', or remove one with 'thane order remove'.",
+            format!("{votes} voters tolerate no more failures than {} would", votes - 1),
+            "Use an odd number of voters: add one with 'thane order add', or remove one with 'thane order remove'.",
         ));
     }
     for (name, voter) in &by_name {
@@ -94,7 +97,7 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             "order-not-begun",
             "order",
             format!("locks, consistent keys and topics with order=total are unavailable: {missing}"),
-            "Start the voters that are missing. If a name is wrong, set the same -order-voters on all agents, and start them again.",
+            "Start the missing voters. If a name is wrong, set the same -order-voters on all agents and restart them.",
         ));
     }
     let unproven: Vec<&str> = own.section("unproven").keys().map(String::as_str).collect();
@@ -103,8 +106,9 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             Severity::Note,
             "caller-unproven",
             unproven.join(", "),
-            "cannot prove who it is when it asks the voters, which believe it: others could publish in its name",
-            "Its version is older. Replace it by a newer one.",
+            "cannot authenticate its requests to the voters, which accept them anyway, so other members could publish \
+             under its name",
+            "It runs an older release. Upgrade it.",
         ));
     }
     findings
@@ -122,37 +126,39 @@ fn one(name: &str, voter: &OrderVoter, majority: Majority) -> Vec<Finding> {
             "is a voter, but cannot be reached".to_owned(),
             // Only a majority can change the voters.
             if majority == Majority::Leads {
-                "Start its agent again. If the machine is gone, remove its vote with 'thane order remove' and give another member one."
+                "Restart its agent. If the host is permanently gone, remove the voter with 'thane order remove' and \
+                 add another with 'thane order add'."
             } else {
-                "Start its agent again."
+                "Restart its agent."
             },
         )),
         "rests" => findings.push(warning(
             "order-voter",
-            format!("is a voter, but takes no part: {problem}"),
-            "Make room on its disk, or mend what it names. It tries again every ten seconds.",
+            format!("is a voter, but is not participating: {problem}"),
+            "Free space on its disk, or fix the reported error. The voter retries every ten seconds.",
         )),
         _ => {}
     }
     if *sync > SLOW {
         findings.push(warning(
             "order-disk-slow",
-            format!("needs {} ms for one write to its disk, and up to {} ms", sync / 1000, slowest / 1000),
-            "All publishers wait for the disks of a majority: give the voters fast ones, and nothing else that writes much.",
+            format!("disk writes take {} ms, and up to {} ms at worst", sync / 1000, slowest / 1000),
+            "Every write waits for the disks of a quorum. Give the voters fast disks, and keep other write-heavy \
+             workloads off them.",
         ));
     }
     if *behind > BEHIND {
         findings.push(warning(
             "order-behind",
-            format!("lacks {behind} entries that the other voters have"),
-            "It catches up by itself, unless its disk or its network is too slow for what is published.",
+            format!("is {behind} entries behind the other voters"),
+            "It will catch up automatically, unless its disk or network is too slow for the write rate.",
         ));
     }
     if (1..FREE_MIN).contains(free) {
         findings.push(warning(
             "order-disk-full",
-            format!("has {} MiB left on the disk of its -data-dir", free >> 20),
-            "Make room: a voter whose disk is full takes no part.",
+            format!("has only {} MiB free on the disk that holds its -data-dir", free >> 20),
+            "Free disk space. A voter with a full disk stops participating.",
         ));
     }
     findings
@@ -169,8 +175,9 @@ fn together(voters: &BTreeMap<&str, &OrderVoter>, members: &[Member]) -> Option<
         Severity::Warning,
         "order-one-machine",
         names.join(", "),
-        "are voters on one machine, and fail together",
-        "Have voters on different machines, best in different racks: 'thane order add' and 'thane order remove' move them.",
+        "are voters on the same host, so they would fail together",
+        "Run voters on separate hosts, ideally in separate racks. Move them with 'thane order add' and 'thane order \
+         remove'.",
     ))
 }
 

@@ -36,155 +36,167 @@ const WATCHED: &[Watched] = &[
         counter: "packets_undecryptable",
         severity: Severity::Error,
         kind: "undecryptable",
-        what: "packets could not be decrypted with our keys, or came without encryption",
-        remedy: "The sender has another key, or none: compare 'thane keys -list' and the key ring file there. A member that was down during a rotation needs the new key in its key ring.",
+        what: "packets were unencrypted or could not be decrypted with this agent's keys",
+        remedy: "The sender uses a different gossip key, or none. Compare 'thane keys -list' with the sender's \
+            keyring file. If it was down during a key rotation, add the new key to that file.",
     },
     Watched {
         counter: "streams_undecryptable",
         severity: Severity::Error,
         kind: "undecryptable",
-        what: "connections with members failed for lack of a common key",
-        remedy: "Put the key that the cluster uses first into the key ring file of the one that stays outside, and start it again. It was most likely down while the key was changed.",
+        what: "connections with members failed because there was no common key",
+        remedy: "On the agent that cannot join, put the cluster's primary key first in the keyring file and restart. \
+            That agent was probably down during a key rotation.",
     },
     Watched {
         counter: "packets_mislabeled",
         severity: Severity::Warning,
         kind: "wrong-label",
-        what: "packets bore another cluster's label, or none",
-        remedy: "The sender belongs to another cluster, or one of the two has a wrong label; take the address of this agent out of its join list, or give both the same label.",
+        what: "packets had a missing or different cluster label",
+        remedy: "Either the sender belongs to another cluster, or one side has the wrong label. Remove this agent's \
+            address from the sender's join list, or give both the same label.",
     },
     Watched {
         counter: "packets_dropped",
         severity: Severity::Warning,
         kind: "unreadable",
-        what: "packets could not be read",
-        remedy: "Something else than an agent sends to this port, or a sender encrypts while this agent has no key.",
+        what: "packets could not be decoded",
+        remedy: "Either something other than an agent is sending to the gossip port, or the sender uses encryption \
+            and this agent has no key.",
     },
     Watched {
         counter: "name_conflicts",
         severity: Severity::Error,
         kind: "name-conflict",
-        what: "announcements claimed a name that another address holds",
-        remedy: "Two agents use one name: its log line 'is claimed by' names both addresses. Give one of them another -node name. After a member moved to another address this ends by itself.",
+        what: "announcements claimed a name already in use at another address",
+        remedy: "Two agents have the same name; the agent's log shows both addresses. Give one of them a different \
+            -node name. If a member has only moved to a new address, the conflict resolves itself.",
     },
     Watched {
         counter: "pauses",
         severity: Severity::Warning,
         kind: "paused",
-        what: "times this agent did not run for longer than its probe interval",
-        remedy: "The process was stopped, swapped out or starved, or its virtual machine was paused. Give it CPU and memory; others suspect it meanwhile.",
+        what: "times this agent stalled for longer than its probe interval",
+        remedy: "The process was stopped, swapped out or starved of CPU, or its virtual machine was paused. Other \
+            members suspect it during a stall. Give it more CPU and memory.",
     },
     Watched {
         counter: "refutations",
         severity: Severity::Warning,
         kind: "accused",
-        what: "times others accused this agent and it had to refute",
-        remedy: "Its answers come late or get lost: look at this machine's load and network. 'thane explain' with its own name says who accuses it.",
+        what: "times this agent had to refute an accusation",
+        remedy: "Its probe responses are late or lost. Check this host's load and network. Run 'thane explain' with \
+            this agent's name to see which members accused it.",
     },
     Watched {
         counter: "lamport_jumps_refused",
         severity: Severity::Warning,
         kind: "clock-jump",
-        what: "messages were refused because their Lamport time was absurdly far ahead",
-        remedy: "A member sends corrupt or forged times; its log line names the sender.",
+        what: "messages were rejected because their Lamport time was implausibly far ahead",
+        remedy: "A member is sending corrupt or forged Lamport times. The agent's log names the sender.",
     },
     Watched {
         counter: "member_flaps",
         severity: Severity::Warning,
         kind: "flapping",
-        what: "members failed or left and were back at once",
-        remedy: "Members that were restarted do so. If nobody did that, look for processes that restart in a loop, and for a lossy network between.",
+        what: "members failed or left and quickly came back",
+        remedy: "This is expected when members are restarted. Otherwise, check for agents in a restart loop and for \
+            packet loss.",
     },
     Watched {
         counter: "members_refused",
         severity: Severity::Warning,
         kind: "members-refused",
-        what: "members were refused for an unusable address or versions that do not fit",
-        remedy: "The agent's log says whom and why ('refused to admit').",
+        what: "members were rejected for an unusable address or incompatible protocol versions",
+        remedy: "The agent's log names each rejected member and the reason.",
     },
     Watched {
         counter: "broadcasts_pruned",
         severity: Severity::Warning,
         kind: "broadcasts-lost",
         what: "messages were dropped because a queue was full",
-        remedy: "More is sent than gossip can spread: send fewer and smaller events, or raise the queue limits.",
+        remedy: "Messages are being sent faster than gossip can spread them. Send fewer or smaller events, or raise \
+            the queue limits.",
     },
     Watched {
         counter: "topic_posts_refused",
         severity: Severity::Error,
         kind: "topic-token",
-        what: "messages to topics were dropped because their token does not fit",
-        remedy: "A member without the cluster's keys writes them, or somebody damages them: the agent's log says whose they are.",
+        what: "topic messages were dropped because their token was invalid",
+        remedy: "Either a member without the cluster's keys published them, or they were altered in transit. The \
+            agent's log names the publisher.",
     },
     Watched {
         counter: "topic_gaps",
         severity: Severity::Warning,
         kind: "topic-messages-lost",
-        what: "times messages to topics were given up, because no member had them",
-        remedy: "Their sender went before it had told anybody. The agent's log names the topic.",
+        what: "times topic messages were skipped because no member had them",
+        remedy: "The publisher stopped before any other member received them. The agent's log names the topic.",
     },
     Watched {
         counter: "topic_writes_failed",
         severity: Severity::Error,
         kind: "topic-disk",
-        what: "times topics could not be kept on the disk",
-        remedy: "Make room where -data-dir is, or let the agent write there; its log says why it could not. Until then a restart loses what came since.",
+        what: "times topics could not be written to disk",
+        remedy: "Free space in -data-dir, or make it writable by the agent; the agent's log shows the error. Until \
+            then, a restart loses the unwritten messages.",
     },
     Watched {
         counter: "kv_refused",
         severity: Severity::Error,
         kind: "kv-full",
-        what: "keys of other members were left out, since the store has twice as much as it may",
-        remedy: "Delete keys that nobody needs; 'thane kv status' shows how full the store is.",
+        what: "keys from other members were rejected because the store is at twice its size limit",
+        remedy: "Delete unused keys. Run 'thane kv status' to see how full the store is.",
     },
     Watched {
         counter: "kv_disk_failures",
         severity: Severity::Error,
         kind: "kv-disk",
-        what: "times the store could not be kept on the disk",
-        remedy: "Make room where -data-dir is, or let the agent write there; its log says why it could not. Until then writes fail, and a restart gets what came since from the others.",
+        what: "times the store could not be written to disk",
+        remedy: "Free space in -data-dir, or make it writable by the agent; the agent's log shows the error. Until \
+            then, writes fail, and after a restart the agent fetches the unwritten changes from other members.",
     },
     Watched {
         counter: "streams_refused",
         severity: Severity::Warning,
         kind: "streams-refused",
-        what: "TCP connections of members were refused because too many were open",
-        remedy: "Something opens connections and holds them: look who is connected to the gossip port.",
+        what: "incoming TCP connections were rejected because too many were open",
+        remedy: "A client is holding connections open. Check what is connected to the gossip port.",
     },
     Watched {
         counter: "io_packets_unsent",
         severity: Severity::Warning,
         kind: "packets-unsent",
-        what: "packets were lost because the system had no room to send them",
-        remedy: "The network card or the socket buffer is overrun: look at this machine's traffic and net.core.wmem_max.",
+        what: "packets were dropped because the send buffer was full",
+        remedy: "The network interface or socket buffer is overloaded. Check this host's traffic and net.core.wmem_max.",
     },
     Watched {
         counter: "io_send_errors",
         severity: Severity::Warning,
         kind: "send-errors",
-        what: "packets were refused by the operating system when sending",
-        remedy: "A firewall or a missing route of this machine refuses them; the log line 'could not be sent' names the address.",
+        what: "outgoing packets were rejected by the operating system",
+        remedy: "Check this host's firewall and routes. The agent's log shows the destination address.",
     },
     Watched {
         counter: "io_accept_errors",
         severity: Severity::Warning,
         kind: "accept-errors",
         what: "connections could not be accepted",
-        remedy: "Most often too few file descriptors: raise the limit (ulimit -n, LimitNOFILE).",
+        remedy: "The usual cause is running out of file descriptors. Raise the limit (ulimit -n, LimitNOFILE).",
     },
     Watched {
         counter: "agent_handler_events_dropped",
         severity: Severity::Warning,
         kind: "handler-drops",
-        what: "events were not given to an event handler that is too slow",
-        remedy: "Make the script quick, or have it hand the work on; the log line 'is too slow' names it.",
+        what: "events were dropped because an event handler was too slow",
+        remedy: "Speed up the handler, or have it run slow work in the background. The agent's log names the handler.",
     },
     Watched {
         counter: "agent_rpc_records_dropped",
         severity: Severity::Warning,
         kind: "rpc-drops",
-        what: "records were not given to an RPC client that does not read",
-        remedy: "The log line 'Dropping' names the client: it reads too slowly, or hangs.",
+        what: "records were dropped because an RPC client was not reading them",
+        remedy: "The client is reading too slowly, or is hung. Search the agent's log for 'Dropping' to identify it.",
     },
 ];
 
@@ -210,8 +222,10 @@ fn restart(view: &View) -> Option<Finding> {
         return None;
     }
     let uptime = view.uptime().max(Duration::from_secs(1));
-    let what = format!("it was started {} ago, and others had found its earlier run gone", span(uptime));
-    let remedy = "Nothing, if somebody restarted it. Otherwise the log of the earlier run says why it ended.";
+    let what =
+        format!("started {} ago, after other members had marked its previous run as gone", span(uptime));
+    let remedy = "No action is needed if the restart was intended. Otherwise, check the previous run's log to see why \
+        it stopped.";
     Some(Finding::new(Severity::Note, "restarted", view.name(), what, remedy))
 }
 
@@ -223,13 +237,16 @@ fn files(view: &View) -> impl Iterator<Item = Finding> {
         let (severity, remedy) = match file.as_str() {
             "key ring" => (
                 Severity::Error,
-                "Make room, or make the file and its directory writable; it is tried again. If the agent ends before that, it starts with its old keys, and the others do not let it in.",
+                "Free disk space, or make the file and its directory writable; the agent keeps retrying. If it \
+                 restarts before the write succeeds, it will load its old keys and be unable to rejoin.",
             ),
             "snapshot" => (
                 Severity::Error,
-                "Make room, or make the file and its directory writable; it is tried again. If the agent ends before that, it may not find its cluster again.",
+                "Free disk space, or make the file and its directory writable; the agent keeps retrying. If it \
+                 restarts before the write succeeds, it may not find its cluster.",
             ),
-            _ => (Severity::Warning, "Make room, and start the agent again: a recording has no gaps, so this one has ended."),
+            _ => (Severity::Warning, "Recording has stopped, because a recording cannot have gaps. Free disk space \
+                and restart the agent."),
         };
         Finding::new(severity, "file-unwritable", view.name(), what, remedy)
     })
@@ -248,18 +265,25 @@ fn handlers(view: &View) -> impl Iterator<Item = Finding> {
             1 => "once".to_owned(),
             failures => format!("{failures} times"),
         };
-        let mut what = format!("it has failed {times}, the last time {ago} ago: {}", view.text(section, "ended"));
+        let mut what = format!("failed {times}, most recently {ago} ago: {}", view.text(section, "ended"));
         let output = view.text(section, "output");
         if !output.is_empty() {
-            what = format!("{what}; it said: {output}");
+            what = format!("{what}; output: {output}");
         }
         let (severity, remedy) = if is_over {
-            (Severity::Note, "It has succeeded since. What it missed is not given to it again.")
+            (
+                Severity::Note,
+                "The handler has succeeded since. The events that it failed on are not redelivered.",
+            )
         } else if view.number(section, "seconds_ago") > LONG_AGO.as_secs() {
             // The event may be rare, so a lasting warning would break health checks that use this report.
-            (Severity::Note, "Run it by hand as the agent's user, before its next event.")
+            (Severity::Note, "Test the handler by running it as the agent's user before its next event.")
         } else {
-            (Severity::Warning, "Run it by hand as the agent's user. 'thane monitor -log-level=debug' shows all that it writes at the next event.")
+            (
+                Severity::Warning,
+                "Test the handler by running it as the agent's user. Run 'thane monitor \
+                -log-level=debug' to see its full output at the next event.",
+            )
         };
         let subject = format!("handler '{}'", view.text(section, "script"));
         Finding::new(severity, "handler-failed", subject, what, remedy)
@@ -271,10 +295,10 @@ fn store(view: &View) -> Option<Finding> {
     let since: Duration = Duration::from_secs(view.section("kv").get("differs")?.parse().ok()?);
     let what = || {
         let since = span(since);
-        format!("has had something else than that of other members for {since}, though nothing new came")
+        format!("has differed from other members' stores for {since}, with no new writes")
     };
-    let remedy = "Members compare their stores over TCP: look for refused connections, and for 'kv' in the \
-                  agents' logs.";
+    let remedy = "Members synchronize their stores over TCP. Check for refused connections, and search the agents' \
+        logs for 'kv'.";
     (since >= DIFFERS).then(|| Finding::new(Severity::Warning, "kv-differs", "the store", what(), remedy))
 }
 
@@ -288,9 +312,9 @@ fn topics(view: &View) -> Vec<Finding> {
                 Severity::Warning,
                 "topic-differs",
                 format!("topic {topic}"),
-                format!("other members have had other messages for {since}, though nothing new came"),
-                "One side does not take what the other has: look for refused messages in the agents' logs, \
-                 and compare 'thane topics keys' and 'thane keys -list'.",
+                format!("has differed from other members' copies for {since}, with no new messages"),
+                "One side is rejecting the other's messages. Check the agents' logs for rejected messages, and \
+                 compare 'thane topics keys' and 'thane keys -list' on both sides.",
             )
         })
     });
@@ -299,11 +323,11 @@ fn topics(view: &View) -> Vec<Finding> {
             Severity::Warning,
             "member-key",
             member,
-            "has a key that this agent does not trust: it takes none of its messages to topics with \
+            "has a signing key that this agent does not trust, so the agent drops its messages on topics with \
              token=ed25519",
             format!(
-                "If {member} was set up anew, run \"thane topics trust '{member}'\". With -data-dir it would \
-                 keep its key. If nobody knows why, somebody may write in its name."
+                "If {member} was reinstalled, run \"thane topics trust '{member}'\", and give it a -data-dir so that \
+                 it keeps its key. Otherwise, another host may be impersonating it."
             ),
         )
     });
@@ -313,12 +337,12 @@ fn topics(view: &View) -> Vec<Finding> {
             "topic-set-aside",
             format!("topic {topic}"),
             format!(
-                "has the messages of another topic {was}, which was made apart from the one that all members \
-                 have now"
+                "holds the messages of a conflicting topic named {was}, which was created separately from the one \
+                 that the cluster now uses"
             ),
             format!(
-                "Read them with 'thane subscribe {topic} -from=oldest', and publish again what the others \
-                 should have. 'thane topics delete {topic}' deletes them here."
+                "Read them with 'thane subscribe {topic} -from=oldest', and republish any that other members need. \
+                 Then run 'thane topics delete {topic}' to delete them from this agent."
             ),
         )
     });
@@ -330,12 +354,12 @@ fn topics(view: &View) -> Vec<Finding> {
             "own-key",
             name,
             format!(
-                "has a key that others do not trust: they drop what it publishes to topics with token=ed25519 \
-                 ({doubters})"
+                "has a signing key that other members do not trust ({doubters}), so they drop its messages on topics \
+                 with token=ed25519"
             ),
             format!(
-                "If this member was set up anew, run \"thane topics trust '{name}'\" on each of them; then \
-                 they take what it has published, too. With -data-dir it would keep its key."
+                "If this member was reinstalled, run \"thane topics trust '{name}'\" on each of those members; they \
+                 will then also accept its earlier messages. Give it a -data-dir so that it keeps its key."
             ),
         )
     });
@@ -371,14 +395,14 @@ fn counted(view: &View, watched: &Watched) -> Option<Finding> {
         (_, 0) => return None,
         (0, total) => {
             let uptime = span(view.uptime());
-            (Severity::Note, format!("{} since its start {uptime} ago, none lately", counted(total)))
+            (Severity::Note, format!("{} since it started {uptime} ago, but none recently", counted(total)))
         }
         (recent, _) => (watched.severity, format!("{} in the last {}", counted(recent), span(view.window()))),
     };
     if watched.counter.starts_with("packets_") && !view.section("dropped").is_empty() {
         let (from, error) = (view.text("dropped", "from"), view.text("dropped", "error"));
         let ago = span(Duration::from_secs(view.number("dropped", "seconds_ago")));
-        what = format!("{what}; the last packet that was dropped came {ago} ago from {from}: {error}");
+        what = format!("{what}; the last dropped packet arrived {ago} ago from {from}: {error}");
     }
     Some(Finding::new(severity, watched.kind, view.name(), what, watched.remedy))
 }
@@ -390,8 +414,10 @@ fn health(view: &View) -> Option<Finding> {
     if score == 0 || is_explained {
         return None;
     }
-    let what = format!("its health score is {score} (0 is healthy): it misses answers that it should get");
-    let remedy = "It gives others more time now, and finds failures later. If it stays up, look at this machine's load and network; one that others do not find dead may be the one in trouble.";
+    let what = format!("its health score is {score} (0 is healthy): it is missing expected probe responses");
+    let remedy = "The agent now waits longer for responses, so it detects failures more slowly. If the score stays \
+        high, check this host's load and network: the problem may be here even though no member has declared it \
+        failed.";
     Some(Finding::new(Severity::Warning, "unhealthy", view.name(), what, remedy))
 }
 
@@ -400,8 +426,9 @@ fn queues(view: &View) -> Vec<Finding> {
     let full = queues.into_iter().map(|queue| (queue, view.number("health", queue)));
     full.filter(|(_, depth)| *depth > QUEUE_MAX)
         .map(|(queue, depth)| {
-            let what = format!("{depth} messages wait in its {}", queue.replace('_', " "));
-            let remedy = "After a large join or a burst of events that passes in seconds. If it stays, more is sent than gossip can spread.";
+            let what = format!("{depth} messages are waiting in its {}", queue.replace('_', " "));
+            let remedy = "A backlog after a large join or a burst of events clears in seconds. If it persists, \
+                messages are being sent faster than gossip can spread them.";
             Finding::new(Severity::Warning, "queue-depth", view.name(), what, remedy)
         })
         .collect()
@@ -421,11 +448,15 @@ fn streams(view: &View) -> Option<Finding> {
     let failed = view.members.iter().filter(|member| member.status == "failed").count();
     if failed > 0 {
         // Failed members are retried repeatedly.
-        what = format!("{what}; members that are failed ({failed}) may be why");
-        let remedy = "See to the failed members first. If connections fail afterwards, too, the gossip port is closed for TCP.";
+        what = format!("{what}; failed members ({failed}) may be the cause");
+        let remedy =
+            "Fix the failed members first. If connections still fail, the gossip port is blocked for TCP.";
         return Some(Finding::new(Severity::Note, "streams-failed", view.name(), what, remedy));
     }
-    let remedy = "UDP comes through, since no member is failed, so the gossip port (7946 unless set) is likely closed for TCP: open it between all machines, both ways. Joins and state exchanges need it. The log line 'a stream with' names the address and the reason; one of no member is a health check or a port scan.";
+    let remedy = "No member has failed, so UDP works, and the gossip port (7946 by default) is probably blocked for \
+        TCP. Joins and state exchanges need TCP: open the port between all hosts, in both directions. The agent's \
+        log shows the address and error for each failure. An address that is not a member's is a health check or a \
+        port scan.";
     Some(Finding::new(Severity::Warning, "streams-failed", view.name(), what, remedy))
 }
 
@@ -437,7 +468,8 @@ fn packet_size(view: &View) -> Option<Finding> {
     let is_failing = view.number("recent", "io_send_errors") > 0
         || view.number("recent", "probes_answered_by_tcp_only") > 0;
     let severity = if is_failing { Severity::Warning } else { Severity::Note };
-    let what = format!("its packets have up to {size} bytes, more than most networks pass unsplit");
-    let remedy = "If members suspect each other although all are well, set udp_buffer_size to 1400 on all agents: packets that are split get lost more easily, or never pass.";
+    let what = format!("sends packets of up to {size} bytes, which most networks will fragment");
+    let remedy = "If healthy members suspect each other, set udp_buffer_size to 1400 on all agents. Fragmented \
+        packets are lost more often, and some networks drop them all.";
     Some(Finding::new(severity, "packet-size", view.name(), what, remedy))
 }

@@ -6,7 +6,8 @@ use super::finding::{Finding, Severity};
 use super::view::View;
 use crate::format::span;
 
-const REMEDY: &str = "The network between is cut, or the site is down. Ask an agent there what it sees.";
+const REMEDY: &str = "Either the network link to this location is down, or the whole site is. Check what an agent in \
+    that location sees.";
 
 pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
     view.sections("silent_place").map(|section| {
@@ -15,9 +16,9 @@ pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
         let share =
             if failed == members { format!("all {members}") } else { format!("{failed} of {members}") };
         let ago = Duration::from_secs(text("seconds_ago").parse().unwrap_or_default());
-        let what = format!("{share} members there fell silent together, {} ago", span(ago));
-        let headline = format!("{} members in {place} fell silent together", capitalised(&share));
-        Finding::new(Severity::Error, "place-silent", format!("place {place}"), what, REMEDY).in_short(
+        let what = format!("{share} members stopped responding together, {} ago", span(ago));
+        let headline = format!("{} members in {place} stopped responding together", capitalised(&share));
+        Finding::new(Severity::Error, "place-silent", format!("location {place}"), what, REMEDY).in_short(
             place,
             headline,
             REMEDY,

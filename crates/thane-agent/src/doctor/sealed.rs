@@ -35,12 +35,14 @@ pub(super) fn check(own: &View) -> Option<Finding> {
         _ => return None,
     };
     let what = format!(
-        "the key in use has sealed some {:.1} billion packets, and more than 4.3 billion are not safe: {} seals {:.1} a second, there are {members} such members, and the key has been in use for {} at least",
+        "the primary key has encrypted about {:.1} billion packets, and the safe limit is 4.3 billion (estimate: {} \
+         encrypts {:.1} per second, there are {members} live members, and the key has been in use for at least {})",
         part * SEALED_MAX / 1e9,
         own.name(),
         sealed as f64 / window.as_secs_f64(),
         span(age),
     );
-    let remedy = "Change the key: 'thane keygen' makes a new one; then 'thane keys -install NEW', 'thane keys -use NEW' and 'thane keys -remove OLD'.";
+    let remedy = "Rotate the key: generate one with 'thane keygen', then run 'thane keys -install NEW', 'thane keys \
+        -use NEW' and 'thane keys -remove OLD'.";
     Some(Finding::new(severity, "key-used-up", own.name(), what, remedy))
 }

@@ -13,13 +13,20 @@ pub(super) fn of_cluster(view: &View) -> impl Iterator<Item = Finding> {
 /// Reports problems with this agent's own checks and services.
 pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
     let failing = view.section("checks_failing").iter().map(|(check, what)| {
-        let remedy = "Look at this machine, or at the check itself; 'thane checks' has what it has found.";
+        let remedy = "Run 'thane checks' to see the check's output, then fix the host or the check.";
         Finding::new(Severity::Warning, "check-failing", format!("check {check}"), what, remedy)
     });
     let is_lost = view.text("services", "lost_at_restart") == "true";
     let lost = is_lost.then(|| {
-        let what = "programs have registered services, which are lost when the agent ends";
-        Finding::new(Severity::Warning, "services-not-kept", view.name(), what, "Give the agent a -data-dir.")
+        let what = "services registered by clients will be lost when the agent stops";
+        Finding::new(
+            Severity::Warning,
+            "services-not-kept",
+            view.name(),
+            what,
+            "Start the agent with -data-dir to \
+            persist them.",
+        )
     });
     failing.chain(lost)
 }
@@ -35,10 +42,13 @@ fn unhealthy(section: &BTreeMap<String, String>) -> Finding {
         format!("on {failing} of {instances} instances")
     };
     let says = match text("output") {
-        "" => format!("{} gives no reason", text("check")),
+        "" => format!("{}: no output", text("check")),
         output => format!("{}: {output}", text("check")),
     };
-    let remedy = format!("On {} the check {says}. 'thane services {service}' has all.", text("member"));
+    let remedy = format!(
+        "Failing check on {}: {says}. Run 'thane services show {service}' to list all instances.",
+        text("member")
+    );
     Finding::new(
         severity,
         "service-unhealthy",

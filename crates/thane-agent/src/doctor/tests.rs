@@ -90,7 +90,7 @@ fn dropped_packets_are_told_once_by_their_reason_and_with_their_sender() {
     ];
     check(&values, &[("undecryptable", Severity::Error)]);
     let findings = checks::all(&view("a", ALIVE, &values), &[], &[]);
-    assert!(findings[0].what.contains("came 3.0s ago from 10.0.0.9:7946: none of our"), "{findings:?}");
+    assert!(findings[0].what.contains("arrived 3.0s ago from 10.0.0.9:7946: none of our"), "{findings:?}");
     check(
         &[("recent", "packets_dropped", "1"), ("total", "packets_dropped", "1")],
         &[("unreadable", Severity::Warning)],
@@ -141,7 +141,7 @@ fn files_that_cannot_be_written_and_handlers_that_fail_are_told_with_the_reason(
     assert_eq!(findings[0].subject, "handler './deploy.sh'");
     assert_eq!(
         findings[0].what,
-        "it has failed 3 times, the last time 5.0s ago: exit status 127; it said: ./deploy.sh: not found"
+        "failed 3 times, most recently 5.0s ago: exit status 127; output: ./deploy.sh: not found"
     );
 }
 
@@ -219,7 +219,7 @@ fn a_report_tells_keys_apart_without_giving_them_away() {
         [("key-coverage", Severity::Error), ("primary-keys-differ", Severity::Warning)]
     );
     assert_eq!(findings[0].subject, "key T9jn...");
-    assert_eq!(findings[1].what, "members seal with different keys: T9jn... by 1, mP5l... by 2");
+    assert_eq!(findings[1].what, "members encrypt with different primary keys: T9jn... on 1, mP5l... on 2");
     let report = Report { own: &own, peers: &[], findings, unchecked: Vec::new() };
     for text in [report.as_text(10_000), json(&report.document()).unwrap()] {
         assert!(!text.contains(&first[..5]) && !text.contains(&second[..5]), "{text}");
@@ -251,10 +251,7 @@ fn what_is_not_measured_is_said() {
     let own = view("a", ALIVE, &[("settings", "udp_buffer_size", "1400"), ("health", "encrypted", "true")]);
     let unchecked = checks::unchecked(&own, &[view("b", ALIVE, &[])]);
     assert_eq!(unchecked.len(), 1, "{unchecked:?}");
-    assert!(
-        unchecked[0].starts_with("the MTU of the paths") && unchecked[0].contains("-s 1400"),
-        "{unchecked:?}"
-    );
+    assert!(unchecked[0].starts_with("the path MTU") && unchecked[0].contains("-s 1400"), "{unchecked:?}");
 }
 
 #[test]
@@ -291,14 +288,14 @@ fn views_are_compared_member_by_member() {
     assert_eq!(
         seen,
         [
-            ("views-differ", "c", "a holds it for failed, b for alive"),
-            ("views-differ", "e", "b holds it for alive, a does not know it"),
-            ("clocks-differ", "b", "its wall clock is 5.0s behind that of a"),
+            ("views-differ", "c", "a sees it as failed, but b sees it as alive"),
+            ("views-differ", "e", "b sees it as alive, but a does not list it"),
+            ("clocks-differ", "b", "its wall clock is 5.0s behind the clock on a"),
         ]
     );
     let moved = view("b", &[("a", 1, "alive"), ("b", 9, "alive")], &[]);
     let findings = checks::all(&view("a", ALIVE, &[]), &[], &[moved]);
-    assert_eq!(findings[0].what, "a has it at 10.0.0.2:7946, b at 10.0.0.9:7946");
+    assert_eq!(findings[0].what, "a sees it at 10.0.0.2:7946, but b sees it at 10.0.0.9:7946");
     let strangers = view("z", &[("z", 9, "alive")], &[]);
     let findings = checks::all(&view("a", ALIVE, &[]), &[], &[strangers]);
     assert_eq!(findings[0].what, "a and z do not know each other: they are in different clusters");
@@ -350,7 +347,7 @@ fn a_service_and_a_place_in_trouble_are_told_with_their_names() {
     assert_eq!(
         told,
         [
-            ("tokyo", "All 7 members in tokyo fell silent together"),
+            ("tokyo", "All 7 members in tokyo stopped responding together"),
             ("web", "web is unhealthy on 2 of 9 instances")
         ]
     );
@@ -375,7 +372,7 @@ fn members_in_trouble_are_told_with_their_cause() {
         "member-failed",
         "b (10.0.0.2:7946)",
         "failed 12s ago: no answer",
-        "Start it. 'thane explain b' tells all.",
+        "Start it. Run 'thane explain b' for details.",
     )
     .in_short("b", "b has failed", "Start it.", Some(8000));
     assert_eq!(checks::all(&own, &[why.clone()], &[]), [wanted]);
@@ -402,9 +399,9 @@ fn the_report_reads_well_and_has_the_documented_shape() {
 a sees 3 members, 2 of them alive: 1 error.
 
 error    b (10.0.0.2:7946): failed 12s ago: no answer
-         -> Start it. 'thane explain b' tells all.
+         -> Start it. Run 'thane explain b' for details.
 
-Not looked at:
+Not checked:
 - keys: encryption is off at a";
     assert_eq!(report.as_text(80), text);
     let wanted = r#"{
@@ -419,7 +416,7 @@ Not looked at:
       "kind": "member-failed",
       "subject": "b (10.0.0.2:7946)",
       "what": "failed 12s ago: no answer",
-      "remedy": "Start it. 'thane explain b' tells all."
+      "remedy": "Start it. Run 'thane explain b' for details."
     }
   ],
   "unchecked": [
@@ -458,7 +455,8 @@ fn a_key_that_has_sealed_enough_is_to_be_changed() {
     let findings = checks::all(&view("a", ALIVE, &sealed("4320000", "2160000", "561600000")), &[], &[]);
     assert_eq!(
         findings[0].what,
-        "the key in use has sealed some 2.2 billion packets, and more than 4.3 billion are not safe: a seals 2.0 a second, there are 2 such members, and the key has been in use for 6500d at least"
+        "the primary key has encrypted about 2.2 billion packets, and the safe limit is 4.3 billion (estimate: a encrypts \
+         2.0 per second, there are 2 live members, and the key has been in use for at least 6500d)"
     );
 }
 

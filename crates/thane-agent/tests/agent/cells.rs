@@ -88,7 +88,7 @@ fn an_agent_without_a_fleet_does_not_take_its_own_cell_for_all() {
     let a = agent("a", None, &["-cell=eu", "-fleet=test"]);
     let b = agent("b", None, &["-cell=eu", &format!("-retry-join={}", a.address("Bind addr"))]);
     fails(&b, "event -all-cells deploy", "has not found its fleet");
-    fails(&b, "doctor", "no seed has led to its fleet");
+    fails(&b, "doctor", "could not find its fleet");
     b.wait_for("a is in cell eu of fleet test and b is in cell eu;");
     let plain = agent("c", None, &[]);
     for line in ["cells", "members -all-cells", "kv -shared list"] {

@@ -39,12 +39,12 @@ fn a_script_that_fails_and_files_that_cannot_be_written_are_told() {
     fs::remove_dir_all(&folder).unwrap();
     assert!(thane(&agent, &["event", "deploy"]).0 && thane(&agent, &["event", "other"]).0);
     thane(&agent, &["keys", "-install=T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s="]);
-    let handler = "handler 'echo; echo no such host; exit 3': it has failed once, the last time";
+    let handler = "handler 'echo; echo no such host; exit 3': failed once, most recently";
     let report = report(
         &agent,
         &[
             handler,
-            "exit status 3; it said: no such host",
+            "exit status 3; output: no such host",
             "Failed to write keyring file",
             "the snapshot",
             "cannot be written",
@@ -60,8 +60,8 @@ fn a_wrong_key_is_no_matter_of_the_network() {
     let join = format!("-retry-join={}", first.address("Bind addr"));
     let other = "-encrypt=T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
     let second = agent("second", None, &[other, &join, "-retry-interval=1s"]);
-    let report = report(&second, &["use another key"]);
-    assert!(!report.contains("firewall") && !report.contains("closed"), "{report}");
+    let report = report(&second, &["use a different gossip key"]);
+    assert!(!report.contains("firewall") && !report.contains("blocked"), "{report}");
 }
 
 #[test]
@@ -72,6 +72,6 @@ fn a_restart_is_no_load_of_the_machine() {
     second.kill();
     first.wait_for("EventMemberFailed: second");
     let second = agent("second", Some(&first), &["-profile=local", &bind]);
-    let report = report(&second, &["others had found its earlier run gone"]);
-    assert!(!report.contains("this machine's load"), "{report}");
+    let report = report(&second, &["marked its previous run as gone"]);
+    assert!(!report.contains("this host's load"), "{report}");
 }

@@ -152,7 +152,7 @@ fn a_majority_that_is_missing_is_named_with_what_to_do() {
     assert!(all.contains("1 of 3 voters are available, and a quorum requires 2"), "{all}");
     assert!(all.contains("Restart b, c with the same -data-dir"), "{all}");
     let (is_well, all) = said(&a, &["doctor"]);
-    assert!(!is_well && all.contains("1 voters can take part, but it takes 2"), "{all}");
+    assert!(!is_well && all.contains("no quorum (1 of the 2 required voters available)"), "{all}");
     assert!(!all.contains("thane order remove"), "that needs a majority: {all}");
 }
 

@@ -402,7 +402,8 @@ async fn keys(node: &Node) -> Stats {
             return sections;
         }
         Err(_elapsed) => {
-            let text = format!("not all members told their keys within {} seconds", KEYS_PATIENCE.as_secs());
+            let text =
+                format!("not all members reported their keys within {} seconds", KEYS_PATIENCE.as_secs());
             health.insert("keys_failure".to_owned(), text);
             return sections;
         }

@@ -12,7 +12,8 @@ pub(super) fn advice(member: &Member, evidence: &[Evidence], health: u32, own: &
     let mut advice = match (member.status, member.state) {
         (_, State::Suspect) | (Status::Failed, _) => unreachable(member, evidence, own),
         (Status::Leaving, _) => vec![format!(
-            "{} has announced that it leaves. If it stays so for minutes it was ended before it was done: 'thane force-leave {}' settles it.",
+            "{} has announced that it is leaving. If this lasts for minutes, its agent stopped before it finished; \
+             run 'thane force-leave {}' to complete the leave.",
             member.name, member.name
         )],
         (Status::Left, _) => left(member, evidence),
@@ -20,7 +21,8 @@ pub(super) fn advice(member: &Member, evidence: &[Evidence], health: u32, own: &
     };
     if health > 0 {
         advice.push(format!(
-            "{own} itself is not well (health score {health}): it may be the one in trouble. Ask another agent too, with -rpc-addr."
+            "{own} is itself unhealthy (health score {health}), so the problem may be on this host. Use -rpc-addr to \
+             compare with another agent."
         ));
     }
     advice
@@ -42,7 +44,8 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
     });
     if let Some(by) = found.filter(|_| is_there) {
         return vec![format!(
-            "{name} lives, but {} found that most pings to {addr} are lost: look at its network card, its line and its firewall, in both directions.",
+            "{name} is running, but {} reported that most pings to {addr} are lost. Check its network interface, link \
+             and firewall, in both directions.",
             by.join(", ")
         )];
     }
@@ -62,17 +65,21 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
     match (probe, accuser) {
         (Some(failure), _) => by_probe(failure, name, &addr),
         (None, Some(by)) => vec![format!(
-            "{own} did not find this out itself: ask {by} as well ('thane explain {name}' with -rpc-addr of {by}), it knows what its probe tried."
+            "{own} learned of this from {by}. To see the probe results, run 'thane explain {name}' with -rpc-addr set \
+             to the agent on {by}."
         )],
         (None, None) => {
-            vec![format!("Look whether the process of {name} runs and {addr} is open for UDP and TCP.")]
+            vec![format!(
+                "Check that the agent on {name} is running, and that {addr} is open for UDP and TCP."
+            )]
         }
     }
 }
 
 fn refused(addr: &str) -> String {
     format!(
-        "TCP to {addr} was refused: the machine lives and the process is gone, or listens elsewhere. Look there why it ended, and start it."
+        "TCP to {addr} was refused: the host is up, but nothing is listening on that port. Check the agent's log on \
+         that host, then restart the agent."
     )
 }
 
@@ -80,17 +87,18 @@ fn by_probe(failure: &ProbeFailure, name: &str, addr: &str) -> Vec<String> {
     let mut advice = vec![match failure.tcp {
         TcpProbe::Refused => refused(addr),
         TcpProbe::NoAnswer => format!(
-            "Neither UDP nor TCP at {addr} answered: the machine is down or cut off, or the process hangs (stopped, swapped out). \
-             Ping the machine; if it answers, look at the process there (state T: stopped; D: waits for a disk)."
+            "No response from {addr} over UDP or TCP: the host is down or cut off, or the agent is hung (stopped or \
+             swapped out). Ping the host. If it responds, check the state of the agent's process (T: stopped; D: \
+             waiting for disk)."
         ),
         TcpProbe::NotTried => {
-            format!("Look whether the process of {name} runs and {addr} is open for UDP and TCP.")
+            format!("Check that the agent on {name} is running, and that {addr} is open for UDP and TCP.")
         }
     }];
     if failure.relays.iter().any(|relay| relay.asked_to_nack && !relay.nacked) {
         advice.push(
-            "Some of those who were asked said nothing: packets may be lost on the way, or they are in trouble too. \
-             'thane doctor' looks for more."
+            "Some relays did not respond either. The network may be losing packets, or those members may also be \
+             unhealthy. Run 'thane doctor' to check the cluster."
                 .to_owned(),
         );
     }
@@ -104,11 +112,11 @@ fn left(member: &Member, evidence: &[Evidence]) -> Vec<String> {
     });
     let name = &member.name;
     vec![if forced {
-        format!("Somebody decided that {name} is gone for good. If it starts again it comes back by itself.")
-    } else {
         format!(
-            "It left in good order; nothing is to be done. Its agent is to be started again if {name} should come back."
+            "{name} was removed with force-leave. It will rejoin automatically if its agent is restarted."
         )
+    } else {
+        format!("{name} left gracefully, so no action is needed. Restart its agent to bring it back.")
     }]
 }
 
@@ -132,18 +140,22 @@ fn alive(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String> {
         (0, 0) => Vec::new(),
         (1, 0) if was_restarted => {
             vec![
-                "Others had found its earlier run gone. Nothing is to be done if somebody restarted it."
+                "Other members had marked this agent's previous run as gone. No action is needed if the restart was \
+                 intended."
                     .to_owned(),
             ]
         }
         (_, 1..) => vec![format!(
-            "{name} was failed and came back. If nobody restarted it, look for pauses of its machine (load, swap, virtual machine) or a lossy network."
+            "{name} failed and came back. If it was not restarted, check for stalls on its host (load, swapping, a \
+             paused virtual machine) and for packet loss."
         )],
         (_, 0) => vec![if *own == **name {
-            "Others accused this agent and it refuted: its answers come late or get lost. Look at this machine's load and network.".to_owned()
+            "This agent refuted an accusation from other members: its probe responses are late or lost. Check this \
+             host's load and network.".to_owned()
         } else {
             format!(
-                "{name} was accused and refuted: its answers came late or got lost. Look at its load and at the network between, if that goes on."
+                "{name} refuted an accusation: its probe responses were late or lost. If this keeps happening, check \
+                 its load and the network path to it."
             )
         }],
     }

@@ -174,11 +174,11 @@ fn a_member_that_answers_too_seldom_is_told_apart_from_one_that_is_gone() {
     member.status = Status::Failed;
     let told = |member: &Member, known: &[Evidence]| advice::advice(member, known, 0, "a").join(" ");
     let advice = told(&member, std::slice::from_ref(&unsteady));
-    assert!(advice.contains("b lives, but c, d found that most pings"), "{advice}");
+    assert!(advice.contains("b is running, but c, d reported that most pings"), "{advice}");
     member.state = State::Dead;
     let refused = Cause::Refused { refusals: 2, since: Time::ZERO, accusers: vec!["a".into()] };
     let advice = told(&member, &[unsteady, evidence(State::Dead, refused)]);
-    assert!(advice.contains("the process is gone") && !advice.contains("lives, but"), "{advice}");
+    assert!(advice.contains("nothing is listening") && !advice.contains("is running, but"), "{advice}");
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn failed() -> Explanation {
         }),
         evidence: vec![joined, probe, expired],
         advice: vec![
-            "TCP to 10.0.0.3:7946 was refused: the machine lives and the process is gone.".to_owned(),
+            "TCP to 10.0.0.3:7946 was refused: the host is up, but nothing is listening.".to_owned(),
         ],
     }
 }
@@ -69,9 +69,8 @@ fn failed() -> Explanation {
 fn a_failed_member_is_told_as_a_timeline() {
     let text = as_text(&failed(), &TimeZone::UTC, 80);
     let expected = "\
-db-1 (10.0.0.3:7946) is failed since 03:12:08 (12s ago), as web-1 sees it.
-Its last answer to a probe of web-1 came at 03:12:02 (18s ago), round trip
-0.4ms.
+db-1 (10.0.0.3:7946): failed since 03:12:08 (12s ago), according to web-1.
+It last responded to a probe from web-1 at 03:12:02 (18s ago), round trip 0.4ms.
 
 2026-11-20 02:12:20  25h ago  alive    joined with incarnation 1, heard in a
                                        state exchange with db-2 (10.0.0.4:7946)
@@ -80,8 +79,8 @@ Its last answer to a probe of web-1 came at 03:12:02 (18s ago), round trip
            03:12:08  12s ago  dead     it did not refute within 4.8s, so web-1
                                        declared it failed.
 
-What to look at:
-- TCP to 10.0.0.3:7946 was refused: the machine lives and the process is gone.";
+What to check:
+- TCP to 10.0.0.3:7946 was refused: the host is up, but nothing is listening.";
     assert_eq!(text, expected, "\n{text}");
 }
 
@@ -95,11 +94,11 @@ fn a_suspect_is_told_how_long_it_has() {
     why.evidence.clear();
     why.advice.clear();
     let expected = "\
-db-1 (10.0.0.3:7946) is suspected to have failed since 03:12:08 (12s ago), as web-1 sees it.
-Unless it refutes, it is declared failed within 3.5s.
-It has never answered a probe of web-1.
+db-1 (10.0.0.3:7946): suspect since 03:12:08 (12s ago), according to web-1.
+It will be declared failed within 3.5s unless it refutes the suspicion.
+It has never responded to a probe from web-1.
 
-web-1 has seen no change of db-1.";
+web-1 has recorded no state changes for db-1.";
     assert_eq!(as_text(&why, &TimeZone::UTC, 100), expected);
     (why.reached_at, why.network) = ("192.168.7.3:7946".to_owned(), "site".to_owned());
     let text = as_text(&why, &TimeZone::UTC, 100);
@@ -175,7 +174,7 @@ fn json_has_the_documented_shape() {
     }
   ],
   "advice": [
-    "TCP to 10.0.0.3:7946 was refused: the machine lives and the process is gone."
+    "TCP to 10.0.0.3:7946 was refused: the host is up, but nothing is listening."
   ]
 }"#;
     let mut why = failed();
