@@ -35,6 +35,8 @@ mod order;
 mod progress;
 mod publish;
 mod query;
+#[cfg(test)]
+mod quoted_commands;
 mod reachability;
 mod remedy;
 mod rtt;
