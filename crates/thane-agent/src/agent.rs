@@ -56,7 +56,7 @@ pub(crate) use settings::flags;
 use std::time::Duration;
 
 use crate::exit::Exit;
-use crate::goflags::FlagError;
+use crate::goflags::{FlagError, Width};
 use crate::logging::Console;
 use crate::output::complain;
 
@@ -65,6 +65,9 @@ const FLUSH_LIMIT: Duration = Duration::from_secs(2);
 
 /// Maximum number of threads that write files such as the keyring and the tags. Name lookups use separate threads.
 const FILE_THREADS_MAX: usize = 4;
+
+/// Width of the `==> ` or the indentation that the console puts before each line.
+const CONSOLE_PREFIX_COLUMNS: usize = 4;
 
 /// Runs an agent until it exits. `arguments` excludes the command name.
 pub(crate) fn run(arguments: &[String]) -> Exit {
@@ -85,12 +88,12 @@ fn run_on(console: &Console, arguments: &[String]) -> Exit {
     let parsed = match flags.parse(arguments) {
         Ok(parsed) => parsed,
         Err(FlagError::Help) => {
-            complain(&flags.help());
+            complain(&flags.help(Width::of_stderr()));
             return Exit::Success;
         }
         Err(mistake) => {
             complain(&format!("{mistake}\n"));
-            console.output(flags.help().trim_end());
+            console.output(flags.help(Width::of_stdout().less(CONSOLE_PREFIX_COLUMNS)).trim_end());
             let meant = match &mistake {
                 FlagError::Undefined(name) => config::flag_remedy(name),
                 _ => None,

@@ -19,6 +19,7 @@ mod encoding;
 mod event;
 mod explain;
 mod force_leave;
+mod help;
 mod info;
 mod interrupt;
 mod join;
@@ -56,7 +57,7 @@ use encoding::{Format, error_line};
 use crate::demo;
 use crate::exit::Exit;
 use crate::format::for_terminal;
-use crate::goflags::{FlagError, FlagSet, Parsed, asks_for_help, asks_for_version, nearest};
+use crate::goflags::{FlagError, FlagSet, Parsed, Width, asks_for_help, asks_for_version, nearest};
 use crate::output::{Failure, Output, complain};
 
 /// A CLI command.
@@ -87,7 +88,7 @@ enum Run {
 const COMMANDS: &[Command] = &[
     Command {
         name: "agent",
-        synopsis: "Run an agent, which is a member of a cluster",
+        synopsis: "Run an agent as a member of a cluster",
         flags: crate::agent::flags,
         run: Run::Raw(crate::agent::run),
     },
@@ -105,44 +106,44 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "checks",
-        synopsis: "List health checks, and why they fail",
+        synopsis: "List health checks and their failures",
         flags: checks::flags,
         run: Run::Parsed(checks::run),
     },
     Command {
         name: "completion",
-        synopsis: "Print a script that completes commands in a shell",
+        synopsis: "Print a shell completion script",
         flags: completion::flags,
         run: Run::Parsed(completion::run),
     },
     Command {
         name: "demo",
-        synopsis: "Show what a cluster does, with three agents on this machine",
+        synopsis: "Run a guided demo with three local agents",
         flags: demo::flags,
         run: Run::Group(
             demo::run,
             &[
                 Command {
                     name: "cells",
-                    synopsis: "Show how clusters know of each other, and stay apart",
+                    synopsis: "Show how separate clusters work together as cells",
                     flags: demo::cells::flags,
                     run: Run::Parsed(demo::cells::run),
                 },
                 Command {
                     name: "kv",
-                    synopsis: "Show how the store of keys and values is merged after a cut",
+                    synopsis: "Show how the key-value store merges after a partition",
                     flags: demo::kv::flags,
                     run: Run::Parsed(demo::kv::run),
                 },
                 Command {
                     name: "locks",
-                    synopsis: "Show how a lock is held, and lost with its holder's machine",
+                    synopsis: "Show how a lock is released when its holder fails",
                     flags: demo::locks::flags,
                     run: Run::Parsed(demo::locks::run),
                 },
                 Command {
                     name: "services",
-                    synopsis: "Show how services are found while some of them die",
+                    synopsis: "Show service discovery while instances fail",
                     flags: demo::services::flags,
                     run: Run::Parsed(demo::services::run),
                 },
@@ -151,7 +152,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "doctor",
-        synopsis: "Tell what is wrong with an agent or its cluster",
+        synopsis: "Diagnose problems with an agent or its cluster",
         flags: doctor::flags,
         run: Run::PerCell(doctor::run),
     },
@@ -163,15 +164,21 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "explain",
-        synopsis: "Tell why a member is in the state it is in",
+        synopsis: "Explain a member's current status",
         flags: explain::flags,
         run: Run::Parsed(explain::run),
     },
     Command {
         name: "force-leave",
-        synopsis: "Mark a failed member as gone",
+        synopsis: "Mark a failed member as left",
         flags: force_leave::flags,
         run: Run::Parsed(force_leave::run),
+    },
+    Command {
+        name: "help",
+        synopsis: "Show help for a command",
+        flags: help::flags,
+        run: Run::Parsed(help::run),
     },
     Command {
         name: "info",
@@ -187,7 +194,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "keygen",
-        synopsis: "Make a new encryption key",
+        synopsis: "Generate an encryption key",
         flags: keygen::flags,
         run: Run::Lenient(keygen::run),
     },
@@ -199,7 +206,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "kv",
-        synopsis: "Read and write keys that every member has",
+        synopsis: "Read and write the key-value store",
         flags: kv::flags,
         run: Run::Group(kv::run, kv::COMMANDS),
     },
@@ -211,7 +218,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "lock",
-        synopsis: "Run a command while it holds a lock in the whole cluster",
+        synopsis: "Run a command while holding a cluster-wide lock",
         flags: lock::flags,
         run: Run::Parsed(lock::run),
     },
@@ -230,19 +237,19 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "order",
-        synopsis: "Show and change the members that give messages one order",
+        synopsis: "Inspect and manage the Raft voters",
         flags: order::flags,
         run: Run::Group(order::run, order::COMMANDS),
     },
     Command {
         name: "publish",
-        synopsis: "Send a message to a topic",
+        synopsis: "Publish a message to a topic",
         flags: publish::flags,
         run: Run::PerCell(publish::run),
     },
     Command {
         name: "query",
-        synopsis: "Ask the members a question",
+        synopsis: "Send a query to members and print their responses",
         flags: query::flags,
         run: Run::Parsed(query::run),
     },
@@ -254,25 +261,25 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "rtt",
-        synopsis: "Estimate the round trip between two members",
+        synopsis: "Estimate the round-trip time between two members",
         flags: rtt::flags,
         run: Run::Parsed(rtt::run),
     },
     Command {
         name: "services",
-        synopsis: "List services, and manage those of an agent",
+        synopsis: "List, register and deregister services",
         flags: services::flags,
         run: Run::Group(services::run, services::COMMANDS),
     },
     Command {
         name: "sim",
-        synopsis: "Try out what a cluster would do, on virtual machines",
+        synopsis: "Simulate a cluster in virtual time",
         flags: sim::flags,
         run: Run::Group(sim::run, sim::COMMANDS),
     },
     Command {
         name: "subscribe",
-        synopsis: "Show the messages of a topic",
+        synopsis: "Print a topic's messages as they arrive",
         flags: subscribe::flags,
         run: Run::Parsed(subscribe::run),
     },
@@ -284,25 +291,20 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "template",
-        synopsis: "Render files that follow members, services and keys",
+        synopsis: "Render files from members, services and keys",
         flags: template::flags,
         run: Run::Parsed(template::run),
     },
     Command {
         name: "topics",
-        synopsis: "Manage topics, and the keys that sign their messages",
+        synopsis: "Manage topics and signing keys",
         flags: topics::flags,
         run: Run::Group(topics::run, topics::COMMANDS),
     },
-    Command {
-        name: "ui",
-        synopsis: "Open the live page of the cluster",
-        flags: ui::flags,
-        run: Run::Parsed(ui::run),
-    },
+    Command { name: "ui", synopsis: "Open the web UI", flags: ui::flags, run: Run::Parsed(ui::run) },
     Command {
         name: "version",
-        synopsis: "Show the program's version",
+        synopsis: "Show the Thane version",
         flags: version::flags,
         run: Run::Lenient(version::run),
     },
@@ -341,11 +343,11 @@ pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
         return print_version();
     }
     let Some(name) = invocation.command else {
-        complain(&usage());
+        complain(&usage(Width::of_stderr()));
         return if invocation.wants_help { Exit::Success } else { Exit::NoSuchCommand };
     };
     let Some(command) = COMMANDS.iter().find(|command| command.name == name) else {
-        complain(&usage());
+        complain(&usage(Width::of_stderr()));
         complain(&no_such_command(name, name, COMMANDS));
         return Exit::NoSuchCommand;
     };
@@ -361,11 +363,11 @@ pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
         None => command,
     };
     if invocation.wants_help {
-        complain(&command.help());
+        complain(&command.help(Width::of_stderr()));
         return Exit::Success;
     }
     if invocation.has_misplaced_flags {
-        complain(&format!("{MISPLACED_FLAGS}{}", command.help()));
+        complain(&format!("{MISPLACED_FLAGS}{}", command.help(Width::of_stderr())));
         return Exit::Failure;
     }
     command.run(&rest, &raw_rest)
@@ -413,13 +415,19 @@ impl Command {
     }
 
     /// Returns the help for the flags, followed by the list of subcommands.
-    fn help(&self) -> String {
-        let mut help = (self.flags)().help();
-        if !self.subcommands().is_empty() {
-            let (commands, name) = (listed(self.subcommands()), self.name);
-            help = format!("{help}\nCommands:\n\n{commands}\n  'thane {name} COMMAND -h' tells about one.\n");
+    fn help(&self, width: Width) -> String {
+        let help = (self.flags)().help(width);
+        if self.subcommands().is_empty() {
+            return help;
         }
-        help
+        let commands = listed(self.subcommands(), width);
+        format!("{help}\nCommands:\n\n{commands}\n  Run 'thane help {} COMMAND' for details.\n", self.name)
+    }
+
+    /// Returns the help, wrapped for the stream that [`Self::fail`] writes to and without the final newline.
+    fn help_after_error(&self) -> String {
+        let width = if self.is_serfs() { Width::of_stdout() } else { Width::of_stderr() };
+        self.help(width).trim_end().to_owned()
     }
 
     /// Runs the command. `arguments` and `raw_arguments` are the same arguments, as strings and as raw bytes.
@@ -439,27 +447,27 @@ impl Command {
         let parsed = match parsed {
             Ok(parsed) => parsed.with_raw(raw_arguments),
             Err(FlagError::Help) => {
-                complain(&self.help());
+                complain(&self.help(Width::of_stderr()));
                 return Exit::Success;
             }
             Err(FlagError::Version) => return print_version(),
             Err(error) => {
                 complain(&format!("{error}\n"));
-                let exit = self.fail(self.help().trim_end());
+                let exit = self.fail(&self.help_after_error());
                 if let Some(hint) = flags.hint(&error) {
                     complain(&format!("{hint}\n"));
                 }
                 return exit;
             }
         };
-        // Skip the warning for subcommands: those of `sim` reject extra arguments themselves, and so does `leave`.
-        let refuses = flags.command().contains(' ') || self.name == "leave";
+        // `leave` and the subcommands of `sim` reject extra arguments themselves.
+        let refuses = flags.command().starts_with("sim ") || self.name == "leave";
         if !flags.takes_words() && !refuses && !parsed.args().is_empty() {
             complain(&unused(&flags, parsed.args()));
         }
         if let Some(payload) = parsed.doubtful_payload() {
             complain(&format!(
-                "'{}' is taken as data, for it follows '{}'. Flags come before that, or after the data.\n",
+                "'{}' is treated as data because it follows '{}'. Put flags before that argument, or after the data.\n",
                 for_terminal(payload),
                 for_terminal(&parsed.args()[0])
             ));
@@ -484,9 +492,9 @@ impl Command {
                 }
                 exit
             }
-            Err(Failure::Usage(message)) => self.fail(format!("{message}\n\n{}", self.help()).trim_end()),
+            Err(Failure::Usage(message)) => self.fail(&format!("{message}\n\n{}", self.help_after_error())),
             Err(Failure::NothingToDo) => {
-                let exit = self.fail(self.help().trim_end());
+                let exit = self.fail(&self.help_after_error());
                 if let (Run::Group(_, commands), Some(word)) = (&self.run, parsed.args().first()) {
                     complain(&no_such_command(&format!("{} {word}", self.name), word, commands));
                 }
@@ -512,11 +520,11 @@ impl Command {
     /// Formats a failure for `-format=json`. Returns `None` if the failure does not belong on standard output.
     fn failure_as_json(&self, failure: &Failure) -> Option<String> {
         let usage = (self.flags)();
-        let help = format!("'thane {} -h' says how.", usage.command());
+        let help = format!("Run 'thane {} -h' for usage.", usage.command());
         match failure {
             Failure::Told { message, hint, .. } => Some(error_line(message, hint.as_deref())),
             Failure::Usage(message) => Some(error_line(message, Some(&help))),
-            Failure::NothingToDo => Some(error_line("The flags ask for nothing.", Some(&help))),
+            Failure::NothingToDo => Some(error_line("No action was specified.", Some(&help))),
             Failure::Aside(_) | Failure::OutputClosed => None,
         }
     }
@@ -528,14 +536,14 @@ fn unused(flags: &FlagSet, words: &[String]) -> String {
     let (list, hint) = (
         words.join(" "),
         match name {
-            "tags" if first.contains('=') => format!("each tag needs a flag of its own, as -set {first}"),
-            "tags" => format!("each tag needs a flag of its own, as -delete {first}"),
+            "tags" if first.contains('=') => format!("each tag needs a separate flag, as in -set {first}"),
+            "tags" => format!("each tag needs a separate flag, as in -delete {first}"),
             "members" => format!("to list one member, write -name={first}"),
-            "info" | "monitor" => "the agent that is asked is the one at -rpc-addr".to_owned(),
+            "info" | "monitor" => "use -rpc-addr to select the agent".to_owned(),
             _ if words.iter().any(|word| word.starts_with('-')) => {
-                "flags come before all other words".to_owned()
+                "flags must come before other arguments".to_owned()
             }
-            _ => "the command takes none".to_owned(),
+            _ => "this command takes no arguments".to_owned(),
         },
     );
     format!("Not used: {}; {}.\n", for_terminal(&list), for_terminal(&hint))
@@ -560,20 +568,25 @@ fn print_version() -> Exit {
 fn no_such_command(name: &str, word: &str, commands: &[Command]) -> String {
     let meant = nearest(word, commands.iter().map(|command| command.name));
     let meant = meant.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
-    format!("There is no command '{}'{meant}\n", for_terminal(name))
+    format!("Unknown command '{}'{meant}\n", for_terminal(name))
 }
 
 /// Returns the top-level usage text.
-fn usage() -> String {
-    let lines = listed(COMMANDS);
-    format!("Usage: thane [--version] [--help] <command> [<args>]\n\nAvailable commands are:\n{lines}\n")
+fn usage(width: Width) -> String {
+    let lines = listed(COMMANDS, width);
+    format!(
+        "Usage: thane [--version] [--help] <command> [<args>]\n\nAvailable commands are:\n{lines}\n\
+         Run 'thane help COMMAND' for details.\n"
+    )
 }
 
-/// Lists commands and their descriptions, one per line.
-fn listed(commands: &[Command]) -> String {
-    let width = commands.iter().map(|command| command.name.len()).max().unwrap_or(0);
-    let line = |command: &Command| format!("    {:<width$}    {}\n", command.name, command.synopsis);
-    commands.iter().map(line).collect()
+/// Lists commands and their descriptions in two columns.
+fn listed(commands: &[Command], width: Width) -> String {
+    let name_columns = commands.iter().map(|command| command.name.len()).max().unwrap_or(0);
+    let entry = |command: &Command| {
+        width.entry(&format!("    {:<name_columns$}    ", command.name), command.synopsis)
+    };
+    commands.iter().map(entry).collect()
 }
 
 /// The requested action, determined before the command's own flags are parsed. The arguments of commands that Serf does
@@ -691,15 +704,28 @@ mod tests {
     fn every_command_has_help_that_names_it() {
         assert!(COMMANDS.is_sorted_by_key(|command| command.name));
         for command in COMMANDS {
-            let flags = (command.flags)();
-            assert!(flags.help().starts_with(&format!("Usage: thane {}", command.name)), "{}", flags.help());
-            assert!(usage().contains(command.synopsis));
+            let help = command.help(Width::MAX);
+            assert!(help.starts_with(&format!("Usage: thane {}", command.name)), "{help}");
+            assert!(usage(Width::MAX).contains(command.synopsis));
             assert!(command.subcommands().is_sorted_by_key(|command| command.name));
             for sub in command.subcommands() {
                 let start = format!("Usage: thane {} {}", command.name, sub.name);
-                assert!(sub.help().starts_with(&start), "{}", sub.help());
-                assert!(command.help().contains(sub.synopsis), "{}", command.help());
+                assert!(sub.help(Width::MAX).starts_with(&start), "{}", sub.help(Width::MAX));
+                assert!(help.contains(sub.synopsis), "{help}");
             }
+        }
+    }
+
+    #[test]
+    fn the_agents_help_is_grouped_and_fits_the_width() {
+        let flags = crate::agent::flags();
+        let headings: Vec<_> = flags.sections().map(|section| section.heading.unwrap()).collect();
+        assert_eq!(headings[..3], ["Configuration files", "Node", "Network"]);
+        assert_eq!(headings.iter().collect::<std::collections::BTreeSet<_>>().len(), headings.len());
+        for columns in [40, 80, 100] {
+            let help = flags.help(Width(columns));
+            let (wrapped, _examples) = help.split_once("\nExamples:").unwrap();
+            assert!(wrapped.lines().all(|line| line.chars().count() <= columns), "{columns}: {help}");
         }
     }
 

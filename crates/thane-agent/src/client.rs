@@ -77,16 +77,16 @@ pub(crate) enum RpcError {
     #[error("client closed")]
     Closed,
     /// The agent keeps the connection open but does not respond.
-    #[error("the agent does not answer: waited {} seconds", .0.as_secs())]
+    #[error("the agent did not respond within {} seconds", .0.as_secs())]
     Silent(Duration),
     /// The connection broke.
     #[error("{0}")]
     Io(String),
     /// The response is malformed.
-    #[error("cannot understand the agent's answer: {0}")]
+    #[error("cannot decode the agent's response: {0}")]
     Malformed(#[from] DecodeError),
     /// The response does not match the request.
-    #[error("the agent answered something else than was asked")]
+    #[error("the agent's response does not match the request")]
     Unexpected,
 }
 

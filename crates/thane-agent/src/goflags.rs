@@ -22,15 +22,16 @@
 
 mod duration;
 mod value;
+mod width;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fmt::Write as _;
 
 pub(crate) use duration::{GoDuration, parse_duration};
 pub(crate) use thane_config::suggest::nearest;
 use thiserror::Error;
 use value::Value;
+pub(crate) use width::Width;
 
 use crate::format::go_quote;
 
@@ -83,6 +84,8 @@ struct Flag {
     default: Value,
     /// The flag that stores this flag's value: itself, unless it was defined with [`FlagSet::list_into`].
     target: &'static str,
+    /// The heading that the help lists the flag under.
+    section: Option<&'static str>,
 }
 
 /// The description of a flag for help, completion and manual pages.
@@ -100,6 +103,14 @@ pub(crate) struct FlagInfo {
     pub(crate) is_switch: bool,
 }
 
+/// Flags that the help lists together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Section {
+    /// The heading, or `None` for flags that were defined before any [`FlagSet::section`].
+    pub(crate) heading: Option<&'static str>,
+    pub(crate) flags: Vec<FlagInfo>,
+}
+
 /// The flags of one command, with its help.
 #[derive(Debug, Clone)]
 pub(crate) struct FlagSet {
@@ -108,6 +119,8 @@ pub(crate) struct FlagSet {
     about: &'static str,
     examples: Vec<&'static str>,
     flags: Vec<Flag>,
+    /// The heading for the flags that are added next.
+    section: Option<&'static str>,
     placement: Placement,
 }
 
@@ -126,7 +139,7 @@ enum Placement {
 
 impl FlagSet {
     /// Creates an empty flag set. `usage_line` follows `Usage: thane `, and `about` describes the command in one or
-    /// more sentences.
+    /// more paragraphs, which the help [reflows](Width::prose).
     pub(crate) fn new(command: &'static str, usage_line: &'static str, about: &'static str) -> Self {
         Self {
             command,
@@ -134,6 +147,7 @@ impl FlagSet {
             about,
             examples: Vec::new(),
             flags: Vec::new(),
+            section: None,
             placement: Placement::First,
         }
     }
@@ -162,6 +176,12 @@ impl FlagSet {
     /// Adds an example to the help.
     pub(crate) fn example(mut self, line: &'static str) -> Self {
         self.examples.push(line);
+        self
+    }
+
+    /// Lists the flags that are added after this call under `heading`.
+    pub(crate) fn section(mut self, heading: &'static str) -> Self {
+        self.section = Some(heading);
         self
     }
 
@@ -205,7 +225,7 @@ impl FlagSet {
             "flag -{name} of {} is defined twice",
             self.command
         );
-        self.flags.push(Flag { name, help, default, target: name });
+        self.flags.push(Flag { name, help, default, target: name, section: self.section });
         self
     }
 
@@ -304,7 +324,7 @@ impl FlagSet {
             FlagError::Help | FlagError::Version => None,
             FlagError::Undefined(name) => {
                 let names = self.flags.iter().map(|flag| flag.name);
-                nearest(name, names).map(|near| format!("There is no flag -{name}; did you mean -{near}?"))
+                nearest(name, names).map(|near| format!("Unknown flag -{name}; did you mean -{near}?"))
             }
             FlagError::MissingValue(name) => Some(format!("Write -{name}=VALUE or -{name} VALUE.")),
             FlagError::InvalidBool { name, .. } | FlagError::InvalidValue { name, .. } => {
@@ -317,13 +337,7 @@ impl FlagSet {
 
     /// Describes the flags, in the order of their definition.
     pub(crate) fn infos(&self) -> impl Iterator<Item = FlagInfo> {
-        self.flags.iter().map(|flag| FlagInfo {
-            name: flag.name,
-            title: flag.title(),
-            help: flag.help,
-            help_and_default: format!("{}{}", flag.help, flag.default.describe_default()),
-            is_switch: matches!(flag.default, Value::Bool(_)),
-        })
+        self.flags.iter().map(Flag::info)
     }
 
     /// The command's name, including its group.
@@ -352,41 +366,48 @@ impl FlagSet {
         &self.examples
     }
 
+    /// Groups the flags by section, in the order of their definition.
+    pub(crate) fn sections(&self) -> impl Iterator<Item = Section> {
+        self.flags
+            .chunk_by(|a, b| a.section == b.section)
+            .map(|flags| Section { heading: flags[0].section, flags: flags.iter().map(Flag::info).collect() })
+    }
+
     /// Returns the help text: usage, description, flags and examples. It ends with a newline.
-    pub(crate) fn help(&self) -> String {
-        let mut help = format!("Usage: thane {}\n\n", self.usage_line);
-        for line in self.about.lines() {
-            push_line(&mut help, "  ", line);
-        }
-        if !self.flags.is_empty() {
-            help.push_str("\nFlags:\n\n");
-            let titles: Vec<String> = self.flags.iter().map(Flag::title).collect();
-            let width = titles.iter().map(|title| title.chars().count()).max().unwrap_or(0);
-            for (flag, title) in self.flags.iter().zip(&titles) {
-                let default = flag.default.describe_default();
-                push_line(&mut help, "  ", &format!("{title:<width$}  {}{default}", flag.help));
+    ///
+    /// The usage line and the examples are never wrapped, so that they can be copied.
+    pub(crate) fn help(&self, width: Width) -> String {
+        let mut help = format!("Usage: thane {}\n\n{}", self.usage_line, width.prose("  ", self.about));
+        let title_columns = self.flags.iter().map(|flag| flag.title().chars().count()).max().unwrap_or(0);
+        for Section { heading, flags } in self.sections() {
+            help.extend(["\n", heading.unwrap_or("Flags"), ":\n\n"]);
+            for FlagInfo { title, help_and_default, .. } in flags {
+                help.push_str(&width.entry(&format!("  {title:<title_columns$}  "), &help_and_default));
             }
         }
         if !self.examples.is_empty() {
             help.push_str("\nExamples:\n\n");
-            for example in &self.examples {
-                push_line(&mut help, "  ", example);
-            }
+            help.extend(self.examples.iter().flat_map(|example| ["  ", example, "\n"]));
         }
         help
     }
 }
 
 impl Flag {
+    fn info(&self) -> FlagInfo {
+        FlagInfo {
+            name: self.name,
+            title: self.title(),
+            help: self.help,
+            help_and_default: format!("{}{}", self.help, self.default.describe_default()),
+            is_switch: matches!(self.default, Value::Bool(_)),
+        }
+    }
+
     /// Formats the flag for the first column of the help: `-name=KIND`.
     fn title(&self) -> String {
         format!("-{}{}", self.name, self.default.placeholder())
     }
-}
-
-fn push_line(text: &mut String, indent: &str, line: &str) {
-    let indent = if line.is_empty() { "" } else { indent };
-    writeln!(text, "{indent}{}", line.trim_end()).expect("invariant: writing to a String cannot fail");
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -565,7 +586,7 @@ pub(crate) fn asks_for_help(argument: &str) -> bool {
 }
 
 fn wrong_type(name: &str, value: &Value) -> ! {
-    panic!("flag -{name} is of another type than asked for: {value:?}")
+    panic!("flag -{name} does not have the requested type: {value:?}")
 }
 
 #[cfg(test)]

@@ -92,6 +92,15 @@ pub(crate) fn stdout_columns() -> Option<usize> {
     columns_of(&stdout).or_else(columns_variable)
 }
 
+/// Returns the number of columns, if standard error is a terminal of known width.
+pub(crate) fn stderr_columns() -> Option<usize> {
+    let stderr = io::stderr();
+    if !stderr.is_terminal() {
+        return None;
+    }
+    columns_of(&stderr).or_else(columns_variable)
+}
+
 /// Returns the number of rows, if standard output is a terminal of known height.
 pub(crate) fn stdout_rows() -> Option<usize> {
     rows_of(&io::stdout())
@@ -103,9 +112,9 @@ pub(crate) fn columns_variable() -> Option<usize> {
 }
 
 #[cfg(unix)]
-fn columns_of(stdout: &io::Stdout) -> Option<usize> {
+fn columns_of(stream: &impl std::os::fd::AsFd) -> Option<usize> {
     // A terminal of unknown size reports 0.
-    let size = rustix::termios::tcgetwinsize(stdout).ok()?;
+    let size = rustix::termios::tcgetwinsize(stream).ok()?;
     Some(usize::from(size.ws_col)).filter(|columns| *columns > 0)
 }
 
@@ -116,7 +125,7 @@ fn rows_of(stdout: &io::Stdout) -> Option<usize> {
 }
 
 #[cfg(not(unix))]
-fn columns_of(_stdout: &io::Stdout) -> Option<usize> {
+fn columns_of(_stream: &impl io::IsTerminal) -> Option<usize> {
     None
 }
 

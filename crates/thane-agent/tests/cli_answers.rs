@@ -47,7 +47,7 @@ fn a_force_leave_tells_whether_the_agent_knows_the_name() {
     assert_eq!((quiet.exit_code, quiet.stdout.as_str(), quiet.stderr.as_str()), (Some(0), "", ""));
     let told = ask(&address, &["force-leave", "-prune", "alhpa"]);
     assert_eq!((told.exit_code, told.stdout.as_str()), (Some(0), ""));
-    assert_eq!(told.stderr, "The agent knows no member named \"alhpa\"; 'thane members' lists the names.\n");
+    assert_eq!(told.stderr, "The agent has no member named \"alhpa\"; 'thane members' lists the names.\n");
     for (name, known) in [("alpha", true), ("alhpa", false)] {
         let answer = ask(&address, &["force-leave", "-format=json", name]);
         assert_eq!((answer.exit_code, answer.stderr.as_str()), (Some(0), ""), "{answer:?}");
@@ -64,7 +64,7 @@ fn words_that_no_flag_takes_are_named() {
         (
             &["tags", "-set", "a=1", "b=2"][..],
             "Successfully updated agent tags\n",
-            "Not used: b=2; each tag needs a flag of its own, as -set b=2.\n",
+            "Not used: b=2; each tag needs a separate flag, as in -set b=2.\n",
         ),
         (
             &["members", "web-2", "-status=left"],
@@ -89,7 +89,7 @@ fn a_leave_with_a_name_takes_nobody_out() {
         _ => Reply::new(seq, "", None),
     });
     let answer = ask(&address, &["leave", "web-2"]);
-    assert!(answer.exit_code == Some(1) && answer.stdout.starts_with("Nobody has left: "), "{answer:?}");
+    assert!(answer.exit_code == Some(1) && answer.stdout.starts_with("No member has left: "), "{answer:?}");
     assert!(
         answer.stderr.contains("-rpc-addr=") && answer.stderr.contains("force-leave web-2"),
         "{answer:?}"
@@ -108,7 +108,7 @@ fn a_join_tells_how_many_addresses_were_not_reached() {
         (told.exit_code, told.stderr.as_str()),
         (
             Some(0),
-            "Not reached: 1 of the 3 addresses. 'thane join' with one at a time says which, and why.\n"
+            "Could not reach 1 of the 3 addresses. Run 'thane join' with each address separately to see why.\n"
         )
     );
     // A name may stand for several nodes.
@@ -243,8 +243,8 @@ fn sf_509_a_quorum_that_is_missed_is_a_failure_with_all_that_came() {
     for (flags, exit_code, stderr) in [
         (&["-first=3"][..], 0, ""),
         (&["-quorum=2"], 0, ""),
-        (&["-quorum=3"], 1, "Quorum not reached: 2 of 3 members answered.\n"),
-        (&["-first=1", "-quorum=3"], 1, "Quorum not reached: 2 of 3 members answered.\n"),
+        (&["-quorum=3"], 1, "Quorum not reached: 2 of 3 members responded.\n"),
+        (&["-first=1", "-quorum=3"], 1, "Quorum not reached: 2 of 3 members responded.\n"),
     ] {
         let answer = ask(&over, &[&["query"], flags, &["load"]].concat());
         assert_eq!(

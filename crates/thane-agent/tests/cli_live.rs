@@ -261,7 +261,7 @@ fn a_query_ends_with_enough_answers(cluster: &Cluster) {
         let answer = cluster.alpha(&["query", "-timeout=3s", "-quorum=3", "load"]);
         assert_eq!(answer.exit_code, Some(1), "{answer:?}");
         let are_two = total(&answer).as_deref() == Some("Total Responses: 2")
-            && answer.stderr == "Quorum not reached: 2 of 3 members answered.\n";
+            && answer.stderr == "Quorum not reached: 2 of 3 members responded.\n";
         if are_two { Ok(()) } else { Err(format!("{answer:?}")) }
     });
     let answer = cluster.alpha(&["query", "-timeout=1h", "-format=json", "-first=1", "-node=alpha", "multi"]);

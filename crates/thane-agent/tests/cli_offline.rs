@@ -28,6 +28,11 @@ fn every_recorded_call_is_answered_alike() {
     let mut listed = 0;
     for golden in &recorded {
         let name = &golden.name;
+        if name == "help_word" {
+            // Serf has no `help` command.
+            listed += 1;
+            continue;
+        }
         let mut env = golden.env.clone();
         // The usual port may well be somebody's agent on the machine that runs this test.
         if golden.stdout.contains(RECORDED_ADDRESS) {
@@ -69,27 +74,66 @@ fn every_recorded_call_is_answered_alike() {
 #[test]
 fn slips_in_names_and_values_are_answered_with_what_may_have_been_meant() {
     for (arguments, exit_code, hint) in [
-        (&["mebmers"][..], 127, "There is no command 'mebmers'; did you mean 'members'?\n"),
-        (&["bogus"], 127, "There is no command 'bogus'\n"),
-        (&["members", "-stauts=alive"], 1, "There is no flag -stauts; did you mean -status?\n"),
-        (&["agent", "-jion=10.0.0.1"], 1, "There is no flag -jion; did you mean -join?\n"),
+        (&["mebmers"][..], 127, "Unknown command 'mebmers'; did you mean 'members'?\n"),
+        (&["bogus"], 127, "Unknown command 'bogus'\n"),
+        (&["members", "-stauts=alive"], 1, "Unknown flag -stauts; did you mean -status?\n"),
+        (&["agent", "-jion=10.0.0.1"], 1, "Unknown flag -jion; did you mean -join?\n"),
         (
             &["agent", "-retry-max=x"],
             1,
-            "-retry-max takes a whole number of at most 63 bits, as in -retry-max=5.\n",
+            "-retry-max takes an integer of at most 63 bits, as in -retry-max=5.\n",
         ),
         (
             &["query", "-timeout=5", "x"],
             1,
             "-timeout takes a number with a unit, as in -timeout=500ms, 5s, 1m30s or 2h.\n",
         ),
-        (&["query", "-first=-1", "x"], 1, "It is a number of members, or 0.\n"),
+        (&["query", "-first=-1", "x"], 1, "Use a positive number of members, or 0.\n"),
         (&["event", "-coalesce=maybe", "x"], 1, "Write -coalesce, -coalesce=true or -coalesce=false.\n"),
         (&["members", "-name"], 1, "Write -name=VALUE or -name VALUE.\n"),
     ] {
         let answer = thane(arguments, &BTreeMap::new());
         assert_eq!(answer.exit_code, Some(exit_code), "{arguments:?}: {answer:?}");
         assert!(answer.stderr.ends_with(hint), "{arguments:?}: {answer:?}");
+    }
+}
+
+#[test]
+fn the_help_command_prints_the_text_of_the_help_flag_on_standard_output() {
+    for command in [&[][..], &["agent"], &["kv"], &["kv", "put"], &["help"]] {
+        let help = thane(&[&["help"], command].concat(), &BTreeMap::new());
+        let flag = thane(&[command, &["-h"]].concat(), &BTreeMap::new());
+        assert_eq!((help.exit_code, help.stderr.as_str()), (Some(0), ""), "{command:?}");
+        assert_eq!(help.stdout, flag.stderr, "{command:?}");
+    }
+}
+
+#[test]
+fn the_help_command_suggests_a_command_for_a_typo() {
+    for (arguments, message) in [
+        (&["help", "mebmers"][..], "Unknown command 'mebmers'\nDid you mean 'members'?\n"),
+        (&["help", "kv", "ptu"], "Unknown command 'kv ptu'\nDid you mean 'kv put'?\n"),
+        (&["help", "bogus"], "Unknown command 'bogus'\nRun 'thane help' to list the commands.\n"),
+    ] {
+        let answer = thane(arguments, &BTreeMap::new());
+        assert_eq!(
+            (answer.exit_code, answer.stdout.as_str(), answer.stderr.as_str()),
+            (Some(1), "", message)
+        );
+    }
+}
+
+#[test]
+fn a_subcommand_reports_arguments_that_it_does_not_use() {
+    let (_held, unreachable) = closed_address();
+    let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), unreachable)]);
+    for [group, name] in [["kv", "status"], ["order", "status"], ["topics", "list"]] {
+        let (plain, extra) = (thane(&[group, name], &env), thane(&[group, name, "extra"], &env));
+        assert_eq!(
+            extra.stderr,
+            format!("Not used: extra; this command takes no arguments.\n{}", plain.stderr)
+        );
+        assert_eq!(extra.exit_code, plain.exit_code, "{group} {name}");
     }
 }
 

@@ -122,7 +122,7 @@ fn what_follows_a_topic_or_a_key_is_data() {
             let is_doubtful = !line.contains(&"--")
                 && !matches!(value, "-100" | "-x" | "-")
                 && (value != "--key=x" || line[0] == "publish");
-            assert_eq!(answer.stderr.contains("is taken as data"), is_doubtful, "{line:?}: {answer:?}");
+            assert_eq!(answer.stderr.contains("is treated as data"), is_doubtful, "{line:?}: {answer:?}");
         }
     }
 }
@@ -145,7 +145,7 @@ fn flags_stand_where_the_usage_has_them() {
     }
     // More than one word behind the key is a mistake, not a value with a flag forgotten.
     let answer = ask(&address, &["kv", "put", "k", "-ttl=5s", "v"]);
-    assert!(answer.exit_code == Some(1) && answer.stderr.starts_with("It takes one key"), "{answer:?}");
+    assert!(answer.exit_code == Some(1) && answer.stderr.starts_with("Expected one key"), "{answer:?}");
     for line in [&["kv", "put", "-h"][..], &["kv", "-h", "put"], &["kv", "put", "k", "v", "--help"]] {
         let help = ask(&address, line);
         assert!(help.exit_code == Some(0) && help.stderr.starts_with("Usage: thane kv put"), "{help:?}");
@@ -181,10 +181,10 @@ fn lines_wait_for_an_agent_that_is_restarted() {
     let answer = feed(&address, b"a\nb\nc");
     assert_eq!((answer.exit_code, answer.stdout.as_str()), (Some(0), ""), "{answer:?}");
     assert_eq!(taken(&log), ["t: a", "t: b", "t: c"]);
-    assert!(answer.stderr.contains("Line 1 and those behind it wait for the agent"), "{answer:?}");
+    assert!(answer.stderr.contains("Holding line 1 and later lines"), "{answer:?}");
     // The last line has no end, and so it may come after the others.
-    let (_, goes_on) = answer.stderr.split_once("It goes on. Published: lines 1 to ").expect("it says so");
-    assert!(["2, perhaps twice.\n", "3, perhaps twice.\n"].contains(&goes_on), "{answer:?}");
+    let (_, goes_on) = answer.stderr.split_once("Resumed. Published: lines 1 to ").expect("it says so");
+    assert!(["2, possibly twice.\n", "3, possibly twice.\n"].contains(&goes_on), "{answer:?}");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn lines_that_were_not_sent_are_named() {
     let answer = feed(&address, lines.as_bytes());
     let count = taken(&log).len();
     assert!(count > 0 && answer.exit_code == Some(1) && answer.stdout.is_empty(), "{answer:?}");
-    let account = format!("Published: {count} lines. Not sent: line {} and those behind it. ", count + 1);
+    let account = format!("Published: {count} lines. Not sent: line {} and later lines. ", count + 1);
     assert_eq!(answer.stderr, format!("{account}Error publishing: the topic is closed\n"));
 }
 

@@ -93,17 +93,17 @@ impl Gate {
 #[test]
 fn what_takes_long_says_so_on_a_terminal_and_leaves_no_trace() {
     for (arguments, waiting, answer) in [
-        (&["query", "load"][..], "waiting for answers (", "Total Responses: 1\n"),
+        (&["query", "load"][..], "waiting for responses (", "Total Responses: 1\n"),
         (&["reachability"], "waiting for acks (", "Missing acks from:\n\talpha\n"),
         (
             &["keys", "-list"],
-            "waiting for all members to answer (",
+            "waiting for all members to respond (",
             "==> Keys gathered, listing cluster keys...",
         ),
-        (&["join", "10.0.0.9"], "waiting for the addresses to answer (", "by contacting 1 nodes."),
-        (&["leave"], "waiting until the members are told (", "Graceful leave complete"),
-        (&["tags", "-set", "a=b"], "waiting until the members are told (", "Successfully updated"),
-        (&["force-leave", "x"], "waiting until the members are told (", ""),
+        (&["join", "10.0.0.9"], "waiting for the addresses to respond (", "by contacting 1 nodes."),
+        (&["leave"], "waiting for the broadcast (", "Graceful leave complete"),
+        (&["tags", "-set", "a=b"], "waiting for the broadcast (", "Successfully updated"),
+        (&["force-leave", "x"], "waiting for the broadcast (", ""),
     ] {
         let gate = Arc::new(Gate::default());
         let holding = Arc::clone(&gate);

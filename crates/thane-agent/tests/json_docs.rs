@@ -210,7 +210,7 @@ fn failures_are_json_with_the_words_of_the_text() {
         (&["members", "-tag=x"], "Error: Invalid tag: 'x'"),
         (&["join"], "At least one address to join must be specified."),
         (&["force-leave"], "A node name must be specified to force leave."),
-        (&["tags"], "The flags ask for nothing."),
+        (&["tags"], "No action was specified."),
         (&["keys", "-list", "-use=a"], "Only one of -install, -use, -remove, or -list allowed"),
         (&["leave"], "Error connecting to Serf agent: dial tcp 127.0.0.1:1: connect: connection refused"),
         (&["monitor"], "Error connecting to Serf agent: dial tcp 127.0.0.1:1: connect: connection refused"),

@@ -475,7 +475,7 @@ fn backups_and_recoveries_work_as_printed() {
     wait_for("the recovery from a lost majority", || {
         let has_ended = session.shell.as_mut().unwrap().try_wait().unwrap().is_some();
         let log = session.log();
-        if has_ended || log.contains("goes on alone") { Ok(()) } else { Err(log) }
+        if has_ended || log.contains("will be the only voter") { Ok(()) } else { Err(log) }
     });
     session.finish(&script);
     assert!(session.log().contains("Restored 1 topic and published 1 message."), "{}", session.log());

@@ -45,7 +45,7 @@ pub(super) fn on_interface(interface: &str, bind: SocketAddr) -> Result<(SocketA
     let own = addresses_of(interface).map_err(invalid)?;
     if own.is_empty() {
         return Err(format!(
-            "Interface '{interface}' has no addresses; give it one, or name another one with -iface"
+            "Interface '{interface}' has no addresses; assign one, or choose a different interface with -iface"
         ));
     }
     choose(interface, &own, bind)
@@ -67,7 +67,7 @@ fn addresses_of(interface: &str) -> Result<Vec<IpAddr>, String> {
     if own.is_empty() && !interfaces::exists(interface) {
         let names: BTreeSet<&str> = all.iter().map(|addr| interfaces::device(&addr.name)).collect();
         let names = Vec::from_iter(names).join(", ");
-        return Err(format!("route ip+net: no such network interface; '{interface}' is none of {names}"));
+        return Err(format!("route ip+net: no such network interface; '{interface}' is not one of {names}"));
     }
     Ok(own)
 }
@@ -78,7 +78,7 @@ fn choose(interface: &str, own: &[IpAddr], bind: SocketAddr) -> Result<(SocketAd
             Ok((bind, false))
         } else {
             Err(format!(
-                "Interface '{interface}' has no '{}' address; -bind must be one of its own: {}",
+                "Interface '{interface}' has no '{}' address; -bind must be one of its addresses: {}",
                 bind.ip(),
                 listed(own)
             ))
@@ -91,7 +91,7 @@ fn choose(interface: &str, own: &[IpAddr], bind: SocketAddr) -> Result<(SocketAd
     let usable = own.iter().find(|ip| !is_link_local(ip));
     let ip = usable.ok_or_else(|| {
         format!(
-            "Failed to find usable address for interface '{interface}'; it has only link-local ones: {}",
+            "Failed to find usable address for interface '{interface}'; it has only link-local addresses: {}",
             listed(own)
         )
     })?;
@@ -136,13 +136,13 @@ mod tests {
         assert_eq!(chosen("0.0.0.0:7999"), Ok(("10.0.0.5:7999".parse().unwrap(), true)));
         assert_eq!(chosen("10.0.0.5:1"), Ok(("10.0.0.5:1".parse().unwrap(), false)));
         assert_eq!(chosen("127.0.0.1:1"), Err(
-                "Interface 'v0' has no '127.0.0.1' address; -bind must be one of its own: 169.254.0.9, 10.0.0.5, fe80::1"
+                "Interface 'v0' has no '127.0.0.1' address; -bind must be one of its addresses: 169.254.0.9, 10.0.0.5, fe80::1"
                     .to_owned()
             ));
         let none = choose("v0", &own[..1], "0.0.0.0:1".parse().unwrap());
         assert_eq!(
             none,
-            Err("Failed to find usable address for interface 'v0'; it has only link-local ones: 169.254.0.9"
+            Err("Failed to find usable address for interface 'v0'; it has only link-local addresses: 169.254.0.9"
                 .to_owned())
         );
     }

@@ -31,13 +31,17 @@ pub(super) const FILES_FLAG: &str = "config-file";
 /// Adds the flags for configuration keys, and the flags that name configuration files.
 pub(super) fn add_flags(set: FlagSet) -> FlagSet {
     let set = set
-        .list(FILES_FLAG, "File with settings, JSON or TOML by its name; or a directory, as for -config-dir.")
+        .section("Configuration files")
+        .list(FILES_FLAG, "Configuration file, read as JSON or TOML according to its extension. A directory is read like -config-dir.")
         .list_into(
             "config-dir",
             FILES_FLAG,
-            "Directory; its files *.json, *.toml and *.hcl are read in order of their names.",
+            "Directory of configuration files. Its *.json, *.toml and *.hcl files are read in order of name.",
         );
-    KEYS.iter().filter_map(|key| Some((key, key.flag?))).fold(set, |set, (key, flag)| {
+    let mut flags: Vec<_> = KEYS.iter().filter_map(|key| Some((key, key.flag?))).collect();
+    flags.sort_by_key(|(_, flag)| flag.topic);
+    flags.into_iter().fold(set, |set, (key, flag)| {
+        let set = set.section(flag.topic.heading());
         match (key.kind, flag.form) {
             (Kind::List, _) | (Kind::Map, Form::Pairs) => set.list(flag.name, key.help),
             (Kind::Bool, _) | (Kind::Switch, Form::Opposite) => set.bool(flag.name, false, key.help),
@@ -100,7 +104,7 @@ fn pairs(given: &Parsed, flag: &str) -> Result<BTreeMap<String, String>, String>
         if let Some(secret) = decode::secret_tag(name, &Value::Text(value.clone())) {
             let own_flag = keys::key(secret).flag.map_or(secret.to_owned(), |flag| format!("-{}", flag.name));
             return Err(format!(
-                "Error: -{flag} {name}=... is a tag, which all members see; write {own_flag}"
+                "Error: -{flag} {name}=... sets a tag, which is visible to all members; write {own_flag}"
             ));
         }
     }

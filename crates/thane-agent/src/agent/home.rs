@@ -18,7 +18,7 @@ fn expand_with(path: &str, home: Option<PathBuf>) -> Result<PathBuf, String> {
     }
     match home {
         Some(home) if first == "~" && !home.as_os_str().is_empty() => Ok(home.join(rest)),
-        _ => Err(format!("the home directory in '{path}' is not known; write the whole path")),
+        _ => Err(format!("cannot determine the home directory in '{path}'; use an absolute path")),
     }
 }
 
@@ -41,7 +41,7 @@ mod tests {
         }
         for (path, home) in [("~bob/tags.json", home()), ("~/tags.json", None)] {
             let refused = expand_with(path, home).unwrap_err();
-            assert!(refused.contains(path) && refused.contains("the whole path"), "{refused}");
+            assert!(refused.contains(path) && refused.contains("an absolute path"), "{refused}");
         }
     }
 }

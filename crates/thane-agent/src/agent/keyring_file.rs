@@ -26,16 +26,16 @@ pub(super) fn count(path: &Path) -> Result<usize, String> {
         )
     })?;
     let remedy =
-        format!("{shown} must be a JSON list of keys as 'thane keygen' makes them, the primary one first");
+        format!("{shown} must be a JSON list of keys from 'thane keygen', with the primary key first");
     let keys =
         text_list(&content).map_err(|reason| format!("Failed to decode keyring file: {reason}; {remedy}"))?;
     for (number, text) in keys.iter().enumerate() {
         let number = number + 1;
         let bytes = base64_key::decode(text).map_err(|reason| {
-            format!("Failed to decode key from keyring: {reason}; it is key {number}: {remedy}")
+            format!("Failed to decode key from keyring: {reason}; check key {number}: {remedy}")
         })?;
         Key::new(&bytes)
-            .map_err(|reason| format!("Failed to restore keyring: {reason}; it is key {number}: {remedy}"))?;
+            .map_err(|reason| format!("Failed to restore keyring: {reason}; check key {number}: {remedy}"))?;
     }
     if keys.is_empty() {
         return Err(format!("Keyring file contains no keys; {remedy}"));
@@ -69,9 +69,9 @@ mod tests {
             ),
             (
                 "[\"%%\"]",
-                "Failed to decode key from keyring: illegal base64 data at input byte 0; it is key 1: ",
+                "Failed to decode key from keyring: illegal base64 data at input byte 0; check key 1: ",
             ),
-            ("[\"YWJj\"]", "Failed to restore keyring: key size must be 16, 24 or 32 bytes; it is key 1: "),
+            ("[\"YWJj\"]", "Failed to restore keyring: key size must be 16, 24 or 32 bytes; check key 1: "),
             ("[]", "Keyring file contains no keys; "),
         ] {
             std::fs::write(&path, text).unwrap();

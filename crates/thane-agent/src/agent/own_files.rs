@@ -46,7 +46,7 @@ impl OwnFiles {
             let place = place(path);
             if let Some((other, _place)) = seen.iter().find(|(_flag, taken)| *taken == place) {
                 return Err(format!(
-                    "Error: {other} and {flag} both name {}; give each a file of its own",
+                    "Error: {other} and {flag} both name {}; use a separate file for each",
                     path.display()
                 ));
             }
@@ -54,16 +54,16 @@ impl OwnFiles {
         }
         // In Serf, `/dev/null` disables the snapshot. Replacing that file would replace the device.
         if files.snapshot.as_deref() == Some(Path::new("/dev/null")) {
-            warnings.push("Warning: -snapshot=/dev/null keeps nothing; leave it out".to_owned());
+            warnings.push("Warning: -snapshot=/dev/null has no effect; omit the flag".to_owned());
             files.snapshot = None;
         }
         if files.data_dir.is_some() && config.bool("disable_topics") {
-            warnings.push("Warning: -data-dir keeps nothing: disable_topics is set".to_owned());
+            warnings.push("Warning: -data-dir has no effect because disable_topics is set".to_owned());
             files.data_dir = None;
         }
         if let Some(directory) = files.tags.as_deref().and_then(missing_directory) {
             warnings.push(format!(
-                "Warning: there is no directory '{}', so that tags cannot be kept; make it, or change -tags-file",
+                "Warning: directory '{}' does not exist, so tags cannot be saved; create it, or change -tags-file",
                 directory.display()
             ));
         }
@@ -111,7 +111,10 @@ mod tests {
             ),
         ] {
             let refused = read(&[first, second]).unwrap_err();
-            assert!(refused.starts_with(message) && refused.ends_with("a file of its own"), "{refused}");
+            assert!(
+                refused.starts_with(message) && refused.ends_with("a separate file for each"),
+                "{refused}"
+            );
         }
         std::fs::write(directory.path("c.json"), "{\"node_name\": \"a\"}").unwrap();
         let refused = read(&[flag("config-file", "c.json"), flag("tags-file", "c.json")]).unwrap_err();
@@ -127,8 +130,8 @@ mod tests {
         assert_eq!(
             found.warnings,
             [
-                "Warning: -snapshot=/dev/null keeps nothing; leave it out",
-                "Warning: there is no directory '$HOME', so that tags cannot be kept; make it, or change -tags-file",
+                "Warning: -snapshot=/dev/null has no effect; omit the flag",
+                "Warning: directory '$HOME' does not exist, so tags cannot be saved; create it, or change -tags-file",
             ]
         );
     }

@@ -63,7 +63,8 @@ impl ServingSettings {
             other => return Err(format!("Invalid http_kv: '{other}' is neither store nor order")),
         };
         let dns_ttl = config.duration("dns_ttl").unwrap_or_default();
-        let dns_ttl = dns_ttl.to_std().ok_or("Invalid dns_ttl: it is negative; write a time such as 10s")?;
+        let dns_ttl =
+            dns_ttl.to_std().ok_or("Invalid dns_ttl: the value is negative; use a duration such as 10s")?;
         let recursors =
             config.list("recursors").iter().map(|text| recursor(text)).collect::<Result<_, _>>()?;
         Ok(Self {
@@ -155,7 +156,8 @@ impl Serving {
             servers.spawn(async move {
                 registry.registered_by_program().await;
                 agent.loses_services.store(true, Ordering::Relaxed);
-                warn!(target: "agent", "services that programs register are lost when this agent ends: give it a -data-dir");
+                warn!(target: "agent", "services registered by clients will be lost when this agent exits; set -data-dir to \
+                    persist them");
             });
         }
         let dns = match &serving.dns_addr {
@@ -238,7 +240,7 @@ fn recursor(text: &str) -> Result<SocketAddr, String> {
     const PORT: u16 = 53;
     let plain = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT));
     plain.or_else(|_with_port| text.parse()).map_err(|_neither| {
-        format!("Invalid recursor: '{text}' is no address of a DNS server; write -recursor=ADDR:PORT")
+        format!("Invalid recursor: '{text}' is not a valid DNS server address; write -recursor=ADDR:PORT")
     })
 }
 
@@ -248,18 +250,18 @@ fn recursor(text: &str) -> Result<SocketAddr, String> {
 /// What is to be shown; nothing has changed then.
 pub(super) async fn register(registry: &Registry, definitions: Specs) -> Result<(), String> {
     let registered = registry.load(definitions).await;
-    registered.map_err(|reason| format!("Error registering the services of definition files: {reason}"))
+    registered.map_err(|reason| format!("Error registering services from definition files: {reason}"))
 }
 
 /// Listens on the address of a flag. Beyond loopback, clients need a token.
 async fn bind(flag: &str, address: &str, token: Option<&str>) -> Result<TcpListener, String> {
-    let failed = |reason: String| format!("Error starting listener of -{flag} on {address}: {reason}");
+    let failed = |reason: String| format!("Error starting the -{flag} listener on {address}: {reason}");
     let (host, port) = host_and_port(flag, address).map_err(failed)?;
     let listener = listen(host, port).await.map_err(|error| failed(error.to_string()))?;
     let ip = listener.local_addr().map_err(|error| failed(error.to_string()))?.ip();
     if token.is_none_or(str::is_empty) && !is_loopback(ip) {
         return Err(failed(
-            "others can reach this address, so clients need a token: set rpc_auth, or listen on 127.0.0.1"
+            "this address is reachable from other hosts, so it requires a token; set rpc_auth, or listen on 127.0.0.1"
                 .to_owned(),
         ));
     }

@@ -135,13 +135,12 @@ pub(crate) fn flags() -> FlagSet {
     let set = FlagSet::new(
         "agent",
         "agent [flags]",
-        "Runs an agent: a member of a cluster that answers the other commands. It runs\n\
-         until it is interrupted, and then leaves the cluster. A hangup (HUP) makes it\n\
-         read its files again.",
+        "Runs an agent: the process that is a member of the cluster and serves the other commands. It runs until it is \
+         interrupted, and then leaves the cluster. SIGHUP reloads its configuration files.",
     );
     config::add_flags(set)
         .example("thane agent -node=web-1 -bind=10.0.0.1 -join=10.0.0.2 -tag role=web")
-        .example("thane agent -event-handler='member-failed=./page-somebody.sh'")
+        .example("thane agent -event-handler='member-failed=./page-oncall.sh'")
         .example("thane agent -config-dir=/etc/serf.d")
 }
 
@@ -154,8 +153,8 @@ impl Settings {
         let (config, definitions) = config::read(given)?;
         if let Some(place) = config.missing_key() {
             return Err(format!(
-                "Error: {place} is empty, so nothing would be encrypted; give a key as 'thane keygen' makes it (did a file \
-                 or a variable have nothing in it?), or leave it out to go without encryption"
+                "Error: {place} is empty, so traffic would not be encrypted; check for an empty file or variable, and \
+                 pass a key from 'thane keygen', or omit the setting to run without encryption"
             ));
         }
         let handlers = config.list("event_handlers").iter().map(|spec| HandlerSpec::parse(spec));
@@ -185,8 +184,9 @@ impl Settings {
         }
         // Serf silently ignores positional arguments, although they are often flags with a missing dash.
         if let Some(first) = given.args().first() {
-            warnings
-                .push(format!("Warning: ignoring '{first}' and what follows: the agent takes only flags"));
+            warnings.push(format!(
+                "Warning: ignoring '{first}' and the arguments after it: the agent takes only flags"
+            ));
         }
         let node_name = owned(config.text("node_name"));
         if config.bool("validate_node_names") {
@@ -259,8 +259,8 @@ impl Settings {
                 let resolved = address::resolve_own(text).await;
                 Some(resolved.map_err(|reason| {
                     format!(
-                        "Invalid advertise address: {reason}; write -advertise=HOST:PORT with an address at which \
-                         the other members reach this one"
+                        "Invalid advertise address: {reason}; write -advertise=HOST:PORT with an address that other \
+                         members can reach"
                     )
                 })?)
             }
@@ -283,8 +283,8 @@ impl Settings {
                 let key = base64_key::decode(text);
                 Some(key.map_err(|reason| {
                     format!(
-                        "Invalid encryption key: {reason}; -encrypt and encrypt_key take 16, 24 or 32 bytes in base64: make a \
-                         key with 'thane keygen'"
+                        "Invalid encryption key: {reason}; -encrypt and encrypt_key take 16, 24 or 32 bytes in base64: \
+                         generate a key with 'thane keygen'"
                     )
                 })?)
             }
@@ -298,8 +298,7 @@ impl Settings {
         let (_host, port) = hostport::split(self.advertise.as_deref()?).ok()?;
         (port.is_none() && bind.port() != advertise.port()).then(|| {
             format!(
-                "the others are told to use port {}, while this agent listens on {}: write -advertise={} if that is \
-                 not meant",
+                "this agent advertises port {} but listens on {}; if that is unintended, write -advertise={}",
                 advertise.port(),
                 bind.port(),
                 SocketAddr::new(advertise.ip(), bind.port())
@@ -394,8 +393,8 @@ fn discovery(config: &Layer) -> Result<Option<Discovery>, String> {
     let Some(cluster) = config.text("discover") else {
         return match interface {
             Some(_) => Err(
-                "mDNS interface specified without enabling mDNS discovery; name the cluster with -discover, \
-                            or leave -mdns-iface out"
+                "mDNS interface specified without enabling mDNS discovery; name the cluster with -discover, or omit \
+                 -mdns-iface"
                     .to_owned(),
             ),
             None => Ok(None),
@@ -406,8 +405,8 @@ fn discovery(config: &Layer) -> Result<Option<Discovery>, String> {
             .map_err(|reason| format!("Invalid mDNS network interface: {reason}"))?;
     }
     if disable_ipv4 && disable_ipv6 {
-        return Err("Invalid mDNS configuration: both IPv4 and IPv6 are disabled; leave one of -mdns-disable-ipv4 and \
-                    -mdns-disable-ipv6 out, or -discover"
+        return Err("Invalid mDNS configuration: both IPv4 and IPv6 are disabled; omit -mdns-disable-ipv4, -mdns-disable-ipv6 \
+             or -discover"
             .to_owned());
     }
     // Default to the interface that the agent listens on.
@@ -429,12 +428,17 @@ fn networks(given: &[String]) -> Result<Vec<(String, Option<String>)>, String> {
             ));
         }
         if networks.iter().any(|(other, _addr)| other == name) {
-            return Err(format!("Invalid network: '{name}' is named twice; a node has one address on each"));
+            return Err(format!(
+                "Invalid network: '{name}' is listed twice; a node has one address per network"
+            ));
         }
         networks.push((name.to_owned(), addr));
     }
     if networks.len() > NETWORKS_MAX {
-        return Err(format!("Invalid networks: {} are too many; at most {NETWORKS_MAX}", networks.len()));
+        return Err(format!(
+            "Invalid networks: {} are listed, but the maximum is {NETWORKS_MAX}",
+            networks.len()
+        ));
     }
     Ok(networks)
 }
@@ -443,10 +447,9 @@ fn networks(given: &[String]) -> Result<Vec<(String, Option<String>)>, String> {
 fn span(config: &Layer, key: &str) -> Result<Option<Duration>, String> {
     match config.duration(key) {
         None => Ok(None),
-        Some(duration) => duration
-            .to_std()
-            .map(Some)
-            .ok_or_else(|| format!("Invalid {key}: {duration} is negative; write a time such as 30s or 24h")),
+        Some(duration) => duration.to_std().map(Some).ok_or_else(|| {
+            format!("Invalid {key}: {duration} is negative; use a duration such as 30s or 24h")
+        }),
     }
 }
 
@@ -521,15 +524,15 @@ fn validate_name(name: Option<&str>) -> Result<(), String> {
     let Some(name) = name else { return Ok(()) };
     if name.len() > VALID_NAME_BYTES_MAX {
         return Err(format!(
-            "Invalid node name: '{name}' has {} characters. Valid length is between 1 and {VALID_NAME_BYTES_MAX}; choose \
-             another -node, or leave out validate_node_names",
+            "Invalid node name: '{name}' has {} characters. Valid length is between 1 and {VALID_NAME_BYTES_MAX}; \
+             choose a different -node, or turn off validate_node_names",
             name.len()
         ));
     }
     if name.chars().any(|character| !(character.is_ascii_alphanumeric() || matches!(character, '-' | '.'))) {
         return Err(format!(
             "Invalid node name: '{name}' contains invalid characters: only letters, digits, '-' and '.' are valid; \
-             choose another -node, or leave out validate_node_names"
+             choose a different -node, or turn off validate_node_names"
         ));
     }
     Ok(())
@@ -540,7 +543,7 @@ fn read_profile(name: &str) -> Result<Profile, String> {
         "lan" => Ok(Profile::Lan),
         "wan" => Ok(Profile::Wan),
         "local" => Ok(Profile::Local),
-        other => Err(format!("Unknown profile: {other}; -profile is lan, wan or local")),
+        other => Err(format!("Unknown profile: {other}; -profile must be lan, wan or local")),
     }
 }
 

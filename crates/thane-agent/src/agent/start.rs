@@ -190,7 +190,7 @@ async fn watch_beginning(node: Node) {
         let missing = node.missing_authority().await;
         let Some(why) = &missing else { return };
         if told != missing {
-            warn!(target: "agent", "nothing can be ordered yet: {why}");
+            warn!(target: "agent", "total order is not available yet: {why}");
             told = missing;
         }
     }
@@ -200,7 +200,7 @@ async fn watch_beginning(node: Node) {
 fn tell_service_manager() {
     #[cfg(target_os = "linux")]
     if let Err(reason) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        warn!(target: "agent", "cannot tell the service manager that the agent is up: {reason}");
+        warn!(target: "agent", "cannot notify the service manager that the agent is ready: {reason}");
     }
 }
 
@@ -233,8 +233,8 @@ fn set_up(settings: &Settings) -> Result<(Tags, Option<Claim>), String> {
     let mut claim = None;
     if let Some(file) = &settings.tags_file {
         if !tags.is_empty() {
-            return Err("Tags config not allowed while using tag files; leave out -tags-file, or -tag, -role and the \
-                        tags of configuration files"
+            return Err("Tags config not allowed while using tag files; remove either -tags-file, or -tag, -role and the tags \
+                 in configuration files"
                 .to_owned());
         }
         let claimed = Claim::take(file.path());
@@ -247,7 +247,7 @@ fn set_up(settings: &Settings) -> Result<(Tags, Option<Claim>), String> {
     if let Some(file) = &settings.keyring_file {
         if settings.is_keyed() {
             return Err(
-                "Encryption key not allowed while using a keyring; leave out -encrypt or -keyring-file"
+                "Encryption key not allowed while using a keyring; remove either -encrypt or -keyring-file"
                     .to_owned(),
             );
         }
@@ -261,7 +261,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
     let protocol = checked_protocol(settings.protocol)?;
     check_tags(protocol.unwrap_or(PROTOCOL_MAX), &tags, &[]).map_err(|reason| {
         format!(
-            "Error creating Serf: {reason}; all tags share them, so shorten some of -tag or leave some out"
+            "Error creating Serf: {reason}; the limit covers all tags together, so shorten or remove some -tag values"
         )
     })?;
     settings.tuning.check().map_err(|reason| format!("Error creating Serf: {reason}"))?;
@@ -308,7 +308,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
         let key = Key::new(bytes).map_err(|reason| {
             let found = bytes.len();
             format!(
-                "Error creating Serf: Failed to create memberlist: {reason}; -encrypt has {found}: make a key with \
+                "Error creating Serf: Failed to create memberlist: {reason}; -encrypt has {found}: generate a key with \
                  'thane keygen'"
             )
         })?;
@@ -344,7 +344,7 @@ fn describe(failure: &StartError) -> String {
                     "is another agent running? choose another port with -bind=HOST:PORT".to_owned()
                 }
                 io::ErrorKind::AddrNotAvailable => {
-                    format!("{ip} is no address of this machine: choose one with -bind")
+                    format!("{ip} is not an address of this machine; choose one with -bind")
                 }
                 io::ErrorKind::PermissionDenied => {
                     "choose a port from 1024 up with -bind=HOST:PORT".to_owned()
@@ -360,16 +360,13 @@ fn describe(failure: &StartError) -> String {
         }
         StartError::NoAdvertiseAddress { bind, problem } => format!(
             "Failed to create memberlist: Failed to get final advertise address: {problem}; the agent listens on \
-             {bind}, so name the address that the other members reach it at with -advertise, or listen on one \
-             address with -bind"
+             {bind}, so set -advertise to an address that other members can reach, or -bind to a single address"
         ),
         StartError::Address { field: "DNS server", value, problem } => {
             format!("Invalid DNS server '{value}': {problem}; write -dns-server=ADDR:PORT")
         }
         StartError::NoName { problem } => {
-            format!(
-                "the host name of this machine cannot be determined ({problem}); name the node with -node"
-            )
+            format!("cannot determine this machine's hostname ({problem}); name the node with -node")
         }
         StartError::Recording { problem, .. } => format!("{problem} (-record)"),
         other => other.to_string(),

@@ -36,12 +36,12 @@ const QUIT_SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
 const RELOAD_LIMIT: Duration = Duration::from_secs(10);
 
 /// Advice for a name conflict. Containers and cloned machines often share a host name.
-const NAME_TAKEN: &str = "Another member has this name already. Start this agent with a name of its own: -node=NAME, or \
-                          'docker run --hostname=NAME' (in compose.yaml: hostname).";
+const NAME_TAKEN: &str = "Another member already has this name. Start this agent with a unique name: -node=NAME, or 'docker run \
+     --hostname=NAME' (in compose.yaml: hostname).";
 
 /// Advice for a failed join.
-const UNREACHABLE: &str = "Is an agent running there, with the same -encrypt? The address is its 'Bind addr', not its \
-                           'RPC addr'. -retry-join keeps trying.";
+const UNREACHABLE: &str = "Check that an agent is running there with the same -encrypt key, and that the address is its 'Bind addr', not its \
+     'RPC addr'. Use -retry-join to keep trying.";
 
 /// Runs an agent with these flags.
 pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
@@ -113,7 +113,7 @@ pub(super) fn invalid_level(unknown: &str) -> String {
 async fn read_again(flags: &Parsed) -> Result<Settings, String> {
     static READING: Semaphore = Semaphore::const_new(1);
     let permit =
-        READING.try_acquire().map_err(|_busy| "the last reload still waits for its files".to_owned())?;
+        READING.try_acquire().map_err(|_busy| "the previous reload is still reading its files".to_owned())?;
     let (flags, (tell, told)) = (flags.clone(), oneshot::channel());
     let reading = move || {
         let _permit = permit;
@@ -126,9 +126,9 @@ async fn read_again(flags: &Parsed) -> Result<Settings, String> {
         .map_err(|error| error.to_string())?;
     match timeout(RELOAD_LIMIT, told).await {
         Ok(read) => read.unwrap_or_else(|gone| Err(gone.to_string())),
-        Err(_elapsed) => {
-            Err(format!("the files were not read within {RELOAD_LIMIT:?}; does their disk answer?"))
-        }
+        Err(_elapsed) => Err(format!(
+            "reading the files timed out after {RELOAD_LIMIT:?}; check that their disk is responding"
+        )),
     }
 }
 
@@ -240,7 +240,8 @@ impl Supervisor<'_> {
                 joined = &mut retry_join, if retries => {
                     retries = false;
                     if joined.is_err() {
-                        error!(target: "agent", "maximum retry join attempts made, exiting; none of -retry-join could be joined");
+                        error!(target: "agent", "maximum retry join attempts made, exiting; could not join any -retry-join \
+                            address");
                         return End::Abrupt;
                     }
                     self.keep_seeds().await;
@@ -308,7 +309,7 @@ impl Supervisor<'_> {
             },
             () = sleep(*leave_limit) => {
                 let limit = leave_limit.as_secs();
-                self.console.output(&format!("The leave took longer than {limit}s; the agent stops without it"));
+                self.console.output(&format!("Leaving the cluster timed out after {limit}s; stopping anyway"));
                 End::Abrupt
             }
         }
@@ -326,7 +327,7 @@ impl Supervisor<'_> {
                     }
                 }
             }
-            Err(_elapsed) => complain("the node does not answer\n"),
+            Err(_elapsed) => complain("the node is not responding\n"),
         }
         End::Quit
     }
@@ -360,7 +361,7 @@ impl Supervisor<'_> {
         if later.is_empty() {
             info!(target: "agent", "configuration reloaded");
         } else {
-            info!(target: "agent", "configuration reloaded; to change {} restart the agent", later.join(", "));
+            info!(target: "agent", "configuration reloaded; restart the agent to apply changes to {}", later.join(", "));
         }
         self.latest = new;
         Ok(())
@@ -371,7 +372,8 @@ impl Supervisor<'_> {
             Ok(registry) => serving::register(registry, new.definitions.clone()).await,
             Err(_off) if !new.has_services() => Ok(()),
             Err(_off) => {
-                Err("there are services in the files now: restart this agent to turn services on".to_owned())
+                Err("the configuration files now define services; restart this agent to enable services"
+                    .to_owned())
             }
         }
     }
@@ -397,7 +399,7 @@ impl Supervisor<'_> {
         let failed = |reason: &str| self.console.output(&format!("Failed to update tags: {reason}"));
         if self.settings.tags_file.is_some() {
             if !new.tags.is_empty() {
-                failed("Tags config not allowed while using tag files; the tags stay as they are");
+                failed("Tags config not allowed while using tag files; the tags are unchanged");
             }
             return;
         }
@@ -439,7 +441,7 @@ impl Supervisor<'_> {
         if agent.leaving() != Leaving::UnderWay {
             let last_events = async { while lanes.join_next().await.is_some() {} };
             if timeout(LAST_EVENTS_LIMIT, last_events).await.is_err() {
-                warn!(target: "agent", "Handlers are still running, and nobody waits for them any longer");
+                warn!(target: "agent", "Handlers are still running; exiting without waiting for them");
             }
         }
         watched.stop().await;

@@ -46,7 +46,8 @@ impl TagsFile {
         };
         let tags = decode(&text).map_err(|reason| {
             format!(
-                "Failed to decode tags file: {reason}; {} must be one JSON object of texts, such as {{\"role\": \"web\"}}",
+                "Failed to decode tags file: {reason}; {} must be one JSON object with string values, such as \
+                 {{\"role\": \"web\"}}",
                 self.0.display()
             )
         })?;
@@ -60,8 +61,8 @@ impl TagsFile {
     pub(super) fn save(&self, tags: &Tags) -> Result<(), String> {
         files::replace(&self.0, encode(tags).as_bytes()).map_err(|error| {
             format!(
-                "Failed to write tags file: open {}: {}; nothing has changed: the file and its directory must be \
-                 writable, with room on the disk",
+                "Failed to write tags file: open {}: {}; the tags are unchanged: check that the file and its directory \
+                 are writable and that the disk is not full",
                 self.0.display(),
                 error_text(&error)
             )

@@ -26,14 +26,14 @@ pub(super) fn with_cells(flags: FlagSet) -> FlagSet {
     with_cell(flags).bool(
         "all-cells",
         false,
-        "Run the command in all cells. Exit code 1 if some do not answer. Thane only.",
+        "Run the command in all cells, and exit with status 1 if any cell does not respond. Thane only.",
     )
 }
 
 /// Whether the flags of [`with_cells`] select any cells.
 pub(super) fn is_wanted(parsed: &Parsed) -> Result<bool, Failure> {
     match (cell(parsed), parsed.bool("all-cells")) {
-        (Some(_), true) => Err(Failure::Usage("It takes -cell or -all-cells, not both.")),
+        (Some(_), true) => Err(Failure::Usage("-cell and -all-cells cannot be used together.")),
         (cell, all) => Ok(all || cell.is_some()),
     }
 }
@@ -50,7 +50,9 @@ pub(super) fn each(
     let cells = match cell(parsed) {
         Some(cell) => vec![cell.to_owned()],
         None if parsed.is_on("raw") || parsed.args().get(1).is_some_and(|it| it == "-") => {
-            return Err(Failure::Usage("Standard input and -raw are for one cell: name it with -cell."));
+            return Err(Failure::Usage(
+                "Standard input and -raw work with only one cell; select it with -cell.",
+            ));
         }
         None => {
             call(parsed, "listing the cells", &ListCells::default())?.into_iter().map(|it| it.name).collect()
@@ -88,12 +90,15 @@ pub(super) fn fan_out(
             Output::capture(|output| show(&cell, answer.map_err(|error| failed(what, &error))?, output));
         report.printed.insert(cell.clone(), printed);
         report.results.insert(cell, result);
-        progress.note(&format!("{} cells have answered, waiting for more", report.results.len()));
+        progress.note(&format!("{} cells have responded, waiting for more", report.results.len()));
     });
     if asked.is_err() && !report.results.is_empty() {
         let done: Vec<_> =
             report.results.iter().filter(|(_, it)| it.is_ok()).map(|(cell, _)| cell.as_str()).collect();
-        complain(&format!("It is done in these cells, and unknown for the rest: {}.\n", done.join(", ")));
+        complain(&format!(
+            "The command succeeded in these cells, and its outcome in the others is unknown: {}.\n",
+            done.join(", ")
+        ));
     }
     asked.map(|()| report).map_err(|error| failed(what, &error))
 }

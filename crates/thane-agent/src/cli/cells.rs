@@ -18,16 +18,16 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "cells",
         "cells [flags]",
-        "Lists the cells of the fleet: their live and failed members, when they were last heard of, and how far away they\n\
-         are. Each one is asked. A cell that does not answer is unreachable, and after an hour silent; its numbers are\n\
-         the last that it gave, right to about an eighth.",
+        "Lists the cells of the fleet, with their live and failed members, last contact and round-trip time. Every cell \
+         is queried. A cell that does not respond is shown as unreachable, and after an hour as silent. Its member \
+         counts are then the last that it reported, accurate to about an eighth.",
     )))
-    .bool("cached", false, "Ask no cell: show at once what this agent knows.")
+    .bool("cached", false, "Show what this agent already knows, without querying the cells.")
     .example("thane cells")
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (format, progress) = (Format::of(parsed)?, Progress::start("asking the cells"));
+    let (format, progress) = (Format::of(parsed)?, Progress::start("querying the cells"));
     let cells = call(parsed, "listing the cells", &ListCells { pings: !parsed.bool("cached") })?;
     drop(progress);
     let fleet = Fleet::of(&cells);

@@ -9,7 +9,7 @@ pub(super) fn flags() -> FlagSet {
     FlagSet::new(
         "completion",
         "completion bash|zsh|fish",
-        "Prints a script that completes thane's commands and flags in a shell.",
+        "Prints a shell script that completes thane's commands and flags.",
     )
     .example("source <(thane completion bash)")
     .example("thane completion zsh > \"${fpath[1]}/_thane\"")
@@ -18,7 +18,7 @@ pub(super) fn flags() -> FlagSet {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [shell] = parsed.args() else {
-        return Err(Failure::Usage("The name of a shell must be specified."));
+        return Err(Failure::Usage("Expected the name of a shell."));
     };
     let script = match shell.as_str() {
         "bash" => bash(),
@@ -26,8 +26,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         "fish" => fish(),
         other => {
             return Err(Failure::mendable(
-                format!("There is no completion for the shell '{other}'"),
-                "Write thane completion bash, zsh or fish.",
+                format!("Unsupported shell '{other}'"),
+                "The supported shells are bash, zsh and fish.",
             ));
         }
     };
@@ -64,7 +64,7 @@ fn bash() -> String {
     push(&mut script, "        esac");
     push(&mut script, "    done");
     push(&mut script, "    case $COMP_CWORD:${COMP_WORDS[1]}:$subcommand in");
-    push(&mut script, &format!("    1:*) words='{}' ;;", commands.join(" ")));
+    push(&mut script, &format!("    1:* | 2:help:*) words='{}' ;;", commands.join(" ")));
     let mut arm = |pattern: &str, mut words: Vec<String>, flags: &FlagSet| {
         words.extend(flags.infos().map(|flag| format!("-{}", flag.name)));
         push(&mut script, &format!("    {pattern}) words='{}' ;;", words.join(" ")));
@@ -110,7 +110,7 @@ fn zsh() -> String {
     let flagged = |command: &Command| -> Vec<String> {
         (command.flags)().infos().map(|flag| described(&format!("-{}", flag.name), flag.help)).collect()
     };
-    arm("2:*", "command", named(COMMANDS));
+    arm("2:* | 3:help:*", "command", named(COMMANDS));
     for command in COMMANDS {
         let name = command.name;
         for sub in command.subcommands() {
@@ -138,6 +138,10 @@ fn fish() -> String {
     for command in COMMANDS {
         let (name, synopsis) = (command.name, quoted(command.synopsis));
         push(&mut script, &format!("complete -c thane -f -n __fish_use_subcommand -a {name} -d {synopsis}"));
+        push(
+            &mut script,
+            &format!("complete -c thane -f -n '__fish_seen_subcommand_from help' -a {name} -d {synopsis}"),
+        );
         let seen = format!("__fish_seen_subcommand_from {name}");
         let subcommands = command.subcommands();
         let names: Vec<&str> = subcommands.iter().map(|sub| sub.name).collect();
@@ -195,6 +199,8 @@ mod tests {
         };
         for (words, at, expected) in [
             ("thane que", 1, "query"),
+            ("thane hel", 1, "help"),
+            ("thane help que", 2, "query"),
             ("thane query -qu", 2, "-quorum"),
             ("thane query x -qu", 3, "-quorum"),
             ("thane bogus -x", 2, ""),

@@ -20,9 +20,9 @@ pub(super) fn with_connection(flags: FlagSet) -> FlagSet {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let address = variable(ADDRESS_VARIABLE).unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
     flags
-        .string("rpc-addr", &address, "Address of the agent to ask, or $SERF_RPC_ADDR.")
+        .string("rpc-addr", &address, "RPC address of the agent. Can also be set with $SERF_RPC_ADDR.")
         // The default is filled in later, so that the help does not reveal a token from the environment.
-        .string("rpc-auth", "", "Token of the agent's RPC, or $SERF_RPC_AUTH.")
+        .string("rpc-auth", "", "RPC token of the agent. Can also be set with $SERF_RPC_AUTH.")
 }
 
 /// Connects to the agent selected by the flags.
@@ -66,20 +66,21 @@ pub(super) fn failed(what: &str, error: &RpcError) -> Failure {
 fn hint(address: &str, error: &ConnectError) -> String {
     match error {
         ConnectError::Dial(_) => format!(
-            "Is an agent running, and is '{address}' its RPC address? An agent says so when it starts ('RPC addr'); \
-             -rpc-addr or {ADDRESS_VARIABLE} names another one."
+            "Check that an agent is running and that '{address}' is the 'RPC addr' that it prints at startup. To use a \
+             different address, set -rpc-addr or {ADDRESS_VARIABLE}."
         ),
         ConnectError::Refused(_) => format!(
-            "The agent at '{address}' answered, but does not let us in; -rpc-auth or {TOKEN_VARIABLE} must be its \
-             'rpc_auth', and empty if it has none."
+            "The agent at '{address}' denied access. Set -rpc-auth or {TOKEN_VARIABLE} to its 'rpc_auth' token, or \
+             leave both empty if it has none."
         ),
         ConnectError::Lost(RpcError::Silent(_)) => format!(
-            "Something takes connections at '{address}' and says nothing: an agent that is held up, or no agent. \
-             -rpc-addr names another one."
+            "'{address}' accepts connections but does not respond: the agent is stalled, or this is not an agent. To \
+             use a different address, set -rpc-addr."
         ),
         ConnectError::Lost(_) => {
             format!(
-                "Something answers at '{address}', but not as an agent's RPC does. -rpc-addr names another one."
+                "The server at '{address}' does not speak the agent's RPC protocol. To use a different address, set \
+                 -rpc-addr."
             )
         }
     }

@@ -15,7 +15,7 @@ pub(super) enum Format {
 
 /// Adds `-format` to a command.
 pub(super) fn with_format(flags: FlagSet) -> FlagSet {
-    flags.string("format", "text", "How to print: text or json.")
+    flags.string("format", "text", "Output format: text or json.")
 }
 
 impl Format {
@@ -29,7 +29,7 @@ impl Format {
             "json" => Ok(Self::Json),
             other => Err(Failure::mendable(
                 format!("Encoding error: Invalid output format {}", go_quote(other)),
-                "-format is text or json.",
+                "-format must be text or json.",
             )),
         }
     }

@@ -12,10 +12,10 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "event",
         "event [flags] NAME [PAYLOAD]",
-        "Sends a user event to every member of the cluster. Members that are down for a moment hear of it when they\n\
-         are back. Flags come before the name; what follows it is the payload, even if it looks like a flag.",
+        "Sends a user event to every member of the cluster. Members that are briefly down receive it when they return. \
+         Flags must come before the name: the argument after the name is the payload, even if it looks like a flag.",
     ))))
-    .bool("coalesce", true, "Let members keep only the newest of several events with this name.")
+    .bool("coalesce", true, "Allow members to deliver only the newest of several events with this name.")
     .example("thane event deploy v1.2.3")
     .example("thane event -coalesce=false deploy v1.2.3")
 }

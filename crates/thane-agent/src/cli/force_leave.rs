@@ -13,10 +13,10 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "force-leave",
         "force-leave [flags] NAME",
-        "Turns a failed member into one that has left, so that nobody tries to reach it any longer. A member that is\n\
-         in fact alive objects and stays. A name that the agent does not know is no error, but is told.",
+        "Marks a failed member as left, so that other members stop trying to reconnect to it. A member that is still \
+         alive refutes this and stays in the cluster. An unknown name causes a warning, not an error.",
     )))
-    .bool("prune", false, "Also forget the member at once.")
+    .bool("prune", false, "Also remove the member from the member list immediately.")
     .example("thane force-leave -prune web-3")
 }
 
@@ -26,7 +26,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     };
     let (format, prune) = (Format::of(parsed)?, parsed.bool("prune"));
     let mut client = connect(parsed)?;
-    let progress = Progress::start("waiting until the members are told");
+    let progress = Progress::start("waiting for the broadcast");
     // Check this first, because the forced leave may remove the member from the list.
     let known = is_known(&mut client, name);
     client.force_leave(name, prune).map_err(|error| failed("force leaving", &error))?;
@@ -35,7 +35,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         // Serf prints nothing here, so keep standard output empty.
         Format::Text if known == Some(false) => {
             complain(&format!(
-                "The agent knows no member named {}; 'thane members' lists the names.\n",
+                "The agent has no member named {}; 'thane members' lists the names.\n",
                 go_quote(name)
             ));
             Ok(())

@@ -13,8 +13,7 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "info",
         "info [flags]",
-        "Shows what an agent counts and how it is set up: its name, tags and event handlers, the number of members,\n\
-         its clocks and queues.",
+        "Shows an agent's settings and statistics: its name, tags, event handlers, member counts, clocks and queues.",
     ))))
 }
 

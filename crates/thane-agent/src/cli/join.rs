@@ -11,10 +11,11 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "join",
         "join [flags] ADDRESS...",
-        "Makes the agent join the cluster that any of the addresses belongs to. An address is 'host', 'host:port' or\n\
-         'name/host:port'; the port is the agent's own unless given. One address that answers is enough.",
+        "Makes the agent join a cluster through one or more of its members. An address is 'host', 'host:port' or \
+         'name/host:port', and the port defaults to the agent's own. The command succeeds if at least one address \
+         responds.",
     )))
-    .bool("replay", false, "Also take the user events that the cluster saw before.")
+    .bool("replay", false, "Also deliver user events that were sent before the join.")
     .example("thane join 10.0.0.7 10.0.0.8:7946")
 }
 
@@ -24,7 +25,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
-    let progress = Progress::start("waiting for the addresses to answer");
+    let progress = Progress::start("waiting for the addresses to respond");
     let contacted = client
         .join(parsed.args(), parsed.bool("replay"))
         .map_err(|error| failed("joining the cluster", &error))?;
@@ -39,7 +40,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let missed = asked.saturating_sub(usize::try_from(contacted).unwrap_or(0));
     if missed > 0 && matches!(format, Format::Text) {
         complain(&format!(
-            "Not reached: {missed} of the {asked} addresses. 'thane join' with one at a time says which, and why.\n"
+            "Could not reach {missed} of the {asked} addresses. Run 'thane join' with each address separately to see why.\n"
         ));
     }
     Ok(())

@@ -15,8 +15,8 @@ pub(super) fn flags() -> FlagSet {
     with_format(FlagSet::new(
         "keygen",
         "keygen",
-        "Makes a random key that encrypts the traffic between agents, for 'thane agent -encrypt'. Every agent of a\n\
-         cluster needs the same one.",
+        "Generates a random key for 'thane agent -encrypt', which encrypts the traffic between agents. All agents in a \
+         cluster need the same key.",
     ))
     .example("thane keygen >cluster.key")
     .example("thane agent -encrypt=$(cat cluster.key)")

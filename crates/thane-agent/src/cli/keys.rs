@@ -17,15 +17,15 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "keys",
         "keys [flags]",
-        "Manages the encryption keys of all members. To change the key of a cluster: install the new one, use it, then\n\
-         remove the old one, each when the step before has succeeded on all members. A key that a live member does\n\
-         not have is not used: that member could no longer understand the others. Nor is a key removed that a live\n\
-         member still seals with: the others could no longer understand it.",
+        "Manages the encryption keys of all members. To rotate the key, install the new key, use it, and then remove \
+         the old key. Wait for each step to succeed on all members before you start the next.\n\n\
+         To avoid cutting members off, -use rejects a key that a live member does not have, and -remove rejects a key \
+         that a live member still encrypts with.",
     )))
-    .string("install", "", "Add a key, in base64, that is not used yet.")
-    .string("use", "", "Seal with a key that is installed everywhere.")
-    .string("remove", "", "Forget a key that is not used.")
-    .bool("list", false, "Show the keys, and how many members have each.")
+    .string("install", "", "Add this base64 key to the keyring, without encrypting with it yet.")
+    .string("use", "", "Encrypt with this key, which must be installed on all members.")
+    .string("remove", "", "Remove this key, which must not be in use.")
+    .bool("list", false, "List the keys, and how many members have each.")
     .example("thane keys -install \"$(thane keygen | tee new.key)\"")
     .example("thane keys -use \"$(cat new.key)\"")
     .example("thane keys -list")
@@ -50,19 +50,19 @@ const INSTALL: Words = Words {
     begin: "==> Installing key on all members...",
     success: "==> Successfully installed key!",
     failure: "Error installing key",
-    absent: "Unless they get this key before they come back, they stay out once it is used",
+    absent: "Once this key is in use, they cannot rejoin without it",
 };
 const USE: Words = Words {
     begin: "==> Changing primary key on all members...",
     success: "==> Successfully changed primary key!",
     failure: "Error changing primary key",
-    absent: "They cannot come back without this key",
+    absent: "They cannot rejoin without this key",
 };
 const REMOVE: Words = Words {
     begin: "==> Removing key on all members...",
     success: "==> Successfully removed key!",
     failure: "Error removing key",
-    absent: "With no key but this one they cannot come back",
+    absent: "They cannot rejoin if this is their only key",
 };
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
@@ -101,7 +101,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if format == Format::Text {
         output.line(words.begin)?;
     }
-    let progress = Progress::start("waiting for all members to answer");
+    let progress = Progress::start("waiting for all members to respond");
     let result = perform(&mut client, action);
     let absent =
         if matches!(result, Ok((_, None))) { absent_members(&mut client, &words) } else { Vec::new() };
@@ -131,9 +131,10 @@ impl From<Error> for Rejection {
     }
 }
 
-const WOULD_LOCK_OUT: &str =
-    "Install the key on all first; 'thane keys -list' counts who has it, 'thane reachability' who answers.";
-const WOULD_DEAFEN: &str = "Install another key on all and use it first; 'thane keys -list' counts who has which, 'thane reachability' who answers.";
+const WOULD_LOCK_OUT: &str = "Install the key on all members first. 'thane keys -list' shows how many have it, and 'thane reachability' shows \
+     which ones respond.";
+const WOULD_DEAFEN: &str = "Install and use a different key on all members first. 'thane keys -list' shows how many have each key, and 'thane \
+     reachability' shows which members respond.";
 
 /// Maximum number of failed members named in one note.
 const ABSENT_SHOWN: usize = 8;
@@ -177,8 +178,8 @@ fn absent_note(absent: &[String], words: &Words) -> String {
         more => format!(" and {more} more"),
     };
     format!(
-        "Not asked, because they have failed: {shown}{more}. {}: put the key that the cluster uses first into the key ring \
-         file there before the agent starts.\n",
+        "Skipped failed members: {shown}{more}. {}: before you start those agents, put the cluster's primary key first \
+         in their keyring files.\n",
         words.absent
     )
 }
@@ -212,7 +213,7 @@ fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
     if responses < nodes {
         let silent = nodes - responses;
         return Some(format!(
-            "{silent} of {nodes} live members did not answer and may seal with the key; nothing was changed"
+            "{silent} of {nodes} live members did not respond and may still encrypt with the key; nothing was changed"
         ));
     }
     let keys = report.keys.as_ref()?;
@@ -221,7 +222,8 @@ fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
     let has_successor = keys.iter().any(|(other, count)| other != key && *count >= nodes);
     (is_there && !has_successor).then(|| {
         format!(
-            "no other key is known to be on all {nodes} live members, so some may seal with this one; nothing was changed"
+            "no other key is known to be on all {nodes} live members, so some may still encrypt with this key; nothing \
+             was changed"
         )
     })
 }
@@ -237,7 +239,7 @@ fn would_lock_out(report: &KeyReply, key: &str) -> Option<String> {
     }
     let silent = match nodes.saturating_sub(responses) {
         0 => String::new(),
-        silent => format!(", {silent} did not answer"),
+        silent => format!(", {silent} did not respond"),
     };
     Some(format!("{having} of {nodes} live members are known to have the key{silent}; nothing was changed"))
 }
@@ -272,8 +274,8 @@ fn tell(result: &Reported, words: &Words, output: &mut Output) -> Result<(), Fai
 
 fn hint(error: &RpcError) -> &'static str {
     remedy(error).1.unwrap_or(match error {
-        RpcError::Agent(_) => "What the members say tells what to mend; the step may be repeated then.",
-        _ => "Look at the agent's log.",
+        RpcError::Agent(_) => "Fix the errors that the members reported, then repeat this step.",
+        _ => "Check the agent's log.",
     })
 }
 
@@ -310,7 +312,7 @@ mod tests {
         let words = |text: Option<String>| text.expect("a refusal");
         assert!(words(refusal(3, 2, 3)).starts_with("no other key is known to be on all 3 live members, "));
         assert!(words(refusal(3, 0, 3)).starts_with("no other key is known to be on all 3 live members, "));
-        assert!(words(refusal(2, 2, 2)).starts_with("1 of 3 live members did not answer "));
+        assert!(words(refusal(2, 2, 2)).starts_with("1 of 3 live members did not respond "));
     }
 
     #[test]
@@ -320,7 +322,7 @@ mod tests {
         let words = |text: Option<String>| text.expect("a refusal");
         assert!(words(refusal(2, 3)).starts_with("2 of 3 live members are known to have the key; "));
         for having in 0..3 {
-            let start = format!("{having} of 3 live members are known to have the key, 1 did not answer; ");
+            let start = format!("{having} of 3 live members are known to have the key, 1 did not respond; ");
             assert!(words(refusal(having, 2)).starts_with(&start));
         }
     }

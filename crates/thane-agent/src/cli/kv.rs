@@ -30,34 +30,34 @@ pub(super) const COMMANDS: &[Command] = &[
     Command { name: "count", synopsis: "Add to a counter", flags: count_flags, run: Run::PerCell(count) },
     Command {
         name: "delete",
-        synopsis: "Delete a key, or a part of it",
+        synopsis: "Delete a key, or one of its fields or elements",
         flags: delete_flags,
         run: Run::PerCell(delete),
     },
     Command {
         name: "export",
-        synopsis: "Write keys as JSON, one a line",
+        synopsis: "Export keys as JSON lines",
         flags: export::flags,
         run: Run::Parsed(export::run),
     },
     Command { name: "get", synopsis: "Print the value of a key", flags: get_flags, run: Run::PerCell(get) },
     Command {
         name: "import",
-        synopsis: "Read keys that export has written",
+        synopsis: "Import keys from an export",
         flags: import::flags,
         run: Run::Parsed(import::run),
     },
     Command { name: "list", synopsis: "List keys", flags: list_flags, run: Run::PerCell(list) },
-    Command { name: "put", synopsis: "Give a key a value", flags: put_flags, run: Run::PerCell(put) },
+    Command { name: "put", synopsis: "Set the value of a key", flags: put_flags, run: Run::PerCell(put) },
     Command {
         name: "status",
-        synopsis: "Show how full the store is, and whether it is complete",
+        synopsis: "Show the store's size and replication state",
         flags: status_flags,
         run: Run::PerCell(status),
     },
     Command {
         name: "watch",
-        synopsis: "Show keys, and then each change to them",
+        synopsis: "Print keys, then follow their changes",
         flags: watch_flags,
         run: Run::Parsed(watch),
     },
@@ -67,8 +67,8 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_cells(with_shared(with_connection(FlagSet::new(
         "kv",
         "kv [flags] [COMMAND]",
-        "A store of keys and values that all members of the cluster have that run Thane. Each of them reads and writes at\n\
-         any time, also while it is cut off. Without a command it shows how the store is.",
+        "Reads and writes the key-value store, which is replicated to all Thane members. Every member can read and \
+         write at any time, even during a partition. Without a command, shows the store's status.",
     )))))
     .example("thane kv put config/color blue")
 }
@@ -84,7 +84,7 @@ fn with_shared(flags: FlagSet) -> FlagSet {
 /// Connects to the agent, after checking that the flags do not select two stores.
 fn connect(parsed: &Parsed) -> Result<Client, Failure> {
     if parsed.bool("shared") && parsed.is_on("consistent") {
-        return Err(Failure::Usage("It takes -shared or -consistent, not both."));
+        return Err(Failure::Usage("-shared and -consistent cannot be used together."));
     }
     connection::connect(parsed)
 }
@@ -102,7 +102,7 @@ fn with_consistent(flags: FlagSet) -> FlagSet {
     flags.bool(
         "consistent",
         false,
-        "The key is one that the voters decide, with one truth for all members, instead of one of the store.",
+        "Use the strongly consistent keys, which the voters replicate with Raft, instead of the store.",
     )
 }
 
@@ -111,16 +111,16 @@ fn with_consistent_reads(flags: FlagSet) -> FlagSet {
     with_consistent(flags).bool(
         "stale",
         false,
-        "With -consistent: answer at once with what this agent has, also without a majority of the voters.",
+        "With -consistent: read this agent's local copy immediately, even without a quorum.",
     )
 }
 
 /// Adds `-field` and `-element`.
 fn with_part(flags: FlagSet) -> FlagSet {
-    flags.string("field", "", "The key is a map, and this field of it is meant.").string(
+    flags.string("field", "", "Treat the key as a map, and operate on this field.").string(
         "element",
         "",
-        "The key is a set, and this element of it is meant.",
+        "Treat the key as a set, and operate on this element.",
     )
 }
 
@@ -130,13 +130,13 @@ fn get_flags() -> FlagSet {
     with_consistent_reads(with_format(with_cells(with_shared(with_connection(FlagSet::new(
         "kv get",
         "kv get [flags] KEY",
-        "Prints the value of a key, and nothing else. If there is no such key, it ends with 1, and a line on standard error.\n\
-         A set has an element a line, a map a line FIELD=VALUE for each field.",
+        "Prints the value of a key, and nothing else. A set is printed as one element per line, and a map as one \
+         FIELD=VALUE per line. If the key does not exist, prints a message on standard error and exits with status 1.",
     ))))))
     .mixed()
-    .string("field", "", "The key is a map: print this field of it alone.")
-    .bool("all", false, "Print the other values too, if several were written at the same time; the newest comes first.")
-    .bool("raw", false, "Print exactly the bytes of the value, without a line's end behind it.")
+    .string("field", "", "Treat the key as a map, and print only this field.")
+    .bool("all", false, "Print all concurrently written values, newest first.")
+    .bool("raw", false, "Print the exact bytes of the value, without a trailing newline.")
     .example("thane kv get config/color")
 }
 
@@ -176,16 +176,17 @@ fn put_flags() -> FlagSet {
     with_consistent(with_part(with_cells(with_shared(with_connection(FlagSet::new(
         "kv put",
         "kv put [flags] KEY [VALUE|-] [flags]",
-        "Gives a key a value, on all members. With - it reads standard input, as it is. What follows the key is the value,\n\
-         even if it looks like a flag.",
+        "Sets the value of a key on all members. If the value is -, it is read verbatim from standard input. The \
+         argument after the key is the value, even if it looks like a flag.",
     ))))))
     .with_payload()
     .string(
         "cas",
         "",
-        "Only if the key still has this version, which 'get -format=json' shows; 0: only if there is no such key. Without -consistent only this agent is asked: others may write at the same time.",
+        "Write only if the key still has this version, as shown by 'get -format=json'; 0 means that the key must not \
+         exist. Without -consistent, only this agent checks the version, so other members can still write concurrently.",
     )
-    .duration("ttl", "The value ends after so long; a millisecond is the least.")
+    .duration("ttl", "Expire the value after this duration. The minimum is 1ms.")
     .example("thane kv put config/color blue")
     .example("thane kv put -ttl=30s leases/backup web-1")
     .example("thane kv put -element=web-1 hosts")
@@ -193,12 +194,14 @@ fn put_flags() -> FlagSet {
 }
 
 fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
-    let [key, rest @ ..] = parsed.args() else { return Err(Failure::Usage("It takes a key and a value.")) };
+    let [key, rest @ ..] = parsed.args() else { return Err(Failure::Usage("Expected a key and a value.")) };
     let (field, element) = (parsed.string("field"), parsed.string("element"));
     let value = match rest {
-        [] if element.is_empty() => return Err(Failure::Usage("It takes a key and a value.")),
+        [] if element.is_empty() => return Err(Failure::Usage("Expected a key and a value.")),
         [] => Vec::new(),
-        [_] if !element.is_empty() => return Err(Failure::Usage("An element has no value beside it.")),
+        [_] if !element.is_empty() => {
+            return Err(Failure::Usage("-element cannot be combined with a value."));
+        }
         [value] if value == "-" => {
             let mut bytes = Vec::new();
             io::stdin()
@@ -209,7 +212,7 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
         [_] => parsed.arg_bytes(1).to_vec(),
         _ => {
             return Err(Failure::Usage(
-                "It takes one key and one value; put quotes around a value with blanks.",
+                "Expected one key and one value; quote a value that contains spaces.",
             ));
         }
     };
@@ -218,8 +221,8 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
         "" => None,
         text => Some(text.parse().map_err(|_error| {
             Failure::mendable(
-                format!("'{text}' is no version of a key."),
-                "'thane kv get -format=json' shows it.",
+                format!("'{text}' is not a valid key version."),
+                "Run 'thane kv get -format=json' to see the current version.",
             )
         })?),
     };
@@ -227,10 +230,10 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     if parsed.is_set("ttl") && lasts < Duration::from_millis(1) {
         return Err(Failure::mendable(
             format!(
-                "With -ttl={} '{key}' would end before it is there: nothing is written.",
+                "With -ttl={}, '{key}' would expire immediately; nothing was written.",
                 parsed.duration("ttl")
             ),
-            "Give it a millisecond or more, or no -ttl at all if it is to stay.",
+            "Use a -ttl of at least 1ms, or omit it to keep the key indefinitely.",
         ));
     }
     let edit = KeyEdit {
@@ -253,7 +256,7 @@ fn part<'a>(
         ("", "") => Ok((whole, "")),
         (field, "") => Ok((of_field, field)),
         ("", element) => Ok((of_element, element)),
-        _ => Err(Failure::Usage("-field is for maps and -element for sets; it takes one of them.")),
+        _ => Err(Failure::Usage("-field (for maps) and -element (for sets) cannot be used together.")),
     }
 }
 
@@ -270,10 +273,10 @@ fn count_flags() -> FlagSet {
     with_cells(with_shared(with_connection(FlagSet::new(
         "kv count",
         "kv count [flags] KEY",
-        "Adds to a counter, and prints its sum. Members may do so at the same time: nothing is lost.",
+        "Adds to a counter and prints its new value. Concurrent additions from different members are never lost.",
     ))))
     .mixed()
-    .int("by", 1, "How much to add; it may be less than 0.")
+    .int("by", 1, "Amount to add, which may be negative.")
     .example("thane kv count deploys")
 }
 
@@ -288,7 +291,7 @@ fn delete_flags() -> FlagSet {
     with_consistent(with_part(with_cells(with_shared(with_connection(FlagSet::new(
         "kv delete",
         "kv delete [flags] KEY",
-        "Deletes a key on all members, or one field or element of it. If there is none, that is as well.",
+        "Deletes a key, or one of its fields or elements, on all members. Deleting a key that does not exist is not an error.",
     ))))))
     .mixed()
     .example("thane kv delete config/color")
@@ -310,10 +313,10 @@ fn list_flags() -> FlagSet {
     with_consistent_reads(with_format(with_cells(with_shared(with_connection(FlagSet::new(
         "kv list",
         "kv list [flags] [PREFIX]",
-        "Lists the keys that begin so, or all, one a line.",
+        "Lists all keys, or the keys with a prefix, one per line.",
     ))))))
     .mixed()
-    .bool("values", false, "Print a table with the values.")
+    .bool("values", false, "Print a table that includes the values.")
     .example("thane kv list config/")
 }
 
@@ -368,12 +371,12 @@ fn watch_flags() -> FlagSet {
     with_shared(with_connection(FlagSet::new(
         "kv watch",
         "kv watch [flags] [PREFIX]",
-        "Shows the keys that begin so, or all, and then each change to them, until it is interrupted. Of a key that changes\n\
-         often, it shows the newest state.",
+        "Prints all keys, or the keys with a prefix, and then each change to them until it is interrupted. If a key \
+         changes rapidly, intermediate values may be skipped.",
     )))
     .mixed()
-    .bool("only-changes", false, "Leave out what is there at the beginning.")
-    .string("format", "text", "How to print: text, or json, one document a line.")
+    .bool("only-changes", false, "Print only changes, not the existing keys.")
+    .string("format", "text", "Output format: text, or json (one document per line).")
     .example("thane kv watch config/")
 }
 
@@ -416,7 +419,9 @@ fn line(update: &KeyUpdate, format: Format) -> Result<Option<Vec<u8>>, Failure> 
         (KeyUpdate::Gone(key), Format::Text) => Ok(Some(format!("{key} is gone").into_bytes())),
         (KeyUpdate::Complete, Format::Text) => Ok(None),
         (KeyUpdate::Again, Format::Text) => {
-            complain("Too much has changed. All that is there follows again; what is not in it is gone.\n");
+            complain(
+                "The watch fell too far behind. All current keys follow; any key that is not listed has been deleted.\n",
+            );
             Ok(None)
         }
     }
@@ -428,14 +433,14 @@ fn status_flags() -> FlagSet {
     with_format(with_cells(with_shared(with_connection(FlagSet::new(
         "kv status",
         "kv status [flags]",
-        "Shows how full the agent's store is, and whether it has all that the others have.",
+        "Shows the size of the agent's store, and whether it is in sync with the other members.",
     )))))
 }
 
 fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let found = ask(parsed, &mut connect(parsed)?, KeysStatus)
-        .map_err(|error| failed("asking for the store", &error))?;
+        .map_err(|error| failed("getting the store's status", &error))?;
     let number = |name: &str| found.get(name).and_then(|it| it.parse::<u64>().ok()).unwrap_or_default();
     if format == Format::Json {
         return Ok(output.line(&as_json(&StoreStatus::of(&found))?)?);
@@ -472,7 +477,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn the_key(parsed: &Parsed) -> Result<&str, Failure> {
     match parsed.args() {
         [key] => Ok(key),
-        _ => Err(Failure::Usage("It takes one key.")),
+        _ => Err(Failure::Usage("Expected one key.")),
     }
 }
 
@@ -480,6 +485,6 @@ fn the_prefix(parsed: &Parsed) -> Result<&str, Failure> {
     match parsed.args() {
         [] => Ok(""),
         [prefix] => Ok(prefix),
-        _ => Err(Failure::Usage("It takes one beginning of keys, or none.")),
+        _ => Err(Failure::Usage("Expected at most one key prefix.")),
     }
 }

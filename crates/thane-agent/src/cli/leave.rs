@@ -11,8 +11,8 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "leave",
         "leave [flags]",
-        "Makes the agent tell the cluster that it leaves, and then stop. Nobody takes it for failed. It is the agent at\n\
-         -rpc-addr that leaves; another member's name is refused.",
+        "Makes the agent at -rpc-addr leave the cluster gracefully and exit. Other members mark it as left, not failed. \
+         This command does not take a member's name; to remove a failed member, use 'thane force-leave'.",
     )))
     .example("thane leave -rpc-addr=10.0.0.7:7373")
 }
@@ -23,17 +23,17 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         let asked = parsed.string("rpc-addr");
         return Err(Failure::mendable(
             format!(
-                "Nobody has left: 'thane leave' takes no name, and would take out the agent at {asked}, not '{name}'"
+                "No member has left: 'thane leave' takes no name, and would stop the agent at {asked}, not '{name}'"
             ),
             format!(
-                "For a member that runs, ask its own agent: thane leave -rpc-addr=HOST:7373. For one that has failed: \
-                 thane force-leave {name}."
+                "If the member is running, use its agent: thane leave -rpc-addr=HOST:7373. If it has failed, run: thane \
+                 force-leave {name}."
             ),
         ));
     }
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
-    let progress = Progress::start("waiting until the members are told");
+    let progress = Progress::start("waiting for the broadcast");
     client.leave().map_err(|error| failed("leaving", &error))?;
     drop(progress);
     let text = match format {

@@ -56,7 +56,7 @@ pub(super) fn flags() -> FlagSet {
     .with_command()
     .duration("wait", "Maximum time to wait for the lock; 0 waits indefinitely.")
     .duration("lease", "Time after the last renewal at which the lock passes to the next waiter; 15s by default.")
-    .bool("ignore-background", false, "Release the lock when the command exits, and let its background processes run on.")
+    .bool("ignore-background", false, "Release the lock when the command exits, and leave its background processes running.")
     .example("thane lock backup ./backup.sh")
     .example("thane lock -wait=30s deploy make deploy")
 }
@@ -66,7 +66,7 @@ pub(super) fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> 
         return Ok(());
     }
     let [name, program, ..] = parsed.args() else {
-        return Err(Failure::Usage("It takes the name of a lock and a command."));
+        return Err(Failure::Usage("Expected a lock name and a command."));
     };
     let lease = match parsed.duration("lease").to_std() {
         Some(Duration::ZERO) => LEASE_DEFAULT,
@@ -74,11 +74,11 @@ pub(super) fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> 
         _ => {
             return Err(Failure::mendable(
                 format!("-lease={} is too short.", parsed.duration("lease")),
-                "A lease has 2s at least, so that a short outage does not end it.",
+                "The minimum lease is 2s, so that it survives a short outage.",
             ));
         }
     };
-    let wait = parsed.duration("wait").to_std().ok_or(Failure::Usage("-wait is a time from now on."))?;
+    let wait = parsed.duration("wait").to_std().ok_or(Failure::Usage("-wait must not be negative."))?;
     let claim = Claim::new(lease, Some(wait).filter(|wait| !wait.is_zero()), Instant::now());
     let holder = format!("{program} (process {} on {})", process::id(), host::name());
     let (sender, events) = mpsc::channel();
@@ -150,7 +150,7 @@ impl Lock<'_> {
             Outcome::NotFree(holder) => {
                 let holder = String::from_utf8_lossy(&holder).into_owned();
                 let holder = if holder.is_empty() { "another session".into() } else { for_terminal(&holder) };
-                complain(&format!("The lock '{name}' was not free within {wait}: {holder} has it.\n"));
+                complain(&format!("The lock '{name}' was not free within {wait}: {holder} holds it.\n"));
                 self.end_session(WITHDRAW_MAX);
                 process::exit(NOT_FREE);
             }

@@ -1,45 +1,31 @@
 //! `thane man`: manual pages, generated from the same definitions as the help.
 
+#[cfg(test)]
+mod reference;
+
 use std::fmt::Write as _;
 
+use super::help::Subject;
 use super::{COMMANDS, Command, Failure, Output};
-use crate::format::for_terminal;
-use crate::goflags::{FlagSet, Parsed, nearest};
+use crate::goflags::{FlagSet, Parsed};
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
         "man",
-        "man [COMMAND]",
-        "Prints the manual page of thane, or of one of its commands, for man to show.",
+        "man [COMMAND [SUBCOMMAND]]",
+        "Prints the manual page for thane or one of its commands, in the format that man reads.",
     )
     .example("thane man query | man -l -")
     .example("thane man > /usr/local/share/man/man1/thane.1")
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let page = match parsed.args() {
-        [] => overview(),
-        [name] => page(None, named(COMMANDS, name)?),
-        [group, name] => {
-            let group = named(COMMANDS, group)?;
-            page(Some(group), named(group.subcommands(), name)?)
-        }
-        _ => return Err(Failure::Usage("One command at most must be specified.")),
+    let page = match Subject::named(parsed.args())? {
+        Some(Subject { group, command }) => page(group, command),
+        None => overview(),
     };
     output.line(page.trim_end())?;
     Ok(())
-}
-
-/// Looks up a command by name.
-fn named(commands: &'static [Command], name: &str) -> Result<&'static Command, Failure> {
-    commands.iter().find(|command| command.name == name).ok_or_else(|| {
-        let meant = nearest(name, commands.iter().map(|command| command.name));
-        let hint = meant.map_or_else(
-            || "'thane -h' lists the commands.".to_owned(),
-            |near| format!("Did you mean '{near}'?"),
-        );
-        Failure::mendable(format!("There is no command '{}'", for_terminal(name)), hint)
-    })
 }
 
 fn push(page: &mut String, line: &str) {
@@ -61,16 +47,16 @@ fn heading(page: &mut String, title: &str, synopsis: &str) {
 
 fn overview() -> String {
     let mut page = String::new();
-    heading(&mut page, "thane", "a cluster of agents that know each other, compatible with Serf");
+    heading(&mut page, "thane", "cluster membership and gossip, compatible with Serf");
     push(&mut page, ".SH SYNOPSIS\n.B thane\n.I command\n[flags] [arguments]\n.SH COMMANDS");
     for command in COMMANDS {
         push(&mut page, &format!(".TP\n.B {}\n{}", plain(command.name), plain(command.synopsis)));
     }
     push(&mut page, ".SH ENVIRONMENT");
-    push(&mut page, ".TP\n.B SERF_RPC_ADDR\nThe agent to ask, where \\-rpc\\-addr does not name it.");
-    push(&mut page, ".TP\n.B SERF_RPC_AUTH\nIts token, where \\-rpc\\-auth does not give it.");
+    push(&mut page, ".TP\n.B SERF_RPC_ADDR\nRPC address of the agent, unless \\-rpc\\-addr is given.");
+    push(&mut page, ".TP\n.B SERF_RPC_AUTH\nRPC token of the agent, unless \\-rpc\\-auth is given.");
     push(&mut page, ".SH EXIT STATUS");
-    push(&mut page, "0 for success, 1 for any failure, 127 for a command that there is not.");
+    push(&mut page, "0 on success, 1 on failure, and 127 for an unknown command.");
     page
 }
 
@@ -88,8 +74,13 @@ fn page(group: Option<&Command>, command: &Command) -> String {
     if flags.infos().next().is_some() {
         push(&mut page, ".SH OPTIONS");
     }
-    for flag in flags.infos() {
-        push(&mut page, &format!(".TP\n.B {}\n{}", plain(&flag.title), plain(&flag.help_and_default)));
+    for section in flags.sections() {
+        if let Some(heading) = section.heading {
+            push(&mut page, &format!(".SS {}", plain(heading)));
+        }
+        for flag in section.flags {
+            push(&mut page, &format!(".TP\n.B {}\n{}", plain(&flag.title), plain(&flag.help_and_default)));
+        }
     }
     if !command.subcommands().is_empty() {
         push(&mut page, ".SH COMMANDS");
@@ -133,7 +124,7 @@ mod tests {
             let is_request = |line: &&str| line.starts_with('.') || line.starts_with('\'');
             for line in text.lines().filter(is_request) {
                 let request = line[1..].split(' ').next().unwrap();
-                assert!(["TH", "SH", "TP", "B", "BR", "nf", "fi"].contains(&request), "{line}");
+                assert!(["TH", "SH", "SS", "TP", "B", "BR", "nf", "fi"].contains(&request), "{line}");
             }
         }
     }
@@ -165,7 +156,7 @@ mod tests {
             pages.keys().chain(kept.keys()).filter(|name| pages.get(*name) != kept.get(*name)).collect();
         assert!(
             differing.is_empty(),
-            "{differing:?} in {} differ; write them anew: THANE_BLESS=1 cargo test -p thane-agent --lib cli::man",
+            "{differing:?} in {} differ; regenerate them: THANE_BLESS=1 cargo test -p thane-agent --lib cli::man",
             folder.display()
         );
     }

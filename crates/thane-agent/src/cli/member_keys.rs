@@ -11,21 +11,22 @@ pub(super) fn keys_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "topics keys",
         "topics keys [flags]",
-        "Lists the keys that members sign messages with, where a topic has token=ed25519, and whether this agent trusts\n\
-         them. It trusts the first key that it hears of a member, and later ones that the key before has signed.",
+        "Lists the keys that members use to sign messages in topics with token=ed25519, and whether this agent trusts \
+         them. An agent trusts the first key that it sees for a member, and any later key that is signed by the \
+         previous key.",
     )))
 }
 
 pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    show(parsed, output, &call(parsed, "listing the keys of members", &MemberKeys)?)
+    show(parsed, output, &call(parsed, "listing signing keys", &MemberKeys)?)
 }
 
 pub(super) fn trust_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "topics trust",
         "topics trust [flags] MEMBER [KEY]",
-        "Makes this agent trust a key of a member: the newest one, or the one that is named. It is needed when a member was\n\
-         set up anew and has lost its key. Each agent decides for itself, so tell all of them.",
+        "Makes this agent trust a member's signing key: the given key, or by default the newest. Use it when a member \
+         has been reinstalled and has lost its key. Trust is local to each agent, so run this command on all of them.",
     )))
     .mixed()
     .example("thane topics trust web-1")
@@ -35,7 +36,7 @@ pub(super) fn trust(parsed: &Parsed, output: &mut Output) -> Result<(), Failure>
     let (member, key) = match parsed.args() {
         [member] => (member.clone(), String::new()),
         [member, key] => (member.clone(), key.clone()),
-        _ => return Err(Failure::Usage("It takes the name of a member, and perhaps a key.")),
+        _ => return Err(Failure::Usage("Expected a member name and an optional key.")),
     };
     show(parsed, output, &call(parsed, "trusting a key", &TrustMemberKey { member, key })?)
 }
@@ -44,15 +45,15 @@ pub(super) fn distrust_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "topics distrust",
         "topics distrust [flags] MEMBER KEY",
-        "Makes this agent trust a key of a member no longer, because somebody may have stolen it. Each agent decides for\n\
-         itself, so tell all of them.",
+        "Makes this agent stop trusting a member's signing key, for example because it may have been stolen. Trust is \
+         local to each agent, so run this command on all of them.",
     )))
     .mixed()
 }
 
 pub(super) fn distrust(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [member, key] = parsed.args() else {
-        return Err(Failure::Usage("It takes the name of a member, and a key."));
+        return Err(Failure::Usage("Expected a member name and a key."));
     };
     let asked = DistrustMemberKey { member: member.clone(), key: key.clone() };
     show(parsed, output, &call(parsed, "distrusting a key", &asked)?)
@@ -62,7 +63,8 @@ pub(super) fn renew_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "topics renew-key",
         "topics renew-key [flags]",
-        "Gives this agent's member a new key. The present one signs it, so the others trust it at once.",
+        "Generates a new signing key for this agent. The new key is signed with the current key, so other members trust \
+         it immediately.",
     )))
 }
 

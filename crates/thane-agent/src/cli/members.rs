@@ -18,14 +18,14 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "members",
         "members [flags]",
-        "Lists the members of the cluster as an agent sees them: name, address, status and tags. Status is alive,\n\
-         leaving, left or failed. A filter is a regular expression that must match from end to end; alternatives\n\
-         stand in parentheses.",
+        "Lists the members of the cluster as the agent sees them, with their name, address, status and tags. The status \
+         is alive, leaving, left or failed. A filter is a regular expression that must match the whole value; put \
+         alternatives in parentheses.",
     ))))
-    .bool("detailed", false, "Also show which protocol versions a member speaks.")
+    .bool("detailed", false, "Also show each member's protocol versions.")
     .string("name", "", "List only members whose name matches.")
     .string("status", "", "List only members whose status matches.")
-    .string("role", "", "List only members whose tag 'role' matches; -tag role=... says the same.")
+    .string("role", "", "List only members whose 'role' tag matches. Equivalent to -tag role=REGEXP.")
     .list("tag", "List only members whose tag matches, as key=regexp.")
     .example("thane members -status=alive -tag role=web")
     .example("thane members -status='(left|failed)'")

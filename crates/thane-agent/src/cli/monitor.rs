@@ -16,11 +16,11 @@ pub(super) fn flags() -> FlagSet {
     with_connection(FlagSet::new(
         "monitor",
         "monitor [flags]",
-        "Shows an agent's last log lines, then new ones and every event as they come, until it is interrupted or\n\
-         the agent stops. The level may be finer than the one that the agent itself logs at.",
+        "Prints an agent's recent log lines, then streams new lines and all events until it is interrupted or the agent \
+         stops. The level can be more verbose than the agent's own log level.",
     ))
-    .string("log-level", "INFO", "Least level of the log lines: trace, debug, info, warn or err.")
-    .string("format", "text", "How to print: text, or json, one document a line.")
+    .string("log-level", "INFO", "Minimum log level: trace, debug, info, warn or err.")
+    .string("format", "text", "Output format: text, or json (one document per line).")
     .example("thane monitor -log-level=debug")
     .example("thane monitor -log-level=err -format=json | jq 'select(.event == \"member-failed\")'")
 }

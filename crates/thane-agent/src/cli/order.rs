@@ -16,28 +16,23 @@ use crate::goflags::{FlagSet, Parsed};
 
 /// The subcommands, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
-    Command { name: "add", synopsis: "Give a member a vote", flags: add_flags, run: Run::Parsed(add) },
+    Command { name: "add", synopsis: "Add a voter", flags: add_flags, run: Run::Parsed(add) },
     Command {
         name: "recover",
-        synopsis: "Have one voter go on alone, when most others are lost for good",
+        synopsis: "Restart from a single voter after the quorum is permanently lost",
         flags: recover_flags,
         run: Run::Parsed(recover),
     },
-    Command {
-        name: "remove",
-        synopsis: "Take a member's vote away",
-        flags: remove_flags,
-        run: Run::Parsed(remove),
-    },
+    Command { name: "remove", synopsis: "Remove a voter", flags: remove_flags, run: Run::Parsed(remove) },
     Command {
         name: "status",
-        synopsis: "Show who leads, who is behind, and what one more failure would do",
+        synopsis: "Show the leader, each voter's lag, and the failure tolerance",
         flags: status_flags,
         run: Run::Parsed(status),
     },
     Command {
         name: "transfer",
-        synopsis: "Have another voter lead",
+        synopsis: "Transfer leadership to another voter",
         flags: transfer_flags,
         run: Run::Parsed(transfer),
     },
@@ -47,8 +42,8 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "order",
         "order [flags] [COMMAND]",
-        "Some members, the voters, give the messages to topics with order=total one order for everybody. Agents are told\n\
-         who they are with -order-voters. Without a command it shows how they are.",
+        "Manages the voters: the members that use Raft to order the messages of topics with order=total. Agents are \
+         given the initial voters with -order-voters. Without a command, shows the voters' status.",
     )))
     .example("thane order status")
 }
@@ -61,17 +56,18 @@ fn status_flags() -> FlagSet {
     with_format(with_cell(with_connection(FlagSet::new(
         "order status",
         "order status [flags]",
-        "Shows the voters: who leads, how many entries each lacks, what its disk takes for one write (the median and the\n\
-         slowest of the last minute), and what is free on it. The line below says what happens if one more fails. Then come\n\
-         the locks, with their holders.\n\n\
-         Exit code 1: nothing can be ordered at the moment. The last lines say whom it takes, and what to do.",
+        "Shows each voter's role, how many entries it is behind, its disk write latency (median and maximum over the \
+         last minute) and its free disk space. A summary says what would happen if one more voter failed. The locks and \
+         their holders follow.\n\n\
+         Exits with status 1 if nothing can be ordered at the moment. The last lines then say which voters are needed, \
+         and what to do.",
     ))))
 }
 
 fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
-    let voters = client.call(&OrderStatus).map_err(|error| failed("asking for the voters", &error))?;
+    let voters = client.call(&OrderStatus).map_err(|error| failed("getting the voters' status", &error))?;
     let outlook = Outlook::of(&voters);
     let mut missing = Vec::new();
     for voter in outlook.missing(&voters) {
@@ -104,7 +100,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                 output.line(&it.sentence())?;
             }
             if let Err(error) = &sessions {
-                output.line(&format!("The holders of locks are unknown: {error}."))?;
+                output.line(&format!("Cannot list the lock holders: {error}."))?;
             }
             let sessions: Vec<[String; 3]> = sessions.iter().flatten().flat_map(locks).collect();
             if !sessions.is_empty() {
@@ -138,7 +134,8 @@ fn row(voter: &OrderVoter, has_groups: bool) -> [String; 5] {
     let OrderVoter { group, member, state, behind, sync, slowest, free, problem, .. } = voter;
     let member = if has_groups { format!("{member} (group {group})") } else { member.clone() };
     let behind = match behind {
-        ..0 => String::new(),
+        // An unreachable voter's lag dates from before it was lost.
+        lag if *lag < 0 || state == "unreachable" => String::new(),
         0 => "has all".to_owned(),
         behind => format!("{behind} behind"),
     };
@@ -155,7 +152,7 @@ fn row(voter: &OrderVoter, has_groups: bool) -> [String; 5] {
 }
 
 fn change(parsed: &Parsed, output: &mut Output, change: &str, done: &str) -> Result<(), Failure> {
-    let [member] = parsed.args() else { return Err(Failure::Usage("It takes the name of one member.")) };
+    let [member] = parsed.args() else { return Err(Failure::Usage("Expected one member name.")) };
     let asked = ChangeOrder { change: change.to_owned(), member: member.clone() };
     call(parsed, "changing the voters", &asked)?;
     Ok(output.line(&done.replace("{}", member))?)
@@ -165,34 +162,35 @@ fn add_flags() -> FlagSet {
     with_connection(FlagSet::new(
         "order add",
         "order add [flags] MEMBER",
-        "Gives a member a vote. It first gets what the others have decided. It must have a -data-dir.",
+        "Adds a member as a voter. The member must have a -data-dir, and catches up with the log before it votes.",
     ))
     .mixed()
 }
 
 fn add(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    change(parsed, output, "add", "'{}' is a voter.")
+    change(parsed, output, "add", "Added voter '{}'.")
 }
 
 fn remove_flags() -> FlagSet {
     with_connection(FlagSet::new(
         "order remove",
         "order remove [flags] MEMBER",
-        "Takes a member's vote away. The others go on.",
+        "Removes a member from the voters. The remaining voters continue without it.",
     ))
     .mixed()
 }
 
 fn remove(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    change(parsed, output, "remove", "'{}' is no voter any more.")
+    change(parsed, output, "remove", "Removed voter '{}'.")
 }
 
 fn transfer_flags() -> FlagSet {
     with_connection(FlagSet::new(
         "order transfer",
         "order transfer [flags] MEMBER",
-        "Has another voter lead, as before the leader's machine is restarted. Publishers notice a pause of half a second.\n\n\
-         Exit code 1: it does not lead within ten seconds. The message says who does.",
+        "Transfers leadership to the given voter, for example before you restart the leader's machine. Publishers see a \
+         pause of about half a second.\n\n\
+         Exits with status 1, and names the current leader, if the transfer does not complete within 10 seconds.",
     ))
     .mixed()
 }
@@ -204,37 +202,37 @@ fn transfer(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn recover_flags() -> FlagSet {
     FlagSet::new(
         "order recover",
-        "order recover [flags] FOLDER",
-        "Has the voter with this -data-dir go on alone, when a majority of the voters is lost for good. Its agent must not\n\
-         run. What only the others had decided is lost. Before another old voter is started again, remove the file\n\
-         'order.redb' from its -data-dir: otherwise two of them could decide something else.\n\n\
-         With -look it changes nothing, and shows the last entry that this voter has. Choose the one with the highest.
-
-         If all voters have lost their disks, the log of each says which -above=NUMBER it takes. One voter then begins anew
-         above that number. Do it for a single voter, and add the others.",
+        "order recover [flags] DIRECTORY",
+        "Makes the voter with this -data-dir the only voter, after a majority of the voters has been permanently lost. \
+         Stop its agent first. Entries that only the other voters had are lost. Before you restart any other former \
+         voter, delete 'order.redb' from its -data-dir; otherwise two voters could commit conflicting entries.\n\n\
+         With -look, only shows this voter's last entry. Recover the voter whose last entry is the highest.\n\n\
+         If all voters have lost their disks, each voter's log gives the -above=NUMBER to use. This starts a new log \
+         above that number. Do this on one voter only, then add the others.",
     )
     .mixed()
-    .string("node", "", "The name of the agent that uses the folder.")
-    .bool("look", false, "Only show the last entry.")
-    .int("above", 0, "Begin anew with numbers above this one. It is for voters that have all lost their disks.")
+    .string("node", "", "Node name of the agent that uses the directory.")
+    .bool("look", false, "Show the last entry, and change nothing.")
+    .int("above", 0, "Start a new log above this number. Use it only if all voters have lost their disks.")
     .example("thane order recover -look /var/lib/thane/data")
     .example("thane order recover -node=db-1 /var/lib/thane/data")
 }
 
 fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let [folder] = parsed.args() else { return Err(Failure::Usage("It takes the -data-dir of one agent.")) };
+    let [folder] = parsed.args() else { return Err(Failure::Usage("Expected the -data-dir of one agent.")) };
     let (name, only_looks) = (parsed.string("node"), parsed.bool("look"));
     if name.is_empty() && !only_looks {
-        return Err(Failure::Usage("It takes the name of the agent: -node."));
+        return Err(Failure::Usage("-node is required: give the agent's node name."));
     }
     if parsed.is_set("above") {
         let Some(taken) = u64::try_from(parsed.int("above")).ok().filter(|it| *it > 0 && !only_looks) else {
-            return Err(Failure::Usage("-above takes a number from 1 on, and no -look."));
+            return Err(Failure::Usage("-above must be at least 1, and cannot be combined with -look."));
         };
         thane_order::begin_anew(Path::new(folder), name, taken)
-            .map_err(|problem| Failure::told(format!("Cannot begin anew: {problem}")))?;
+            .map_err(|problem| Failure::told(format!("Cannot start a new log: {problem}")))?;
         return Ok(output.line(&format!(
-            "'{name}' begins anew above {taken} when its agent starts. It has a new key: on each member, run\n    thane topics trust \"(order)\"\nThen give others a vote: thane order add MEMBER"
+            "'{name}' will begin a new log above {taken} when its agent starts. It has a new signing key, so run this \
+             on each member:\n    thane topics trust \"(order)\"\nThen add the other voters: thane order add MEMBER"
         ))?);
     }
     let thane_order::Recovered { last, .. } = thane_order::recover(Path::new(folder), name, only_looks)
@@ -245,8 +243,27 @@ fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     if !only_looks {
         output.line(&format!(
-            "'{name}' goes on alone when its agent starts. Then give others a vote: thane order add MEMBER"
+            "'{name}' will be the only voter when its agent starts. Then add the other voters: thane order add MEMBER"
         ))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_is_shown_only_for_reachable_voters() {
+        for (state, behind, shown) in [
+            ("follows", 0, "has all"),
+            ("follows", 3, "3 behind"),
+            ("follows", -1, ""),
+            ("unreachable", 0, ""),
+            ("unreachable", 3, ""),
+        ] {
+            let voter = OrderVoter { state: state.to_owned(), behind, ..OrderVoter::default() };
+            assert_eq!(row(&voter, false)[2], shown, "{state}, {behind}");
+        }
+    }
 }

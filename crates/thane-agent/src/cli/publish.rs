@@ -16,12 +16,13 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "publish",
         "publish [flags] TOPIC [PAYLOAD|-] [flags]",
-        "Sends a message to all who subscribe to a topic. What follows the topic is the payload, even if it looks like a flag.\n\
-         With - it reads standard input, and each line is a message. If the agent is restarted meanwhile, it waits for it, for a\n\
-         minute at most. If it fails, it says which lines were not sent.",
+        "Publishes a message to all subscribers of a topic. The argument after the topic is the payload, even if it \
+         looks like a flag.\n\n\
+         If the payload is -, each line of standard input is published as a message. If the agent restarts in the \
+         meantime, the command waits up to a minute for it. On failure, it reports which lines were not sent.",
     ))))
     .with_payload()
-    .string("key", "", "In a topic with shard=key, messages of one key have one order.")
+    .string("key", "", "Ordering key. In a topic with shard=key, messages with the same key are totally ordered.")
     .example("thane publish deploys 'v2 is out'")
     .example("tail -f access.log | thane publish requests -")
 }
@@ -30,10 +31,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let payload = match parsed.args() {
         [_topic] => &[][..],
         [_topic, _payload] => parsed.arg_bytes(1),
-        [] => return Err(Failure::Usage("It takes a topic and a payload.")),
+        [] => return Err(Failure::Usage("Expected a topic and a payload.")),
         _ => {
             return Err(Failure::Usage(
-                "It takes one topic and one payload; put quotes around a payload with blanks.",
+                "Expected one topic and one payload; quote a payload that contains spaces.",
             ));
         }
     };
@@ -54,7 +55,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         output.line(&as_json(&first)?)?;
     }
     if doubt.is_by_all {
-        return Err(Failure::Aside("No other member takes it yet.".to_owned()));
+        return Err(Failure::Aside("No other member accepts the message yet.".to_owned()));
     }
     Ok(())
 }
@@ -79,7 +80,9 @@ impl Doubt {
         let Self { member, by, .. } = self;
         if !by.is_empty() {
             complain(&format!(
-                "Not taken by {}: the key of {member} is not trusted there. If {member} was set up anew, run \"thane topics trust '{member}'\" on each of them; then they take what it has published, too.\n",
+                "Rejected by {}: the key of {member} is not trusted there. If {member} was reinstalled, run \"thane \
+                 topics trust '{member}'\" on each of those members. They will then also accept the messages that it \
+                 has already published.\n",
                 by.join(", ")
             ));
         }
@@ -92,6 +95,6 @@ fn refused(error: &RpcError) -> Failure {
     match error {
         // The agent's own message says whether the outcome is in doubt.
         RpcError::Agent(_) => failure,
-        _ => failure.map_message(|message| format!("{message}; it may have been published all the same")),
+        _ => failure.map_message(|message| format!("{message}; it may have been published anyway")),
     }
 }

@@ -18,20 +18,20 @@ pub(super) fn flags() -> FlagSet {
     with_cells(with_connection(FlagSet::new(
         "query",
         "query [flags] NAME [PAYLOAD]",
-        "Asks the members of the cluster a question and shows what they answer, as it comes. An agent answers with the\n\
-         output of its handler for the query; one without a handler only acknowledges it. The query is over when all\n\
-         members that are meant have answered, and at the latest when its time is up (Serf's agents always wait for\n\
-         that). Flags come before the name; what follows it is the payload, even if it looks like a flag.",
+        "Sends a query to the members of the cluster, and prints their responses as they arrive. An agent responds with \
+         the output of its handler for the query, or only acknowledges the query if it has no handler. The query ends \
+         when all targeted members have responded, or when it times out. A Serf agent always waits for the timeout.\n\n\
+         Flags must come before the name: the argument after the name is the payload, even if it looks like a flag.",
     )))
-    .string("format", "text", "How to print: text, as it comes, or json, in the end.")
-    .list("node", "Name of a member to ask; all others are not asked.")
-    .list("tag", "Ask only members with this tag, as key=regexp. All must match.")
-    .duration("timeout", "How long to take answers. 0 leaves it to the agent.")
-    .bool("no-ack", false, "Do not have members acknowledge the query.")
-    .int("relay-factor", 0, "Through how many other members each answer is sent as well, 0 to 255.")
-    .int("first", 0, "End as soon as so many members have answered. 0 means all.")
-    .int("quorum", 0, "As -first, but fail (exit code 1) if fewer answer in time.")
-    .bool("until-timeout", false, "Wait until the time is up even if all have answered.")
+    .string("format", "text", "Output format: text (streamed), or json (printed at the end).")
+    .list("node", "Query only the member with this name.")
+    .list("tag", "Query only members with this tag, as key=regexp. All tags must match.")
+    .duration("timeout", "How long to wait for responses; 0 uses the agent's default.")
+    .bool("no-ack", false, "Do not request acknowledgments.")
+    .int("relay-factor", 0, "Number of other members that also relay each response, 0 to 255.")
+    .int("first", 0, "Stop after this many responses; 0 waits for all members.")
+    .int("quorum", 0, "Like -first, but exit with status 1 if fewer members respond in time.")
+    .bool("until-timeout", false, "Wait for the timeout even if all members have responded.")
     .example("thane query uptime")
     .example("thane query -tag role=web -timeout=2s load")
     .example("thane query -quorum=2 has-backup db7")
@@ -50,7 +50,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     };
     let tags = tag_map(parsed, "tag")?;
     let relay_factor = u8::try_from(parsed.int("relay-factor")).map_err(|_out_of_range| {
-        Failure::mendable("Relay factor must be between 0 and 255", "0, the default, relays nothing.")
+        Failure::mendable(
+            "Relay factor must be between 0 and 255",
+            "The default is 0, which disables relaying.",
+        )
     })?;
     let (first, quorum) = (count(parsed, "first")?, count(parsed, "quorum")?);
     let mut client = connect(parsed)?;
@@ -58,7 +61,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         "text" => false,
         "json" => true,
         other => {
-            return Err(Failure::mendable(format!("Invalid format: {other}"), "-format is text or json."));
+            return Err(Failure::mendable(
+                format!("Invalid format: {other}"),
+                "-format must be text or json.",
+            ));
         }
     };
     let nodes = parsed.list("node");
@@ -84,7 +90,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         answers.report(is_json, query.request_ack, output)?;
         let count = answers.responses.len();
         if count < quorum {
-            return Err(Failure::Aside(format!("Quorum not reached: {count} of {quorum} members answered.")));
+            return Err(Failure::Aside(format!(
+                "Quorum not reached: {count} of {quorum} members responded."
+            )));
         }
         Ok(())
     };
@@ -108,7 +116,7 @@ fn count(parsed: &Parsed, flag: &str) -> Result<usize, Failure> {
     usize::try_from(parsed.int(flag)).map_err(|_negative| {
         Failure::mendable(
             format!("Invalid count for -{flag}: {}", parsed.int(flag)),
-            "It is a number of members, or 0.",
+            "Use a positive number of members, or 0.",
         )
     })
 }
@@ -125,9 +133,9 @@ struct Answers {
 impl Answers {
     /// Reads records until the query finishes or enough responses have arrived, and prints each to `output`.
     fn collect(&mut self, next: &mut Records<'_>, mut output: Option<&mut Output>) -> Result<(), Failure> {
-        let progress = Progress::start("waiting for answers");
+        let progress = Progress::start("waiting for responses");
         while self.enough.is_none_or(|enough| self.responses.len() < enough) {
-            let record = next().map_err(|error| failed("waiting for answers", &error))?;
+            let record = next().map_err(|error| failed("waiting for responses", &error))?;
             let Some(Record::Result(QueryRecord { kind, from, payload })) = record else { continue };
             let payload = payload.unwrap_or_default();
             match kind {

@@ -35,10 +35,10 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "reachability",
         "reachability [flags]",
-        "Has every member acknowledge a query, and compares who did with who is alive. It ends soon after the last\n\
-         member has, and at the latest when the query's time is up (Serf's agents always wait for that).",
+        "Sends a query that every member must acknowledge, and compares the acks with the list of live members. The \
+         test ends shortly after the last ack, or when the query times out. A Serf agent always waits for the timeout.",
     )))
-    .bool("verbose", false, "Show each ack as it comes, and how long they took.")
+    .bool("verbose", false, "Print each ack as it arrives, and the total time.")
     .example("thane reachability -verbose")
 }
 
@@ -119,7 +119,7 @@ impl Test {
                 deadline = Some(Instant::now() + GRACE);
             }
             let (acks, live) = (self.acks.len(), self.live.len());
-            progress.note(&format!("{acks} of {live} live members have answered, waiting for more"));
+            progress.note(&format!("{acks} of {live} live members have responded, waiting for more"));
         }
     }
 
@@ -176,11 +176,11 @@ impl Test {
 
     fn result(&self) -> Result<(), Failure> {
         let remedy = if !self.missing().is_empty() {
-            "Run 'thane members' on the members that are missing: do they know this one, and is it alive there?"
+            "Run 'thane members' on the missing members, and check that they list this member as alive."
         } else if !self.unexpected().is_empty() {
-            "Run it again in a while: they may be on their way back."
+            "These members may be rejoining; run the test again shortly."
         } else if !self.duplicates.is_empty() {
-            "Give each agent a -node of its own."
+            "Give each agent a unique -node name."
         } else {
             return Ok(());
         };

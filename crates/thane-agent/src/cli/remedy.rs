@@ -19,10 +19,12 @@ pub(super) fn remedy(error: &RpcError) -> (Exit, Option<&'static str>) {
             let (exit, general) = for_kind(error.kind());
             return (exit, error.code().and_then(for_code).or(general));
         }
-        RpcError::Closed => {
-            Some("The agent closed the connection: its log says why, or that it has stopped.")
+        RpcError::Closed => Some(
+            "The agent closed the connection. Check that it is still running, and see its log for the reason.",
+        ),
+        RpcError::Silent(_) => {
+            Some("The agent is stalled. Check its log, and whether the process is suspended.")
         }
-        RpcError::Silent(_) => Some("The agent is held up: look at its log, and whether it is suspended."),
         RpcError::Io(_) | RpcError::Malformed(_) | RpcError::Unexpected => None,
     };
     (Exit::Failure, hint)
@@ -52,36 +54,44 @@ fn for_kind(kind: ErrorKind) -> (Exit, Option<&'static str>) {
 
 fn for_code(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
-        ErrorCode::AuthRequired => "The agent has an 'rpc_auth': give it with -rpc-auth or SERF_RPC_AUTH.",
+        ErrorCode::AuthRequired => {
+            "The agent requires a token. Pass its 'rpc_auth' value with -rpc-auth or SERF_RPC_AUTH."
+        }
         ErrorCode::UnsupportedCommand => {
-            "Only Thane's agent can tell; this one is Serf's, or an older Thane's."
+            "This command requires a current Thane agent, but the agent runs Serf or an older Thane release."
         }
         ErrorCode::UnknownCell => "'thane cells' lists the names.",
         ErrorCode::UnknownMember => "'thane members' lists the names.",
         ErrorCode::EventTooLarge => {
-            "An event is to be small: put the data where all can read it, and send where that is."
+            "Events must be small. Store the data where all members can read it, and send its location."
         }
         ErrorCode::QueryTooLarge => {
-            "A query is to be small: put the data where all can read it, and ask about where that is."
+            "Queries must be small. Store the data where all members can read it, and send its location."
         }
-        ErrorCode::ReservedQueryName => "Names that begin so are the members' own; choose another.",
+        ErrorCode::ReservedQueryName => {
+            "This prefix is reserved for internal queries; choose a different name."
+        }
         ErrorCode::TagsTooLarge => {
-            "All tags of an agent share that limit: shorten some, or delete some with -delete."
+            "The limit covers all of an agent's tags together. Shorten some, or remove some with -delete."
         }
-        ErrorCode::InvalidLogLevel => "-log-level is trace, debug, info, warn or err.",
+        ErrorCode::InvalidLogLevel => "-log-level must be trace, debug, info, warn or err.",
         ErrorCode::InvalidPattern => {
-            "-name, -status, -role and the value of -tag are regular expressions; a \\ before a character makes it plain."
+            "-name, -status, -role and the value of -tag are regular expressions; escape special characters with \\."
         }
-        ErrorCode::InvalidGossipKey => "A key is 16, 24 or 32 bytes in base64; 'thane keygen' makes one.",
+        ErrorCode::InvalidGossipKey => {
+            "A key must be 16, 24 or 32 bytes in base64; generate one with 'thane keygen'."
+        }
         ErrorCode::KeyringIncomplete => {
-            "Not all answered: 'thane reachability' tells who does. The step may be repeated when all do."
+            "Some members did not respond. Repeat this step once 'thane reachability' reaches all of them."
         }
         ErrorCode::JoinFailed => {
-            "Is an agent running there, with the same -encrypt? The address is its 'Bind addr', not its 'RPC addr'."
+            "Check that an agent is running there with the same -encrypt key, and that the address is its 'Bind addr', \
+             not its 'RPC addr'."
         }
-        ErrorCode::JoinAfterLeave => "An agent that has left is done: start it again.",
+        ErrorCode::JoinAfterLeave => "An agent cannot join after it has left; restart it.",
         ErrorCode::NotBroadcast => {
-            "It is done here, but the others may not know yet: look at their 'members', or try again."
+            "The change was applied locally, but may not have reached other members. Check with 'thane members' on \
+             them, or try again."
         }
         _ => return None,
     })

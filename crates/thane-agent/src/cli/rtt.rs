@@ -12,8 +12,8 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "rtt",
         "rtt [flags] MEMBER [MEMBER]",
-        "Estimates how long a message takes from one member to another and back, from their network coordinates and\n\
-         without sending anything. The second member is the agent's own unless given.",
+        "Estimates the round-trip time between two members from their network coordinates, without sending any traffic \
+         between them. The second member defaults to the agent itself.",
     )))
     .example("thane rtt db1 web7")
 }
@@ -31,7 +31,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let Some(round_trip) = RoundTrip::between((&from, &a), (&to, &b)) else {
         return Err(Failure::mendable(
             format!("Cannot compare the coordinates of {} and {}", go_quote(&from), go_quote(&to)),
-            "Their agents place members in spaces of different dimensions; give all the same version.",
+            "Their coordinates have different dimensions; run the same version on all agents.",
         ));
     };
     match format {
@@ -53,7 +53,7 @@ fn coordinate(client: &mut Client, name: &str) -> Result<Coordinate, Failure> {
     found.ok_or_else(|| {
         Failure::mendable(
             format!("Could not find a coordinate for node {}", go_quote(name)),
-            "A member has one when this agent has probed it once; 'thane members' lists the names.",
+            "A member has a coordinate only after this agent has probed it; 'thane members' lists the names.",
         )
     })
 }

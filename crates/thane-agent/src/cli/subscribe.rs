@@ -26,24 +26,25 @@ pub(super) fn flags() -> FlagSet {
     with_connection(FlagSet::new(
         "subscribe",
         "subscribe [flags] TOPIC",
-        "Shows the messages of a topic as they come, one a line, until it is interrupted. What is missing is told on\n\
-         standard error.",
+        "Prints a topic's messages as they arrive, one per line, until it is interrupted. Missed messages are reported \
+         on standard error.",
     ))
     .mixed()
-    .string("from", "now", "Where to begin: now, oldest, or a cursor that -format=json has shown.")
-    .string("cursor-file", "", "Keep in this file how far it has come, and go on there next time.")
-    .bool("portable", false, "With -format=json: show longer cursors, which are exact at other agents too. The release before does not read them.")
-    .int("count", 0, "End after so many messages; 0 for no end.")
-    .bool("until-now", false, "End when all is shown that was published before the command began.")
-    .duration("timeout", "End with a failure if no message comes for so long. Default: wait for ever.")
-    .string("format", "text", "How to print: text, or json, one document a line.")
+    .string("from", "now", "Where to start: now, oldest, or a cursor from the output of -format=json.")
+    .string("cursor-file", "", "Save the position in this file, and resume from it on the next run.")
+    .bool("portable", false, "With -format=json: print longer cursors that are also exact on other agents. The previous release cannot read \
+         them.")
+    .int("count", 0, "Exit after this many messages; 0 means no limit.")
+    .bool("until-now", false, "Exit after printing all messages that were published before the command started.")
+    .duration("timeout", "Fail if no message arrives for this long. By default, wait indefinitely.")
+    .string("format", "text", "Output format: text, or json (one document per line).")
     .example("thane subscribe deploys")
     .example("thane subscribe deploys -from=oldest -count=1 -timeout=10s")
     .example("thane subscribe deploys -cursor-file=/var/lib/app/deploys | ./deploy.sh")
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let [topic] = parsed.args() else { return Err(Failure::Usage("It takes the name of one topic.")) };
+    let [topic] = parsed.args() else { return Err(Failure::Usage("Expected one topic name.")) };
     let format = Format::of(parsed)?;
     let count = u64::try_from(parsed.int("count")).ok().filter(|count| *count > 0);
     let patience = parsed.duration("timeout").to_std().filter(|time| !time.is_zero());
@@ -116,7 +117,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             last = Instant::now();
         } else if patience.is_some_and(|patience| last.elapsed() >= patience) {
             return Err(Failure::Aside(format!(
-                "No message came to '{topic}' for {}.",
+                "No message arrived on '{topic}' for {}.",
                 parsed.duration("timeout")
             )));
         }
@@ -148,8 +149,9 @@ fn is_reached(end: &str, read: &str) -> bool {
 fn claim(file: &Path) -> Result<Claim, Failure> {
     Claim::take(file).map_err(|_taken| {
         Failure::mendable(
-            format!("Another command reads by the cursor in '{}'.", file.display()),
-            "Give each command a -cursor-file of its own: with a shared one it would miss what another has shown.",
+            format!("The cursor file '{}' is in use by another command.", file.display()),
+            "Give each command a separate -cursor-file. Commands that shared a file would each miss the messages that \
+             the other printed.",
         )
     })
 }
@@ -174,7 +176,7 @@ fn kept(file: &Path) -> Result<Option<String>, Failure> {
 fn keep(file: &Path, cursor: &str) -> Result<(), Failure> {
     let replace = |file: &Path, cursor: &str| {
         thane::files::replace(file, format!("{cursor}\n").as_bytes()).map_err(|error| {
-            Failure::told(format!("Cannot keep the cursor in '{}': {error}", file.display()))
+            Failure::told(format!("Cannot save the cursor in '{}': {error}", file.display()))
         })
     };
     if has_vector(cursor) {
@@ -222,8 +224,8 @@ fn missing(message: &Message) -> String {
         member => (message.missing, format!(" of {member}")),
     };
     let why = match message.why.as_str() {
-        "trimmed" => "they are older than what the topic keeps",
-        _ => "no member has them any more",
+        "trimmed" => "they are older than the topic's retention limit",
+        _ => "no member has them anymore",
     };
     format!("Missing: {count} messages{of}; {why}.\n")
 }

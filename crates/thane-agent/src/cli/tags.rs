@@ -13,7 +13,8 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "tags",
         "tags [flags]",
-        "Changes the tags of a running agent, and tells the cluster. A tag that is both set and deleted is set.",
+        "Changes the tags of a running agent, and broadcasts them to the cluster. If a tag is both set and deleted, it \
+         is set.",
     )))
     .list("set", "Tag to set, as key=value.")
     .list("delete", "Key of a tag to delete.")
@@ -29,7 +30,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut client = connect(parsed)?;
     let set = tag_map(parsed, "set")?;
     let deleted = parsed.list("delete");
-    let progress = Progress::start("waiting until the members are told");
+    let progress = Progress::start("waiting for the broadcast");
     client.tags(&set, deleted).map_err(|error| failed("setting tags", &error))?;
     drop(progress);
     let text = match format {

@@ -12,41 +12,41 @@ use crate::goflags::{FlagSet, Parsed};
 
 /// The subcommands, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
-    Command { name: "create", synopsis: "Define a topic", flags: create_flags, run: Run::PerCell(create) },
+    Command { name: "create", synopsis: "Create a topic", flags: create_flags, run: Run::PerCell(create) },
     Command {
         name: "delete",
-        synopsis: "Delete a topic and its messages, on all members",
+        synopsis: "Delete a topic and its messages on all members",
         flags: delete_flags,
         run: Run::PerCell(delete),
     },
     Command {
         name: "distrust",
-        synopsis: "Take no messages any more that are signed with a key",
+        synopsis: "Stop trusting a member's signing key",
         flags: member_keys::distrust_flags,
         run: Run::Parsed(member_keys::distrust),
     },
     Command {
         name: "keys",
-        synopsis: "List the keys that members sign messages with",
+        synopsis: "List the members' signing keys",
         flags: member_keys::keys_flags,
         run: Run::Parsed(member_keys::keys),
     },
     Command { name: "list", synopsis: "List the topics", flags: list_flags, run: Run::PerCell(list) },
     Command {
         name: "renew-key",
-        synopsis: "Give this agent's member a new key",
+        synopsis: "Generate a new signing key for this agent",
         flags: member_keys::renew_flags,
         run: Run::Parsed(member_keys::renew),
     },
     Command {
         name: "show",
-        synopsis: "Show the settings of a topic, and what is kept of it",
+        synopsis: "Show a topic's settings and retained messages",
         flags: show_flags,
         run: Run::PerCell(show),
     },
     Command {
         name: "trust",
-        synopsis: "Take messages that are signed with a new key of a member",
+        synopsis: "Trust a member's new signing key",
         flags: member_keys::trust_flags,
         run: Run::Parsed(member_keys::trust),
     },
@@ -56,8 +56,8 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "topics",
         "topics [flags] [COMMAND]",
-        "Topics are named streams of messages, for all members of the cluster that run Thane. Without a command it\n\
-         lists them. 'thane publish' sends messages, 'thane subscribe' shows them.",
+        "Manages topics: named message streams that are available to all Thane members. Without a command, lists the \
+         topics. Use 'thane publish' to send messages, and 'thane subscribe' to read them.",
     ))))
     .example("thane topics create deploys -order=causal")
 }
@@ -70,22 +70,26 @@ fn create_flags() -> FlagSet {
     with_cells(with_connection(FlagSet::new(
         "topics create",
         "topics create [flags] NAME",
-        "Defines a topic on all members. If it is there with the same settings, that is as well.",
+        "Creates a topic on all members. It is not an error if the topic already exists with the same settings.",
     )))
     .mixed()
-    .string("order", "sender", "What comes first: none, sender (each member's in its order), causal, or total (one order for all).")
+    .string("order", "sender", "Delivery order: none, sender (each sender's messages in order), causal, or total (the same order on all \
+         members).")
     .string(
         "token",
         "hash",
-        "What members check: none, hash (no damage), hmac (from a member; needs an encrypted cluster), or ed25519 (which one).",
+        "Message verification: none, hash (detects corruption), hmac (proves that a member sent it; requires \
+         encryption), or ed25519 (proves which member sent it).",
     )
-    .string("authority", "required", "With order=total: whether messages need the voters (required) or can go out without an order (preferred).")
-    .string("start", "committed", "With order=total: when others get a message: when it is ordered (committed), or at once (optimistic).")
-    .string("shard", "topic", "With order=total and several groups of voters: what has one order: topic, sender or key.")
-    .string("stop", "auto", "The rule that ends gossip of a message; auto takes one that suits its size.")
-    .int("keep", 10_000, "How many messages stay for those who come later.")
-    .int("keep-bytes", 16 << 20, "How many bytes of them stay.")
-    .duration("keep-age", "How long they stay. Default 24h.")
+    .string("authority", "required", "With order=total: whether publishing needs the voters (required), or falls back to unordered delivery \
+         (preferred).")
+    .string("start", "committed", "With order=total: whether messages are delivered once they are ordered (committed), or \
+        immediately (optimistic).")
+    .string("shard", "topic", "With order=total and several Raft groups: the scope of the order, which is topic, sender or key.")
+    .string("stop", "auto", "Rule for when to stop gossiping a message; auto selects one by message size.")
+    .int("keep", 10_000, "Maximum number of messages to retain for later subscribers.")
+    .int("keep-bytes", 16 << 20, "Maximum number of bytes to retain.")
+    .duration("keep-age", "Maximum age of retained messages; 24h by default.")
     .example("thane topics create deploys -order=causal -keep=1000")
 }
 
@@ -104,14 +108,14 @@ fn create(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         settings.insert("keep-seconds".to_owned(), age.as_secs().to_string());
     }
     call(parsed, "creating the topic", &CreateTopic { name: name.to_owned(), settings })?;
-    Ok(output.line(&format!("Topic '{name}' is there."))?)
+    Ok(output.line(&format!("Created topic '{name}'."))?)
 }
 
 fn delete_flags() -> FlagSet {
     with_cells(with_connection(FlagSet::new(
         "topics delete",
         "topics delete [flags] NAME",
-        "Deletes a topic with its messages, on all members.",
+        "Deletes a topic and its messages on all members.",
     )))
     .mixed()
 }
@@ -119,7 +123,7 @@ fn delete_flags() -> FlagSet {
 fn delete(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let name = the_name(parsed)?;
     call(parsed, "deleting the topic", &DeleteTopic { name: name.to_owned() })?;
-    Ok(output.line(&format!("Topic '{name}' is gone."))?)
+    Ok(output.line(&format!("Deleted topic '{name}'."))?)
 }
 
 fn list_flags() -> FlagSet {
@@ -151,7 +155,7 @@ fn show_flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "topics show",
         "topics show [flags] NAME",
-        "Shows the settings of a topic, and what the agent keeps of it.",
+        "Shows a topic's settings, and how much of it the agent retains.",
     ))))
     .mixed()
 }
@@ -160,7 +164,10 @@ fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let (name, format) = (the_name(parsed)?, Format::of(parsed)?);
     let topics = call(parsed, "listing topics", &ListTopics)?;
     let Some(topic) = topics.iter().find(|topic| topic.name == name) else {
-        return Err(Failure::mendable(format!("There is no topic '{name}'."), "'thane topics' lists them."));
+        return Err(Failure::mendable(
+            format!("There is no topic '{name}'."),
+            "Run 'thane topics' to list the topics.",
+        ));
     };
     if format == Format::Json {
         return Ok(output.line(&as_json(&TopicEntry::of(topic))?)?);
@@ -177,6 +184,6 @@ fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn the_name(parsed: &Parsed) -> Result<&str, Failure> {
     match parsed.args() {
         [name] => Ok(name),
-        _ => Err(Failure::Usage("It takes the name of one topic.")),
+        _ => Err(Failure::Usage("Expected one topic name.")),
     }
 }

@@ -10,14 +10,14 @@ pub(super) fn flags() -> FlagSet {
     with_connection(FlagSet::new(
         "ui",
         "ui [flags]",
-        "Opens the live page: the cluster as the agent sees it, while it happens. The agent serves it with -http-addr.\n\
-         Where there is no screen, the address is printed alone.",
+        "Opens the web UI, a live view of the cluster as the agent sees it. The agent must run with -http-addr. If no \
+         display is available, only prints the URL.",
     ))
-    .bool("print", false, "Only print the address.")
+    .bool("print", false, "Print the URL without opening a browser.")
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let address = call(parsed, "asking for the page", &PageAddress)?;
+    let address = call(parsed, "getting the web UI's address", &PageAddress)?;
     // Put the token in the URL fragment, which never reaches logs or other sites.
     let token = token(parsed);
     let token = if token.is_empty() { token } else { format!("#token={}", percent_encoded(&token)) };

@@ -16,7 +16,7 @@ pub(super) fn flags() -> FlagSet {
     with_format(FlagSet::new(
         "version",
         "version",
-        "Shows the version of the program, and which versions of Serf's protocol it speaks.",
+        "Shows the Thane version, and the Serf protocol versions that it supports.",
     ))
 }
 

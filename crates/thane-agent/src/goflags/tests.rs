@@ -173,7 +173,32 @@ Examples:
 
   thane test -name=x
 ";
-    assert_eq!(flags().help(), expected);
+    assert_eq!(flags().help(Width::DEFAULT), expected);
+}
+
+#[test]
+fn help_lists_sections_under_their_headings() {
+    let flags = FlagSet::new("test", "test [flags]", "Tests.")
+        .section("Network")
+        .string("bind", "", "An address.")
+        .int("port", 0, "A port.")
+        .section("Logs")
+        .bool("syslog", false, "A switch.");
+    let expected = "\
+Usage: thane test [flags]
+
+  Tests.
+
+Network:
+
+  -bind=TEXT    An address.
+  -port=NUMBER  A port.
+
+Logs:
+
+  -syslog       A switch.
+";
+    assert_eq!(flags.help(Width::DEFAULT), expected);
 }
 
 #[test]

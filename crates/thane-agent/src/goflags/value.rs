@@ -56,7 +56,7 @@ impl Value {
     pub(super) fn rule(&self, name: &str) -> String {
         match self {
             Self::Bool(_) => format!("Write -{name}, -{name}=true or -{name}=false."),
-            Self::Int(_) => format!("-{name} takes a whole number of at most 63 bits, as in -{name}=5."),
+            Self::Int(_) => format!("-{name} takes an integer of at most 63 bits, as in -{name}=5."),
             Self::Duration(_) => {
                 format!("-{name} takes a number with a unit, as in -{name}=500ms, 5s, 1m30s or 2h.")
             }

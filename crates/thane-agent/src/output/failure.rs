@@ -51,9 +51,7 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::OutputClosed,
-            _ => {
-                Self::Aside(format!("Cannot write to standard output: {error}. What is there is not whole."))
-            }
+            _ => Self::Aside(format!("Cannot write to standard output: {error}. The output is incomplete.")),
         }
     }
 }

@@ -83,7 +83,9 @@ fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
         ),
     );
     agent.signal("HUP");
-    agent.wait_for("[INFO] agent: configuration reloaded; to change retry_interval restart the agent");
+    agent.wait_for(
+        "[INFO] agent: configuration reloaded; restart the agent to apply changes to retry_interval",
+    );
     event(3);
     wait_for(&new);
     assert_eq!(fs::read_to_string(&old).unwrap(), "ran\n", "the old handler is gone");

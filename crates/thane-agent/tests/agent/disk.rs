@@ -93,7 +93,7 @@ fn a_full_disk_costs_one_line_a_file_and_nothing_that_was_saved() {
 
     let mut client = agent.0.client();
     let refused = client.ask(2, &set("b", "2"), 1)[0]["Error"].as_str().unwrap().to_owned();
-    let expected = format!("Failed to write tags file: open {tags}: file too large; nothing has changed");
+    let expected = format!("Failed to write tags file: open {tags}: file too large; the tags are unchanged");
     assert!(refused.starts_with(&expected), "{refused}");
     let members = client.ask(3, &Request::Members, 2);
     assert_eq!(members[1]["Members"][0]["Tags"], json!({"a": "1"}), "{members:?}");

@@ -169,7 +169,7 @@ fn a_lease_of_no_time_is_refused() {
     let agent = agent("leases", None, &[]);
     for ttl in ["0s", "-5s", "1ns", "100us"] {
         let (code, out, err) = kv(&agent, &["put", &format!("-ttl={ttl}"), "lease", "x"]);
-        assert!(code == 1 && (out + &err).contains("nothing is written"), "{ttl}");
+        assert!(code == 1 && (out + &err).contains("nothing was written"), "{ttl}");
     }
     assert_eq!(kv(&agent, &["list"]), done(""));
 }

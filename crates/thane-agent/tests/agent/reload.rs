@@ -151,7 +151,8 @@ fn what_a_hangup_cannot_change_stays_and_is_named() {
             "retry_join": ["127.0.0.1:1"]}"#,
     );
     agent.signal("HUP");
-    let output = agent.wait_for("[INFO] agent: configuration reloaded; to change ");
+    let output =
+        agent.wait_for("[INFO] agent: configuration reloaded; restart the agent to apply changes to ");
     let line = output.lines().find(|line| line.contains("configuration reloaded")).unwrap();
     for key in ["rpc_auth", "advertise_networks", "retry_join"] {
         assert!(line.contains(key), "{key} is not named: {line}");

@@ -75,7 +75,7 @@ fn what_cannot_start_says_which_and_what_to_do_and_exits_with_1() {
         (
             vec![large.as_str()],
             "==> Failed to start the Serf agent: Error creating Serf: Encoded length of tags exceeds limit of 512 bytes",
-            "shorten some of -tag",
+            "shorten or remove some -tag values",
         ),
         (
             vec!["-snapshot=no/such/directory/snap"],
@@ -102,7 +102,7 @@ fn what_cannot_start_says_which_and_what_to_do_and_exits_with_1() {
         (
             vec!["-join=127.0.0.1:1"],
             "\n==> 1 error occurred:\n\t* Failed to join 127.0.0.1:1: dial tcp 127.0.0.1:1: connect: connection refused\n",
-            "==> Is an agent running there, with the same -encrypt?",
+            "==> Check that an agent is running there with the same -encrypt key,",
         ),
     ] {
         let (status, output) = Agent::spawn(&flags).wait();
@@ -124,7 +124,7 @@ fn flag_mistakes_go_to_standard_error_with_the_help_on_standard_output() {
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(
         String::from_utf8_lossy(&output.stderr),
-        "invalid value \"x\" for flag -protocol: parse error\n-protocol takes a whole number of at most 63 bits, as \
+        "invalid value \"x\" for flag -protocol: parse error\n-protocol takes an integer of at most 63 bits, as \
          in -protocol=5.\n"
     );
     let help = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -155,7 +155,7 @@ fn retries_to_join_end_the_agent_when_they_are_used_up() {
     assert!(output.contains("\n, retrying in 1s\n"), "{output}");
     assert!(
         output.contains(
-            "[ERR] agent: maximum retry join attempts made, exiting; none of -retry-join could be joined\n"
+            "[ERR] agent: maximum retry join attempts made, exiting; could not join any -retry-join address\n"
         ),
         "{output}"
     );

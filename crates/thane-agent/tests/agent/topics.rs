@@ -56,7 +56,7 @@ fn messages_reach_all_members_their_handlers_and_those_who_come_later() {
     let second: Agent = agent("second", Some(&first), &[&script]);
     assert_eq!(
         thane(&first, &["topics", "create", "deploys", "-order=causal"]),
-        (true, "Topic 'deploys' is there.\n".to_owned())
+        (true, "Created topic 'deploys'.\n".to_owned())
     );
     wait_for_topic(&second, "deploys");
     assert!(thane(&second, &["publish", "deploys", "v1"]).0);
@@ -99,7 +99,7 @@ fn a_subscriber_goes_on_where_it_was_and_gives_up_when_told() {
     }
     assert_eq!(
         thane(&alone, &["subscribe", "log", &file, "-timeout=50ms"]),
-        (false, "No message came to 'log' for 50ms.\n".to_owned())
+        (false, "No message arrived on 'log' for 50ms.\n".to_owned())
     );
     let mut waiting = command(&alone, &["subscribe", "log"]);
     let waiting = waiting.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -134,7 +134,7 @@ fn an_empty_cursor_file_counts_as_none_and_belongs_to_one_reader() {
     assert_eq!(&shown, b"v3\n");
     let second = command(&alone, &["subscribe", "log", &file]).output().unwrap();
     assert!(
-        !second.status.success() && format!("{second:?}").contains("Another command reads by"),
+        !second.status.success() && format!("{second:?}").contains("is in use by another command"),
         "{second:?}"
     );
     first.kill().unwrap();

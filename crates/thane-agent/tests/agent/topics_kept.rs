@@ -95,7 +95,7 @@ fn a_member_that_has_lost_its_key_is_not_believed_until_an_operator_says_so() {
     let second: Agent = agent("second", Some(&first), &[]);
     wait_for_topic(&second, "deploys");
     let (is_taken, complaint) = thane(&second, &["publish", "deploys", "v1"]);
-    assert!(!is_taken && complaint.starts_with("Not taken by first: "), "{complaint}");
+    assert!(!is_taken && complaint.starts_with("Rejected by first: "), "{complaint}");
     first.wait_for("run 'thane topics trust second'");
     second.wait_for("first does not trust this member's key");
     let states = |keys: &[(String, String)]| keys.iter().map(|(_, trust)| trust.clone()).collect::<Vec<_>>();

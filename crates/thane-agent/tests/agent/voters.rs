@@ -106,11 +106,11 @@ fn voters_are_set_up_by_one_flag_and_looked_after_by_commands() {
     wait_for(&d, |status: &Value| state(status, "b") == Some("unreachable") && status["may_fail"] == 0);
     let (is_well, said): (bool, String) = thane(&d, &["doctor", "-format=json"]);
     assert!(!is_well && said.contains("\"order-voter\""), "{said}");
-    assert_eq!(thane(&d, &["order", "remove", "b"]), (true, "'b' is no voter any more.\n".to_owned()));
+    assert_eq!(thane(&d, &["order", "remove", "b"]), (true, "Removed voter 'b'.\n".to_owned()));
     let (_, said): (bool, String) = thane(&d, &["order", "add", "d"]);
     assert!(said.contains("is it a live member with a -data-dir?"), "{said}");
     let b: Agent = folders.start("b", Some(&a));
-    assert_eq!(thane(&b, &["order", "add", "b"]), (true, "'b' is a voter.\n".to_owned()));
+    assert_eq!(thane(&b, &["order", "add", "b"]), (true, "Added voter 'b'.\n".to_owned()));
     wait_for(&b, |status: &Value| status["may_fail"] == 1);
 }
 
@@ -174,7 +174,7 @@ fn voters_that_nobody_is_called_like_are_named() {
     assert!(!is_done && all.contains(wanted), "{all}");
     let (is_well, all) = said(&b, &["doctor", "-format=json"]);
     assert!(!is_well && all.contains("order-not-begun"), "{all}");
-    b.wait_for("nothing can be ordered yet: -order-voters lists");
+    b.wait_for("total order is not available yet: -order-voters lists");
 }
 
 #[test]

@@ -252,11 +252,10 @@ fn wrong_arguments_get_the_same_exit_code_on_the_same_stream_from_both_programs(
 #[test]
 fn commands_that_ask_no_agent_behave_the_same_in_both_programs() {
     with_programs(|| {
-        let lines: [&[&str]; 18] = [
+        let lines: [&[&str]; 17] = [
             &[],
             &["-h"],
             &["--help"],
-            &["help"],
             &["nonsense"],
             &[""],
             &["-version"],

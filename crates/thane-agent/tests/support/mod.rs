@@ -102,10 +102,10 @@ pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
             "force_leave" | "force_leave_prune" | "force_leave_unknown"
                 if golden.argv.ends_with(&["nosuch".to_owned()]) =>
             {
-                "The agent knows no member named \"nosuch\"; 'thane members' lists the names.\n"
+                "The agent has no member named \"nosuch\"; 'thane members' lists the names.\n"
             }
             "join_partial" => {
-                "Not reached: 1 of the 2 addresses. 'thane join' with one at a time says which, and why.\n"
+                "Could not reach 1 of the 2 addresses. Run 'thane join' with each address separately to see why.\n"
             }
             // Words that the command has no use for, and how to say what may be meant.
             _ if hint.starts_with("Not used: ") && hint.lines().count() == 1 => {

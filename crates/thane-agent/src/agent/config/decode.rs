@@ -54,8 +54,8 @@ pub(super) fn decode(tree: &Tree, is_toml: bool) -> Result<Decoded, Refusal> {
                 message: format!("'' expected a map, got '{}'", other.kind_name()),
                 remedies: vec![(
                     tree.at,
-                    "the file must be one JSON object, { \"KEY\": VALUE, ... }; a key ring file belongs into another \
-                     directory, with -keyring-file"
+                    "the file must be one JSON object, { \"KEY\": VALUE, ... }; if it is a keyring file, move it to a \
+                     different directory and use -keyring-file"
                         .to_owned(),
                 )],
             }));
@@ -132,11 +132,13 @@ impl Decoder {
         };
         if is_about_secrets(key) {
             let message = format!("'{}' is set more than once", key.name);
-            let remedies =
-                vec![(first.at, "once is here".to_owned()), (last.at, "and once here: keep one".to_owned())];
+            let remedies = vec![
+                (first.at, "first set here".to_owned()),
+                (last.at, "set again here; remove one of them".to_owned()),
+            ];
             self.faults.push(Fault { message, remedies });
         } else {
-            let note = format!("{} is set here once more, and what it said before does not count", key.name);
+            let note = format!("{} is set again here, which overrides its earlier value", key.name);
             self.found.notes.push((last.at, note));
         }
     }
@@ -152,7 +154,7 @@ impl Decoder {
             return;
         }
         if is_blank && key.name == "rpc_auth" && tree.value != Value::Null {
-            self.found.notes.push((tree.at, "rpc_auth is empty, so the commands need no token".to_owned()));
+            self.found.notes.push((tree.at, "rpc_auth is empty, so clients need no token".to_owned()));
         }
         let setting = match key.kind {
             _ if tree.value == Value::Null => None,
@@ -206,7 +208,7 @@ impl Decoder {
                 key.name,
                 tree.value.kind_name()
             );
-            self.wrong(tree, message, "a list of texts, [\"...\"]");
+            self.wrong(tree, message, "a list of strings, [\"...\"]");
             return None;
         };
         let texts = elements.iter().enumerate();
@@ -218,7 +220,7 @@ impl Decoder {
     fn map(&mut self, key: &Key, tree: &Tree) -> Option<Setting> {
         let Value::Map(entries) = &tree.value else {
             let message = format!("'{}' expected a map, got '{}'", key.name, tree.value.kind_name());
-            self.wrong(tree, message, "a map of texts, {\"KEY\": \"VALUE\"}");
+            self.wrong(tree, message, "a map of strings, {\"KEY\": \"VALUE\"}");
             return None;
         };
         for entry in entries {
@@ -236,7 +238,10 @@ impl Decoder {
         let place = if self.is_toml { "above [tags]" } else { "outside of \"tags\"" };
         if let Some(secret) = secret_tag(&entry.name, &entry.tree.value) {
             self.faults.push(Fault {
-                message: format!("'{}' has the setting {secret}, which all members would see", tags.name),
+                message: format!(
+                    "'{}' contains the setting {secret}, which would be visible to all members",
+                    tags.name
+                ),
                 remedies: vec![(entry.at, format!("write {secret} {place}"))],
             });
             return;
@@ -245,14 +250,14 @@ impl Decoder {
         let is_setting = |key: &&Key| key.name == entry.name && key.name != "role";
         if self.is_toml && KEYS.iter().any(|key| is_setting(&key)) {
             let note = format!(
-                "{} is a tag here, because it stands below [tags]; if you mean the setting, write it {place}",
+                "{} is a tag here, because it appears below [tags]; if you mean the setting, write it {place}",
                 entry.name
             );
             match &entry.tree.value {
                 Value::Text(_) => self.found.notes.push((entry.at, note)),
                 // A tag must be a string, so this fails anyway. Report the likely cause.
                 _ => self.faults.push(Fault {
-                    message: format!("'{}' has the setting {}", tags.name, entry.name),
+                    message: format!("'{}' contains the setting {}", tags.name, entry.name),
                     remedies: vec![(entry.at, format!("write {} {place}", entry.name))],
                 }),
             }
@@ -266,8 +271,8 @@ impl Decoder {
         let wanted = match expected {
             "bool" => "true or false",
             "int" => "a number without quotes",
-            _ if key.kind == Kind::Duration => "a time with its unit in quotes, such as \"30s\"",
-            _ => "a text in quotes",
+            _ if key.kind == Kind::Duration => "a quoted duration with a unit, such as \"30s\"",
+            _ => "a quoted string",
         };
         let message = format!(
             "'{path}' expected type '{expected}', got unconvertible type '{found}', value: '{value}'"
@@ -277,7 +282,7 @@ impl Decoder {
     }
 
     fn wrong(&mut self, tree: &Tree, message: String, wanted: &str) {
-        self.faults.push(Fault { message, remedies: vec![(tree.at, format!("here belongs {wanted}"))] });
+        self.faults.push(Fault { message, remedies: vec![(tree.at, format!("expected {wanted}"))] });
     }
 }
 
@@ -417,10 +422,7 @@ mod tests {
         };
         assert_eq!(
             faults[0].remedies,
-            [
-                (18, "there is no key leave_on_interrupt".to_owned()),
-                (1, "did you mean node_name?".to_owned()),
-            ]
+            [(18, "unknown key leave_on_interrupt".to_owned()), (1, "did you mean node_name?".to_owned()),]
         );
     }
 

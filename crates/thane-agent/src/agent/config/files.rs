@@ -123,7 +123,7 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents,
     let mut layer = found.layer;
     // An empty file is valid TOML, but it can also be the result of a full disk.
     if text.trim().is_empty() {
-        layer.warn(format!("Warning: '{shown}' is empty, so that it sets nothing"));
+        layer.warn(format!("Warning: '{shown}' is empty, so it has no effect"));
     }
     for (at, note) in found.notes {
         layer.warn(format!("Warning: {}: {note}", place(shown, text, at)));

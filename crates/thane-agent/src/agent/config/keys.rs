@@ -38,11 +38,46 @@ pub(super) enum Form {
     Pairs,
 }
 
+/// The section of the help that lists a flag. Sections appear in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Topic {
+    Node,
+    Network,
+    Joining,
+    Encryption,
+    Handlers,
+    Storage,
+    Apis,
+    Services,
+    Cells,
+    Gossip,
+    Diagnostics,
+}
+
+impl Topic {
+    pub(super) fn heading(self) -> &'static str {
+        match self {
+            Self::Node => "Node",
+            Self::Network => "Network",
+            Self::Joining => "Joining a cluster",
+            Self::Encryption => "Encryption",
+            Self::Handlers => "Event handlers",
+            Self::Storage => "Storage and Raft",
+            Self::Apis => "RPC and HTTP",
+            Self::Services => "Services and DNS",
+            Self::Cells => "Cells",
+            Self::Gossip => "Gossip and failure detection",
+            Self::Diagnostics => "Logs and diagnostics",
+        }
+    }
+}
+
 /// The flag of a key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Flag {
     pub(super) name: &'static str,
     pub(super) form: Form,
+    pub(super) topic: Topic,
 }
 
 /// A configuration key.
@@ -68,13 +103,12 @@ impl Key {
         Self { name, kind, flag: None, also: &[], default: "", zero_counts: false, reloads: false, help }
     }
 
-    const fn flag(mut self, name: &'static str) -> Self {
-        self.flag = Some(Flag { name, form: Form::Same });
-        self
+    const fn flag(self, topic: Topic, name: &'static str) -> Self {
+        self.flag_as(topic, name, Form::Same)
     }
 
-    const fn flag_as(mut self, name: &'static str, form: Form) -> Self {
-        self.flag = Some(Flag { name, form });
+    const fn flag_as(mut self, topic: Topic, name: &'static str, form: Form) -> Self {
+        self.flag = Some(Flag { name, form, topic });
         self
     }
 
@@ -110,209 +144,249 @@ pub(super) fn key(name: &str) -> &'static Key {
     KEYS.iter().find(|key| key.name == name).unwrap_or_else(|| panic!("no key {name} is defined"))
 }
 
-/// All keys, in the order in which the help lists them.
+/// All keys, in the order in which the help lists them within each [`Topic`].
 pub(super) const KEYS: &[Key] = &[
-    Key::new("node_name", Kind::Text, "Name of this node, unique in the cluster; the host name unless given.")
-        .flag("node"),
-    Key::new("bind", Kind::Text, "Address to listen on, HOST or HOST:PORT; the port is 7946 unless given.")
-        .flag("bind")
+    Key::new("node_name", Kind::Text, "Name of this node, which must be unique in the cluster. Defaults to the hostname.")
+        .flag(Topic::Node, "node"),
+    Key::new("bind", Kind::Text, "Address to listen on for gossip, as HOST or HOST:PORT. The port defaults to 7946.")
+        .flag(Topic::Network, "bind")
         .also(&["bind_addr", "bind_address"])
         .default("0.0.0.0"),
-    Key::new("interface", Kind::Text, "Network interface to listen on.").flag("iface"),
+    Key::new("interface", Kind::Text, "Network interface to listen on.").flag(Topic::Network, "iface"),
     Key::new(
         "advertise",
         Kind::Text,
-        "Address that the others reach this node at, if not the one listened on; the port is 7946 unless given. Also a network \
-         (10.0.0.0/8) or an interface (eth1) that this machine has an address on.",
+        "Address that other members use to reach this node, if it differs from -bind. The port defaults to 7946. Can \
+         also be a network (10.0.0.0/8) or an interface (eth1) on which this machine has an address.",
     )
-    .flag("advertise")
-        .also(&["advertise_addr", "advertise_address"]),
+    .flag(Topic::Network, "advertise")
+    .also(&["advertise_addr", "advertise_address"]),
     Key::new(
         "advertise_networks",
         Kind::List,
-        "Network that this node is on: NAME=ADDRESS, or NAME if its address is the advertised one. Members on a network of the \
-         same name use that address, the others the advertised one. Thane only.",
+        "Network that this node is on, as NAME=ADDRESS, or NAME to use the advertised address. Members on a network \
+         with the same name use that address; all others use the advertised address. Thane only.",
     )
-    .flag("advertise-network"),
-    Key::new("rpc_addr", Kind::Text, "Address for the commands, HOST:PORT.")
-        .flag("rpc-addr")
+    .flag(Topic::Network, "advertise-network"),
+    Key::new("rpc_addr", Kind::Text, "Address to serve RPC on, as HOST:PORT. The other thane commands connect to it.")
+        .flag(Topic::Apis, "rpc-addr")
         .also(&["rpc_address", "client_addr"])
         .default("127.0.0.1:7373"),
-    Key::new("rpc_auth", Kind::Secret, "Token that the commands must present.")
+    Key::new("rpc_auth", Kind::Secret, "Token that RPC clients must present.")
         .also(&["rpc_auth_key", "rpc_auth_token", "rpc_token"]),
-    Key::new("start_join", Kind::List, "Member to join at start, by address or DNS name; without an answer the agent does not start.")
-        .flag("join"),
-    Key::new("retry_join", Kind::List, "Member to join, tried again and again; names are looked up anew each time.").flag("retry-join"),
-    Key::new("retry_interval", Kind::Duration, "Time between two attempts to join, 1s or more.")
-        .flag("retry-interval")
-        .default("30s"),
     Key::new(
-        "retry_max_attempts",
-        Kind::Int,
-        "Attempts after the first before the agent gives up; 0 for no limit.",
+        "start_join",
+        Kind::List,
+        "Address or DNS name of a member to join at startup. The agent exits if no member responds.",
     )
-    .flag("retry-max"),
-    Key::new("replay_on_join", Kind::Bool, "Deliver user events from before the join as well.").flag("replay"),
+    .flag(Topic::Joining, "join"),
+    Key::new(
+        "retry_join",
+        Kind::List,
+        "Like -join, but retries until it succeeds. Names are resolved again on each attempt.",
+    )
+    .flag(Topic::Joining, "retry-join"),
+    Key::new("retry_interval", Kind::Duration, "Time between join attempts. The minimum is 1s.")
+        .flag(Topic::Joining, "retry-interval")
+        .default("30s"),
+    Key::new("retry_max_attempts", Kind::Int, "Maximum number of retries before the agent exits; 0 means no limit.")
+        .flag(Topic::Joining, "retry-max"),
+    Key::new("replay_on_join", Kind::Bool, "Also deliver user events that were sent before the join.")
+        .flag(Topic::Joining, "replay"),
     Key::new(
         "dns_servers",
         Kind::List,
-        "DNS server for names to join, ADDR or ADDR:PORT; the system's unless given. Thane only.",
+        "DNS server for resolving join addresses, as ADDR or ADDR:PORT. Defaults to the system resolver. Thane only.",
     )
-    .flag("dns-server"),
-    Key::new("discover", Kind::Text, "Name of a cluster to find and join by multicast DNS.").flag("discover"),
-    Key::new("mdns.interface", Kind::Text, "Network interface for multicast DNS.").flag("mdns-iface"),
-    Key::new("mdns.disable_ipv4", Kind::Bool, "Ask nobody by multicast DNS over IPv4.").flag("mdns-disable-ipv4"),
-    Key::new("mdns.disable_ipv6", Kind::Bool, "Ask nobody by multicast DNS over IPv6.").flag("mdns-disable-ipv6"),
-    Key::new("tags", Kind::Map, "Tag of this node, KEY=VALUE.").flag_as("tag", Form::Pairs)
-        .also(&["node_meta"]).reloads(),
-    Key::new("tags_file", Kind::Text, "File that keeps the tags set while the agent runs.").flag("tags-file"),
-    Key::new("role", Kind::Text, "Value of the tag 'role' (old; use -tag role=VALUE).").flag("role").reloads(),
+    .flag(Topic::Joining, "dns-server"),
+    Key::new("discover", Kind::Text, "Name of a cluster to discover and join with multicast DNS.")
+        .flag(Topic::Joining, "discover"),
+    Key::new("mdns.interface", Kind::Text, "Network interface for multicast DNS.").flag(Topic::Joining, "mdns-iface"),
+    Key::new("mdns.disable_ipv4", Kind::Bool, "Do not send multicast DNS queries over IPv4.")
+        .flag(Topic::Joining, "mdns-disable-ipv4"),
+    Key::new("mdns.disable_ipv6", Kind::Bool, "Do not send multicast DNS queries over IPv6.")
+        .flag(Topic::Joining, "mdns-disable-ipv6"),
+    Key::new("tags", Kind::Map, "Tag of this node, as KEY=VALUE.")
+        .flag_as(Topic::Node, "tag", Form::Pairs)
+        .also(&["node_meta"])
+        .reloads(),
+    Key::new("tags_file", Kind::Text, "File that persists the tags that are set at run time.").flag(Topic::Node, "tags-file"),
+    Key::new("role", Kind::Text, "Value of the 'role' tag. Deprecated: use -tag role=VALUE.")
+        .flag(Topic::Node, "role")
+        .reloads(),
     Key::new(
         "event_handlers",
         Kind::List,
-        "Command to run on events: 'COMMAND' or 'EVENT[,EVENT...]=COMMAND'. With 'own-lane' among the events it waits for no other. With 'raw-input', no newline is appended to its input.",
+        "Command to run on events, as 'COMMAND' or 'EVENT[,EVENT...]=COMMAND'. Add 'own-lane' to the events to run it \
+         without waiting for other handlers, or 'raw-input' to pass its input without an added newline.",
     )
-    .flag("event-handler")
+    .flag(Topic::Handlers, "event-handler")
     .also(&["handlers"])
     .reloads(),
     Key::new(
         "event_handler_timeout",
         Kind::Duration,
-        "Longest time that a handler may run before it is ended; no limit unless given. Thane only.",
+        "Maximum time that a handler may run before it is terminated. No limit by default. Thane only.",
     )
-    .flag("event-handler-timeout")
+    .flag(Topic::Handlers, "event-handler-timeout")
     .reloads(),
     Key::new(
         "encrypt_key",
         Kind::Secret,
-        "Key for all traffic between members: 16, 24 or 32 bytes in base64, see 'keygen'.",
+        "Key that encrypts all traffic between members: 16, 24 or 32 bytes in base64. See 'thane keygen'.",
     )
-    .flag("encrypt")
-        .also(&["encryption_key", "gossip_key"]),
-    Key::new("keyring_file", Kind::Text, "File with the keys, the primary one first; key changes are kept in it.")
-        .flag("keyring-file")
-        .also(&["keyring", "keyring_path"]),
-    Key::new("snapshot_path", Kind::Text, "File that remembers the members and what was delivered.").flag("snapshot")
+    .flag(Topic::Encryption, "encrypt")
+    .also(&["encryption_key", "gossip_key"]),
+    Key::new(
+        "keyring_file",
+        Kind::Text,
+        "File that holds the keyring, with the primary key first. Key changes are saved to it.",
+    )
+    .flag(Topic::Encryption, "keyring-file")
+    .also(&["keyring", "keyring_path"]),
+    Key::new("snapshot_path", Kind::Text, "File that persists the known members and the delivered events across restarts.")
+        .flag(Topic::Storage, "snapshot")
         .also(&["snapshot_file"]),
     Key::new(
         "data_dir",
         Kind::Text,
-        "Folder for what should outlive the agent: topics with their messages, keys with their values, and this member's own key. Thane only.",
+        "Directory that persists topics, the key-value store and this member's signing key. Thane only.",
     )
-    .flag("data-dir")
+    .flag(Topic::Storage, "data-dir")
     .also(&["data_directory"]),
     Key::new(
         "order_voters",
         Kind::List,
-        "Members that give messages one order: a,b,c, the same on all. They need a -data-dir. Thane only.",
+        "Initial Raft voters, as a,b,c. Use the same list on all members. Voters require -data-dir. Thane only.",
     )
-    .flag("order-voters"),
-    Key::new(
-        "order_groups",
-        Kind::PositiveInt,
-        "In how many groups they do so (default 1). It cannot be changed later. Thane only.",
-    )
-    .flag("order-groups"),
+    .flag(Topic::Storage, "order-voters"),
+    Key::new("order_groups", Kind::PositiveInt, "Number of Raft groups (default 1). It cannot be changed later. Thane only.")
+        .flag(Topic::Storage, "order-groups"),
     Key::new(
         "record",
         Kind::Text,
-        "File to record in all that this node is told, for 'thane sim replay'. It holds the keys. Thane only.",
+        "File to record all of this node's inputs in, for 'thane sim replay'. It contains the encryption keys. Thane only.",
     )
-    .flag("record"),
-    Key::new("record_limit", Kind::PositiveInt, "Size in MiB at which a recording ends (default 256). Thane only.")
-        .flag("record-limit"),
-    Key::new("rejoin_after_leave", Kind::Bool, "Rejoin after a leave; does nothing without -snapshot.")
-        .flag("rejoin"),
-    Key::new("log_level", Kind::Text, "Least level to log: TRACE, DEBUG, INFO, WARN or ERR.")
-        .flag("log-level")
+    .flag(Topic::Diagnostics, "record"),
+    Key::new("record_limit", Kind::PositiveInt, "Maximum size of a recording, in MiB (default 256). Thane only.")
+        .flag(Topic::Diagnostics, "record-limit"),
+    Key::new(
+        "rejoin_after_leave",
+        Kind::Bool,
+        "Rejoin the cluster at startup even after a graceful leave. Requires -snapshot.",
+    )
+    .flag(Topic::Joining, "rejoin"),
+    Key::new("log_level", Kind::Text, "Minimum log level: TRACE, DEBUG, INFO, WARN or ERR.")
+        .flag(Topic::Diagnostics, "log-level")
         .default("INFO")
         .reloads(),
-    Key::new("enable_syslog", Kind::Bool, "Log to the system's log as well.").flag("syslog"),
-    Key::new("syslog_facility", Kind::Text, "Facility of lines in the system's log.").default("LOCAL0"),
-    Key::new("profile", Kind::Text, "Timing: 'lan', 'wan' or 'local', the same for all members.")
-        .flag("profile")
+    Key::new("enable_syslog", Kind::Bool, "Also log to syslog.").flag(Topic::Diagnostics, "syslog"),
+    Key::new("syslog_facility", Kind::Text, "Syslog facility to log to.").default("LOCAL0"),
+    Key::new("profile", Kind::Text, "Timing profile: 'lan', 'wan' or 'local'. Use the same profile on all members.")
+        .flag(Topic::Gossip, "profile")
         .default("lan"),
     Key::new(
         "detector",
         Kind::Text,
-        "Rules by which members are taken for failed: 'thane', 'eager' (a silent machine after two seconds, and who is only paused for \
-         so long as well), 'steady' (also who answers only now and then), or 'serf'. Members may differ in it. Thane only.",
+        "Failure detector: 'thane', 'eager' (fails a member after 2s of silence, even if it is only paused), 'steady' \
+         (also fails a member that responds only intermittently) or 'serf'. Members can use different detectors. Thane \
+         only.",
     )
-    .flag("detector")
+    .flag(Topic::Gossip, "detector")
     .default("thane"),
-    Key::new("protocol", Kind::PositiveInt, "Serf protocol to speak, 2 to 5 (default 5).").flag("protocol"),
-    Key::new("broadcast_timeout", Kind::Duration, "Time that a message to all members is given, 1s or more.")
-        .flag("broadcast-timeout")
+    Key::new("protocol", Kind::PositiveInt, "Serf protocol version, 2 to 5 (default 5).").flag(Topic::Gossip, "protocol"),
+    Key::new("broadcast_timeout", Kind::Duration, "Maximum time to wait for a broadcast to be sent. The minimum is 1s.")
+        .flag(Topic::Gossip, "broadcast-timeout")
         .default("5s"),
-    Key::new("enable_compression", Kind::Switch, "Send nothing compressed.")
-        .flag_as("disable-compression", Form::Opposite)
+    Key::new("enable_compression", Kind::Switch, "Do not compress outgoing messages.")
+        .flag_as(Topic::Gossip, "disable-compression", Form::Opposite)
         .default("true"),
-    Key::new("leave_on_terminate", Kind::Bool, "Leave the cluster on TERM as on INT.").reloads(),
-    Key::new("skip_leave_on_interrupt", Kind::Bool, "End on INT without leaving.").reloads(),
-    Key::new("reconnect_interval", Kind::Duration, "Time between two attempts to reach a failed member."),
+    Key::new("leave_on_terminate", Kind::Bool, "Leave the cluster on SIGTERM, as on SIGINT.").reloads(),
+    Key::new("skip_leave_on_interrupt", Kind::Bool, "Exit on SIGINT without leaving the cluster.").reloads(),
+    Key::new("reconnect_interval", Kind::Duration, "Time between attempts to reconnect to a failed member."),
     Key::new("reconnect_timeout", Kind::Duration, "How long a failed member is remembered."),
     Key::new("tombstone_timeout", Kind::Duration, "How long a member that left is remembered."),
-    Key::new("dead_node_reclaim_time", Kind::Duration, "Time after which a failed member's name is free. Thane only.")
+    Key::new("dead_node_reclaim_time", Kind::Duration, "Time after which a failed member's name can be reused. Thane only.")
         .default("1ms")
         .zero_counts(),
-    Key::new("disable_name_resolution", Kind::Bool, "Take no vote when two members have one name."),
-    Key::new("disable_coordinates", Kind::Bool, "Estimate no round trip times."),
+    Key::new("disable_name_resolution", Kind::Bool, "Do not hold a vote to resolve name conflicts."),
+    Key::new("disable_coordinates", Kind::Bool, "Do not estimate round-trip times."),
     Key::new(
         "disable_near_first",
         Kind::Bool,
-        "Gossip with all members alike, not mostly with those nearby. Thane only.",
+        "Gossip with all members equally, instead of preferring nearby members. Thane only.",
     )
-    .flag("disable-near-first"),
-    Key::new("disable_topics", Kind::Bool, "Take no part in topics. Thane only.").flag("disable-topics"),
-    Key::new("disable_kv", Kind::Bool, "Have no part of the store of keys and values. Thane only.").flag("disable-kv"),
-    Key::new("validate_node_names", Kind::Bool, "Refuse a node name that is no host name."),
-    Key::new("user_event_size_limit", Kind::Int, "Longest user event in bytes, at most 9216."),
-    Key::new("query_size_limit", Kind::Int, "Longest query in bytes."),
-    Key::new("query_response_size_limit", Kind::Int, "Longest answer to a query in bytes."),
+    .flag(Topic::Gossip, "disable-near-first"),
+    Key::new("disable_topics", Kind::Bool, "Do not participate in topics. Thane only.")
+        .flag(Topic::Storage, "disable-topics"),
+    Key::new("disable_kv", Kind::Bool, "Do not replicate the key-value store. Thane only.")
+        .flag(Topic::Storage, "disable-kv"),
+    Key::new("validate_node_names", Kind::Bool, "Reject a node name that is not a valid hostname."),
+    Key::new("user_event_size_limit", Kind::Int, "Maximum size of a user event, in bytes, up to 9216."),
+    Key::new("query_size_limit", Kind::Int, "Maximum size of a query, in bytes."),
+    Key::new("query_response_size_limit", Kind::Int, "Maximum size of a query response, in bytes."),
     Key::new("statsite_addr", Kind::Text, "Address of a statsite server to send metrics to.").also(&["statsite_address"]),
     Key::new("statsd_addr", Kind::Text, "Address of a statsd server to send metrics to.").also(&["statsd_address"]),
-    Key::new("metrics_addr", Kind::Text, "Address to serve Prometheus' text on at /metrics, HOST:PORT. Thane only.")
-        .flag("metrics-addr"),
+    Key::new("metrics_addr", Kind::Text, "Address to serve Prometheus metrics on at /metrics, as HOST:PORT. Thane only.")
+        .flag(Topic::Diagnostics, "metrics-addr"),
     Key::new(
         "http_addr",
         Kind::Text,
-        "Address for HTTP, HOST:PORT: Consul's API, and this program's own. Consul has 127.0.0.1:8500. Thane only.",
+        "Address to serve the Consul and Thane HTTP APIs on, as HOST:PORT. Consul uses 127.0.0.1:8500. Thane only.",
     )
-    .flag("http-addr"),
+    .flag(Topic::Apis, "http-addr"),
     Key::new(
         "http_kv",
         Kind::Text,
-        "Whose keys HTTP has at /v1/kv: those of the store, or with 'order' those that the voters decide, with locks. Thane only.",
+        "Backend for /v1/kv: 'store' (eventually consistent) or 'order' (Raft; required for locks). Thane only.",
     )
-    .flag("http-kv")
+    .flag(Topic::Apis, "http-kv")
     .default("store"),
-    Key::new("http_hosts", Kind::List, "Further name under which clients reach the HTTP address. Thane only.")
-        .flag("http-host"),
-    Key::new("http_cert_file", Kind::Text, "Certificate for HTTPS, with its chain, as PEM. Thane only."),
-    Key::new("http_key_file", Kind::Text, "Private key of that certificate, as PEM. Thane only."),
-    Key::new("dns_addr", Kind::Text, "Address for DNS, HOST:PORT: finds services. Consul has 127.0.0.1:8600. Thane only.")
-        .flag("dns-addr"),
-    Key::new("domain", Kind::Text, "Domain of services in DNS. Thane only.").flag("domain").default("consul"),
-    Key::new("cell", Kind::Text, "Cell of this member in a fleet of clusters: NAME, or NAME/COUNT for one of so many. Thane only.")
-        .flag("cell"),
-    Key::new("fleet", Kind::Text, "Fleet of the cell. Cells of different fleets never talk. Thane only.").flag("fleet"),
-    Key::new("cell_gateway", Kind::Bool, "If a cell has gateways, only they connect to other cells. Thane only.")
-        .flag("cell-gateway"),
-    Key::new("datacenter", Kind::Text, "Name of this cluster for clients of Consul, unless it is a cell. Thane only.")
-        .flag("datacenter")
-        .default("dc1"),
-    Key::new("recursors", Kind::List, "DNS server for all other domains, ADDR or ADDR:PORT. Thane only.")
-        .flag("recursor"),
-    Key::new("dns_ttl", Kind::Duration, "How long clients may keep an answer of DNS. Thane only.").flag("dns-ttl"),
-    Key::new("dns_only_passing", Kind::Bool, "Leave services with a warning out of DNS. Thane only.")
-        .flag("dns-only-passing"),
+    Key::new("http_hosts", Kind::List, "Additional hostname that clients may use to reach the HTTP address. Thane only.")
+        .flag(Topic::Apis, "http-host"),
+    Key::new("http_cert_file", Kind::Text, "PEM file with the HTTPS certificate and its chain. Thane only."),
+    Key::new("http_key_file", Kind::Text, "PEM file with the HTTPS certificate's private key. Thane only."),
+    Key::new(
+        "dns_addr",
+        Kind::Text,
+        "Address to serve DNS for service discovery on, as HOST:PORT. Consul uses 127.0.0.1:8600. Thane only.",
+    )
+    .flag(Topic::Services, "dns-addr"),
+    Key::new("domain", Kind::Text, "DNS domain for services. Thane only.").flag(Topic::Services, "domain").default("consul"),
+    Key::new(
+        "cell",
+        Kind::Text,
+        "This member's cell in a fleet of clusters, as NAME, or NAME/COUNT for one of COUNT cells. Thane only.",
+    )
+    .flag(Topic::Cells, "cell"),
+    Key::new("fleet", Kind::Text, "Fleet that the cell belongs to. Cells in different fleets never communicate. Thane only.")
+        .flag(Topic::Cells, "fleet"),
+    Key::new(
+        "cell_gateway",
+        Kind::Bool,
+        "Make this member a gateway. If a cell has gateways, only they connect to other cells. Thane only.",
+    )
+    .flag(Topic::Cells, "cell-gateway"),
+    Key::new(
+        "datacenter",
+        Kind::Text,
+        "Datacenter name reported to Consul clients, unless the cluster is a cell. Thane only.",
+    )
+    .flag(Topic::Services, "datacenter")
+    .default("dc1"),
+    Key::new("recursors", Kind::List, "Upstream DNS server for all other domains, as ADDR or ADDR:PORT. Thane only.")
+        .flag(Topic::Services, "recursor"),
+    Key::new("dns_ttl", Kind::Duration, "How long clients may cache a DNS response. Thane only.")
+        .flag(Topic::Services, "dns-ttl"),
+    Key::new("dns_only_passing", Kind::Bool, "Omit services in the warning state from DNS responses. Thane only.")
+        .flag(Topic::Services, "dns-only-passing"),
     Key::new(
         "enable_services",
         Kind::Bool,
-        "List services of this member, and know those of all others, also without HTTP and DNS. Thane only.",
+        "Publish this member's services and track other members' services, even without HTTP or DNS. Thane only.",
     )
-    .flag("services"),
-    Key::new("MsgpackUseNewTimeFormat", Kind::Ignored, "Known to the newest Serf; nothing depends on it."),
+    .flag(Topic::Services, "services"),
+    Key::new("MsgpackUseNewTimeFormat", Kind::Ignored, "Accepted for compatibility with the latest Serf, and ignored."),
 ];
 
 #[cfg(test)]

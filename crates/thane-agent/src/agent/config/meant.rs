@@ -21,7 +21,7 @@ pub(super) fn remedy(name: &str, group: &str) -> String {
     }
     let typed = plain(name);
     if FLAGS_ONLY.contains(&typed.as_str()) {
-        return format!("{name} is a flag and no key: a file cannot name others");
+        return format!("{name} is a flag, not a key: a configuration file cannot include other files");
     }
     let spelt: Vec<(String, &Key)> = KEYS
         .iter()
@@ -30,19 +30,19 @@ pub(super) fn remedy(name: &str, group: &str) -> String {
     let near = nearest(&typed, spelt.iter().map(|(spelling, _key)| spelling.as_str()));
     match near.and_then(|near| spelt.iter().find(|(spelling, _key)| spelling == near)) {
         Some((_spelling, key)) => suggestion(key, group),
-        None => format!("there is no key {name}"),
+        None => format!("unknown key {name}"),
     }
 }
 
 fn suggestion(key: &Key, group: &str) -> String {
     let (own_group, name) = key.name.split_once('.').unwrap_or(("", key.name));
     let opposite = match key.flag {
-        Some(flag) if flag.form == Form::Opposite => ", which says the opposite",
+        Some(flag) if flag.form == Form::Opposite => ", which has the opposite meaning",
         _ => "",
     };
     match (group, own_group) {
         (group, own) if group == own => format!("did you mean {name}{opposite}?"),
-        (_, "") => format!("did you mean {name}? It belongs before '{group}', not into it"),
+        (_, "") => format!("did you mean {name}? It belongs before '{group}', not inside it"),
         (_, own) => format!("did you mean {name} in '{own}'?"),
     }
 }
@@ -51,11 +51,13 @@ fn suggestion(key: &Key, group: &str) -> String {
 pub(in crate::agent) fn flag_remedy(name: &str) -> Option<String> {
     let key = key_called(name)?;
     Some(match key.flag {
-        Some(Flag { name: flag, form: Form::Opposite }) => {
-            format!("There is no flag -{name}; did you mean -{flag}, which says the opposite?")
+        Some(Flag { name: flag, form: Form::Opposite, .. }) => {
+            format!("Unknown flag -{name}; did you mean -{flag}, which has the opposite meaning?")
         }
-        Some(flag) => format!("There is no flag -{name}; did you mean -{}?", flag.name),
-        None => format!("There is no flag -{name}: write {} into a file for -config-file.", key.name),
+        Some(flag) => format!("Unknown flag -{name}; did you mean -{}?", flag.name),
+        None => {
+            format!("Unknown flag -{name}; set {} in a configuration file (-config-file) instead.", key.name)
+        }
     })
 }
 
@@ -94,13 +96,17 @@ mod tests {
             ("encrypt", "", "did you mean encrypt_key?"),
             ("bind_addr", "", "did you mean bind?"),
             ("retryMax", "", "did you mean retry_max_attempts?"),
-            ("disable_compression", "", "did you mean enable_compression, which says the opposite?"),
+            ("disable_compression", "", "did you mean enable_compression, which has the opposite meaning?"),
             ("mdns_iface", "", "did you mean interface in 'mdns'?"),
-            ("encrypt_key", "mdns", "did you mean encrypt_key? It belongs before 'mdns', not into it"),
+            ("encrypt_key", "mdns", "did you mean encrypt_key? It belongs before 'mdns', not inside it"),
             ("nod_name", "", "did you mean node_name?"),
             ("encrpyt", "", "did you mean encrypt_key?"),
-            ("config_dir", "", "config_dir is a flag and no key: a file cannot name others"),
-            ("unheard_of", "", "there is no key unheard_of"),
+            (
+                "config_dir",
+                "",
+                "config_dir is a flag, not a key: a configuration file cannot include other files",
+            ),
+            ("unheard_of", "", "unknown key unheard_of"),
         ] {
             assert_eq!(remedy(written, group), said, "{written}");
         }
@@ -109,10 +115,16 @@ mod tests {
     #[test]
     fn keys_that_are_used_as_flags_lead_to_the_flag() {
         for (name, said) in [
-            ("encrypt-key", Some("There is no flag -encrypt-key; did you mean -encrypt?")),
-            ("node_name", Some("There is no flag -node_name; did you mean -node?")),
-            ("enable-compression", Some("did you mean -disable-compression, which says the opposite?")),
-            ("rpc-auth", Some("There is no flag -rpc-auth: write rpc_auth into a file for -config-file.")),
+            ("encrypt-key", Some("Unknown flag -encrypt-key; did you mean -encrypt?")),
+            ("node_name", Some("Unknown flag -node_name; did you mean -node?")),
+            (
+                "enable-compression",
+                Some("did you mean -disable-compression, which has the opposite meaning?"),
+            ),
+            (
+                "rpc-auth",
+                Some("Unknown flag -rpc-auth; set rpc_auth in a configuration file (-config-file) instead."),
+            ),
             ("unheard-of", None),
         ] {
             let found = flag_remedy(name);

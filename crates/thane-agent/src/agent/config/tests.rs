@@ -100,7 +100,7 @@ fn problems_are_told_with_their_place_and_remedy() {
              * '' has invalid keys: nod_name\n\
              * 'protocol' expected type 'int', got unconvertible type 'string', value: '4'\n\n\
              c.json:2:3: did you mean node_name?\n\
-             c.json:3:15: here belongs a number without quotes",
+             c.json:3:15: expected a number without quotes",
         ),
         (
             "c.json",
@@ -113,7 +113,7 @@ fn problems_are_told_with_their_place_and_remedy() {
             "# comment\nnode_name = 5\n",
             "Error decoding 'c.toml': 1 error(s) decoding:\n\n\
              * 'node_name' expected type 'string', got unconvertible type 'int64', value: '5'\n\n\
-             c.toml:2:13: here belongs a text in quotes",
+             c.toml:2:13: expected a quoted string",
         ),
     ] {
         assert_eq!(layered(&[(file, text)], &[file], &[]), Err(message.to_owned()), "{text}");
@@ -195,7 +195,7 @@ fn of_a_directory_capitals_are_read_and_leftovers_are_not() {
     ];
     assert_eq!(layered(&files, &["d"], &[]).unwrap().text("node_name"), Some("capital"));
     let nothing = layered(&[("d/agent.conf", "{}")], &["d"], &[]).unwrap();
-    assert!(nothing.warnings()[0].contains("there is no *.json and no *.toml in "), "{nothing:?}");
+    assert!(nothing.warnings()[0].contains("contains no *.json or *.toml files"), "{nothing:?}");
 }
 
 /// Each of these mistakes could otherwise leave the agent running without encryption.
@@ -232,7 +232,10 @@ fn whoever_asks_for_encryption_gets_it_or_is_refused() {
     }
     let tag = format!("-tag=encrypt_key={KEY}");
     let refused = layered::<&str>(&[], &[], &[&tag]).unwrap_err();
-    assert_eq!(refused, "Error: -tag encrypt_key=... is a tag, which all members see; write -encrypt");
+    assert_eq!(
+        refused,
+        "Error: -tag encrypt_key=... sets a tag, which is visible to all members; write -encrypt"
+    );
     assert!(layered::<&str>(&[], &[], &["-tag=encrypt=yes"]).is_ok(), "this one is meant");
 }
 
@@ -241,9 +244,9 @@ fn what_may_not_be_meant_is_told_by_name() {
     let toml = "[tags]\nrole = \"a\"\nlog_level = \"debug\"\n";
     let found = layered(&[("c.toml", toml)], &["c.toml"], &[]).unwrap();
     assert_eq!(found.warnings().len(), 1);
-    assert!(found.warnings()[0].ends_with("c.toml:3:1: log_level is a tag here, because it stands below [tags]; if you mean the setting, write it above [tags]"));
+    assert!(found.warnings()[0].ends_with("c.toml:3:1: log_level is a tag here, because it appears below [tags]; if you mean the setting, write it above [tags]"));
     let empty = layered(&[("c.toml", " \n")], &["c.toml"], &[]).unwrap();
-    assert!(empty.warnings()[0].ends_with("c.toml' is empty, so that it sets nothing"), "{empty:?}");
+    assert!(empty.warnings()[0].ends_with("c.toml' is empty, so it has no effect"), "{empty:?}");
     let refused = layered(&[("c.toml", "[tags]\nprotocol = 4\n")], &["c.toml"], &[]).unwrap_err();
     assert!(refused.contains("c.toml:2:1: write protocol above [tags]"), "{refused}");
     let json = r#"{"node_name": "a", "node_name": "b", "tags": {"log_level": "x"}, "rpc_auth": ""}"#;
@@ -251,7 +254,7 @@ fn what_may_not_be_meant_is_told_by_name() {
     assert_eq!(found.text("node_name"), Some("b"));
     let said = found.warnings().join("\n");
     assert!(
-        said.contains("node_name is set here once more")
+        said.contains("node_name is set again here")
             && said.contains("rpc_auth is empty")
             && !said.contains("log_level"),
         "{said}"

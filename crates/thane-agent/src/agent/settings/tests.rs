@@ -51,7 +51,7 @@ async fn what_cannot_be_is_refused_in_serfs_words_with_a_remedy() {
         (
             "-iface=nosuch0",
             "Invalid network interface: route ip+net: no such network interface",
-            "'nosuch0' is none of ",
+            "'nosuch0' is not one of ",
         ),
         ("-encrypt=%%%", "Invalid encryption key: illegal base64 data at input byte 0", "'thane keygen'"),
         ("-profile=moon", "Unknown profile: moon", "lan, wan or local"),
@@ -79,7 +79,7 @@ async fn a_key_is_read_from_any_file_and_a_missing_one_is_told() {
         assert_eq!(place.encrypt_key.as_deref(), Some(&b"0123456789abcdef"[..]), "{given:?}");
     }
     let refused = refusal(&["-encrypt="]).await;
-    assert!(refused.starts_with("Error: -encrypt is empty, so nothing would be encrypted"), "{refused}");
+    assert!(refused.starts_with("Error: -encrypt is empty, so traffic would not be encrypted"), "{refused}");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn arguments_that_are_no_flags_are_ignored_with_a_warning() {
     let found = settings(&["-node=a", "join=10.0.0.1", "-tag=x=y"]);
     assert_eq!(
         found.warnings,
-        ["Warning: ignoring 'join=10.0.0.1' and what follows: the agent takes only flags"]
+        ["Warning: ignoring 'join=10.0.0.1' and the arguments after it: the agent takes only flags"]
     );
     assert!(found.tags.is_empty());
 }
@@ -154,10 +154,10 @@ async fn sf_256_networks_have_names_and_one_address_each() {
         assert!(found.starts_with(message), "{given}: {found}");
     }
     let twice = refusal(&["-advertise-network=lan=10.0.0.1", "-advertise-network=lan"]).await;
-    assert!(twice.starts_with("Invalid network: 'lan' is named twice"), "{twice}");
+    assert!(twice.starts_with("Invalid network: 'lan' is listed twice"), "{twice}");
     let many: Vec<String> = (0..=NETWORKS_MAX).map(|n| format!("-advertise-network=n{n}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    assert!(refusal(&many).await.starts_with("Invalid networks: 17 are too many; at most 16"));
+    assert!(refusal(&many).await.starts_with("Invalid networks: 17 are listed, but the maximum is 16"));
 }
 
 fn from_file(text: &str) -> Result<Settings, String> {

@@ -32,8 +32,8 @@ pub(super) fn read(parsed: &Parsed, client: &mut Client, read: ReadKeys) -> Resu
 pub(super) fn write(parsed: &Parsed, edit: KeyEdit) -> Result<(), Failure> {
     if !matches!(edit.action(), Some(EditAction::Put | EditAction::Delete)) || edit.lasts_ms > 0 {
         return Err(Failure::mendable(
-            "Consistent keys have one value each, which stays.",
-            "Sets, maps and -ttl are for keys of the store: leave out -consistent.",
+            "A consistent key holds a single value and cannot expire.",
+            "Sets, maps and -ttl are available only in the store; omit -consistent.",
         ));
     }
     write_all(&mut connect(parsed)?, vec![edit]).map_err(|error| failed("writing the key", &error))

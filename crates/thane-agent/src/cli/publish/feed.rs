@@ -121,8 +121,8 @@ impl<'a> Feed<'a> {
                 Ok(published) => {
                     if trouble_since.is_some() {
                         let lines = lines(self.confirmed + 1, messages.len());
-                        let twice = if is_in_doubt { ", perhaps twice" } else { "" };
-                        complain(&format!("It goes on. Published: {lines}{twice}.\n"));
+                        let twice = if is_in_doubt { ", possibly twice" } else { "" };
+                        complain(&format!("Resumed. Published: {lines}{twice}.\n"));
                     }
                     self.confirmed += messages.len();
                     let doubt = Doubt::of(&published);
@@ -145,10 +145,10 @@ impl<'a> Feed<'a> {
             if is_new {
                 let reason = match &setback.failure {
                     Failure::Told { message, .. } => message.as_str(),
-                    _ => "The agent is away",
+                    _ => "The agent is unavailable",
                 };
                 complain(&format!(
-                    "{reason}. Line {} and those behind it wait for the agent, {} seconds at most.\n",
+                    "{reason}. Holding line {} and later lines for up to {} seconds, until the agent is back.\n",
                     self.confirmed + 1,
                     PATIENCE.as_secs()
                 ));
@@ -180,9 +180,7 @@ impl<'a> Feed<'a> {
     /// Builds the failure for a line that is too long for a message.
     fn too_long(&self) -> Failure {
         let line = self.confirmed + 1;
-        self.broken_off(&format!(
-            "Line {line} has more than the {MESSAGE_BYTES_MAX} bytes that a message may have"
-        ))
+        self.broken_off(&format!("Line {line} exceeds the maximum message size of {MESSAGE_BYTES_MAX} bytes"))
     }
 
     /// Builds the failure for a problem with the input.
@@ -194,8 +192,8 @@ impl<'a> Feed<'a> {
 /// Summarizes how many lines were confirmed, and which of the following lines are in doubt or unsent.
 fn account(confirmed: usize, in_doubt: usize) -> String {
     let unsent = match in_doubt {
-        0 => format!("Not sent: line {} and those behind it.", confirmed + 1),
-        _ => format!("In doubt: {}. Not sent: those behind.", lines(confirmed + 1, in_doubt)),
+        0 => format!("Not sent: line {} and later lines.", confirmed + 1),
+        _ => format!("Possibly published: {}. Not sent: later lines.", lines(confirmed + 1, in_doubt)),
     };
     format!("Published: {confirmed} lines. {unsent}")
 }
@@ -265,9 +263,9 @@ mod tests {
     #[test]
     fn each_line_is_accounted_for() {
         for (confirmed, in_doubt, expected) in [
-            (0, 0, "Published: 0 lines. Not sent: line 1 and those behind it."),
-            (20, 1, "Published: 20 lines. In doubt: line 21. Not sent: those behind."),
-            (20, 3, "Published: 20 lines. In doubt: lines 21 to 23. Not sent: those behind."),
+            (0, 0, "Published: 0 lines. Not sent: line 1 and later lines."),
+            (20, 1, "Published: 20 lines. Possibly published: line 21. Not sent: later lines."),
+            (20, 3, "Published: 20 lines. Possibly published: lines 21 to 23. Not sent: later lines."),
         ] {
             assert_eq!(account(confirmed, in_doubt), expected);
         }

@@ -1,0 +1,123 @@
+//! Generates `docs/reference/cli.md` from the same definitions as the manual pages, and checks that it is current.
+
+use std::fs;
+use std::path::Path;
+
+use super::push;
+use crate::cli::{COMMANDS, Command};
+use crate::goflags::Width;
+
+const REGENERATE: &str = "THANE_BLESS=1 cargo test -p thane-agent --lib cli::man";
+
+const INTRODUCTION: &str = "\
+This page lists every `thane` command and its flags. `thane help COMMAND` prints the same text, and `thane man COMMAND`
+prints it as a manual page. For the agent's configuration files, see [Configuration](configuration.md).
+
+`-name=value`, `-name value`, `--name=value` and `--name value` are equivalent. A boolean flag takes a value only after
+`=`, as in `-coalesce=false`. A flag that is shown with `...` can be repeated.
+";
+
+fn reference() -> String {
+    let mut page =
+        format!("# Command line\n\n<!-- Generated. To update, run: {REGENERATE} -->\n\n{INTRODUCTION}");
+    push_index(&mut page, COMMANDS);
+    for command in COMMANDS {
+        push_command(&mut page, "##", command);
+        for subcommand in command.subcommands() {
+            push_command(&mut page, "###", subcommand);
+        }
+    }
+    page
+}
+
+/// Appends a table of commands that links to their sections.
+fn push_index(page: &mut String, commands: &[Command]) {
+    push(page, "\n| Command | Description |\n| --- | --- |");
+    for command in commands {
+        let name = (command.flags)().command();
+        push(
+            page,
+            &format!("| [`{name}`](#thane-{}) | {} |", name.replace(' ', "-"), escaped(command.synopsis)),
+        );
+    }
+}
+
+/// Appends a command's section. `level` is the heading's Markdown prefix.
+fn push_command(page: &mut String, level: &str, command: &Command) {
+    let flags = (command.flags)();
+    push(
+        page,
+        &format!("\n{level} thane {}\n\n```text\nthane {}\n```\n", flags.command(), flags.usage_line()),
+    );
+    page.push_str(&description(flags.about()));
+    for section in flags.sections() {
+        if let Some(heading) = section.heading {
+            push(page, &format!("\n{level}# {heading}"));
+        }
+        push(page, "\n| Flag | Description |\n| --- | --- |");
+        for flag in section.flags {
+            push(
+                page,
+                &format!("| `{}` | {} |", flag.title, escaped(&flag.help_and_default).replace('\n', " ")),
+            );
+        }
+    }
+    if !command.subcommands().is_empty() {
+        push_index(page, command.subcommands());
+    }
+    if !flags.examples().is_empty() {
+        push(page, &format!("\nExamples:\n\n```sh\n{}\n```", flags.examples().join("\n")));
+    }
+}
+
+/// Converts a command's description to Markdown. Indented lines become a code block.
+fn description(about: &str) -> String {
+    let is_code = |line: &str| line.starts_with(' ');
+    let lines: Vec<&str> = about.lines().collect();
+    let blocks = lines.chunk_by(|a, b| is_code(a) == is_code(b)).map(|block| {
+        let text = block.join("\n");
+        if is_code(&text) {
+            format!("```text\n{text}\n```\n")
+        } else {
+            Width::MAX.prose("", &escaped(text.trim()))
+        }
+    });
+    blocks.filter(|block| !block.is_empty()).collect::<Vec<_>>().join("\n")
+}
+
+/// Escapes text for Markdown. Underscores need no escape, since help has them only inside words.
+fn escaped(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if r"\`*<[|#".contains(character) {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+    // A lone dash would start a list if it were wrapped to the start of a line.
+    escaped.replace(" - ", r" \- ")
+}
+
+#[test]
+fn the_cli_reference_is_current() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/cli.md");
+    let page = reference();
+    if std::env::var_os("THANE_BLESS").is_some() {
+        fs::write(&path, &page).unwrap();
+    }
+    let is_current = fs::read_to_string(&path).is_ok_and(|committed| committed == page);
+    assert!(is_current, "docs/reference/cli.md is out of date; regenerate it: {REGENERATE}");
+}
+
+#[test]
+fn help_text_is_not_read_as_markdown() {
+    assert_eq!(escaped("*.json, a|b, <c> or - for rpc_auth"), r"\*.json, a\|b, \<c> or \- for rpc_auth");
+}
+
+#[test]
+fn indented_lines_become_a_code_block() {
+    assert_eq!(
+        description("For\nexample:\n\n  a | b\n\nDone."),
+        "For example:\n\n```text\n  a | b\n```\n\nDone.\n"
+    );
+}
