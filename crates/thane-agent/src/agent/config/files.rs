@@ -79,7 +79,7 @@ fn read_path(given: &str) -> Vec<Result<Contents, Rejected>> {
         Ok((path, files)) if files.is_empty() => {
             let mut nothing = Layer::default();
             nothing.warn(format!(
-                "Warning: there is no *.json and no *.toml in '{path}', so that it sets nothing"
+                "Warning: '{path}' contains no *.json or *.toml files, so it has no effect"
             ));
             vec![Ok((nothing, Specs::default()))]
         }
