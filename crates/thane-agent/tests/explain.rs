@@ -145,10 +145,7 @@ fn a_killed_and_a_suspended_member_are_explained_and_found() {
     assert_eq!(ask(1, &["force-leave", "n2"]).exit_code, Some(0));
     wait_for_status(1, "n2", "left");
     let text = ask(1, &["explain", "n2"]).stdout;
-    assert!(
-        text.contains("it was force-left") || text.contains("was removed with force-leave"),
-        "{text}"
-    );
+    assert!(text.contains("it was force-left") || text.contains("was removed with force-leave"), "{text}");
 }
 
 #[test]
