@@ -88,7 +88,9 @@ const REPLICAS: [Replica; 4] = [
         stale: ("catalog-stale", Severity::Warning),
         loading: "catalog-loading",
         reconnect: RECONNECT_MEMBERS,
-        capacities: &[],
+        capacities: &store_capacities(
+            "At the limit, /v1/catalog/register fails. Find unused external nodes in /v1/catalog/nodes, and deregister them.",
+        ),
     },
 ];
 

@@ -28,7 +28,7 @@ impl Storage for Disk {
                 match change {
                     Change::Put { key, value } => _ = rows.insert((*layer, key.clone()), value.clone()),
                     Change::Remove { from, until } => {
-                        rows.retain(|(number, key), _| number != layer || !(from..until).contains(&key))
+                        rows.retain(|(number, key), _| number != layer || !(from..until).contains(&key));
                     }
                 }
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use thane::consistent::limits::{BYTES_MAX, SESSIONS_MAX};
+use thane::kv::limits::{SYSTEM_BYTES_MAX, SYSTEM_KEYS_MAX};
 use thane_wire::rpc::Stats;
 
 use super::survey::{self, Survey};
@@ -29,6 +30,13 @@ pub(super) async fn sections(agent: &Agent, survey: Survey) -> Stats {
     }
     if agent.node.kv().get(RESTORE_MARKER).is_some() {
         add("store", "restore", &"incomplete");
+    }
+    // Of the catalog, only the external services have a limit for the whole cluster.
+    if let Ok(system) = agent.node.system().status().await {
+        add("catalog", "keys", &system.keys);
+        add("catalog", "keys_max", &SYSTEM_KEYS_MAX);
+        add("catalog", "bytes", &system.bytes);
+        add("catalog", "bytes_max", &SYSTEM_BYTES_MAX);
     }
     if let Some(usage) = replicas.consistent_usage.or(survey.consistent) {
         add(CONSISTENT, "bytes", &usage.bytes);

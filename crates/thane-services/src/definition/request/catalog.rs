@@ -145,7 +145,7 @@ const CHANGE: &[Field<CatalogChange>] = &[
     field("id", "ID", |change, tree, from| from.id(tree, &mut change.registration.node.id)),
     field("node", "Node", |change, tree, from| from.id(tree, &mut change.registration.node.name)),
     field("address", "Address", |change, tree, from| {
-        from.address(tree, &mut change.registration.node.address)
+        from.address(tree, &mut change.registration.node.address);
     }),
     field("tagged_addresses", "TaggedAddresses", |change, tree, from| {
         from.map(tree, &mut change.registration.node.tagged_addresses, Decoder::address);

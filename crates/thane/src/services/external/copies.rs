@@ -76,14 +76,14 @@ impl Holder {
         let needed = (!peers.earlier.is_empty()).then(|| index.nodes().filter(|node| node.is_external()));
         for node in needed.into_iter().flatten() {
             let holders = all_copies.get(&*node.name).into_iter().flatten();
-            let is_ours = match holders.clone().find(|(member, _)| peers.candidates.contains(*member)) {
-                Some((holder, _)) => **holder == *own,
-                None => {
-                    let since = was_vacant.get(&node.name).copied().unwrap_or(now);
-                    self.vacant.insert(Arc::clone(&node.name), since);
-                    self.is_waiting |= now.since(since) < patience;
-                    now.since(since) >= patience
-                }
+            let live_holder = holders.clone().find(|(member, _)| peers.candidates.contains(*member));
+            let is_ours = if let Some((holder, _)) = live_holder {
+                **holder == *own
+            } else {
+                let since = was_vacant.get(&node.name).copied().unwrap_or(now);
+                self.vacant.insert(Arc::clone(&node.name), since);
+                self.is_waiting |= now.since(since) < patience;
+                now.since(since) >= patience
             };
             if is_ours {
                 let abandoned =

@@ -99,7 +99,9 @@ impl ExternalServices {
         let revived = peers.earlier.iter().filter(|(_, status)| peers.rank == 0 && **status == Status::Alive);
         let owners: Vec<_> = revived.map(|(name, _)| &**name).chain([own]).collect();
         let settled = self.change(|plan| {
-            owners.iter().for_each(|owner| plan.settle_removals(owner));
+            for owner in owners {
+                plan.settle_removals(owner);
+            }
             Ok::<_, WriteError>(())
         });
         result.and(settled.await)
