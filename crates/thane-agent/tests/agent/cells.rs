@@ -150,7 +150,7 @@ fn a_cell_is_a_datacenter_also_through_a_gateway() {
     wait_for(&b, "kv -shared get size", "large");
 
     let first = http(&web, "GET /v1/kv/color?dc=us", "").to_lowercase();
-    let index = first.lines().find_map(|line| line.strip_prefix("X-Consul-Index: ")).unwrap();
+    let index = first.lines().find_map(|line| line.strip_prefix("x-consul-index: ")).unwrap();
     std::thread::scope(|threads| {
         let blocked = threads.spawn(|| http(&web, &format!("GET /v1/kv/color?dc=us&raw&index={index}"), ""));
         succeeds(&b, "kv put color red");

@@ -285,7 +285,7 @@ fn keys_are_written_read_and_watched() {
     assert_eq!((&color["key"], &color["value"]), (&json!("config/color"), &json!("blue")));
     let raw = alpha.ask("GET", "kv/config/color?raw", "");
     assert_eq!((raw.status, raw.body.as_str()), (200, "blue"));
-    assert!(raw.head.contains("Content-Type: text/plain"), "{raw:?}");
+    assert!(raw.head.contains("content-type: text/plain"), "{raw:?}");
 
     let mut changes = alpha.stream("kv?prefix=config/", "");
     assert_eq!(changes.next().unwrap(), color);
@@ -421,7 +421,7 @@ fn mistakes_are_answered_with_a_sentence() {
         let answer = alpha.ask(method, path, body);
         assert_eq!(answer.status, status, "{method} {path}: {answer:?}");
         assert!(answer.body.contains(sentence) && answer.body.lines().count() == 1, "{path}: {answer:?}");
-        assert!(answer.head.contains("Content-Type: text/plain"), "{path}: {answer:?}");
+        assert!(answer.head.contains("content-type: text/plain"), "{path}: {answer:?}");
     }
     let json = "Content-Type: application/json\r\n";
     let refused = alpha.ask_with("POST", "/v1/thane/topics/t/messages", json, "{\"v\":1}");
@@ -459,11 +459,11 @@ fn metrics_are_on_the_same_server() {
     let alpha = Served::start(12, &["-node=alpha"]);
     let answer = alpha.ask_with("GET", "/metrics", "", "");
     assert_eq!(answer.status, 200);
-    assert!(answer.head.contains("Content-Type: text/plain; version=0.0.4"), "{answer:?}");
+    assert!(answer.head.contains("content-type: text/plain; version=0.0.4"), "{answer:?}");
     assert!(answer.body.contains("# TYPE thane_packets_sent_total counter\n"), "{answer:?}");
     // Where tools look for them that know Consul.
     let answer = alpha.ask_with("GET", "/v1/agent/metrics?format=prometheus", "", "");
-    assert!(answer.status == 307 && answer.head.contains("Location: /metrics\r\n"), "{answer:?}");
+    assert!(answer.status == 307 && answer.head.contains("location: /metrics\r\n"), "{answer:?}");
     let summary = alpha.ask_with("GET", "/v1/agent/metrics", "", "").json();
     assert!(summary["Counters"].is_array() && summary["Timestamp"].is_string(), "{summary}");
 }

@@ -23,5 +23,5 @@ fn the_agent_raises_its_file_limit_and_keeps_a_reserve() {
     served.agent.wait_for("that address has reached its connection limit");
     assert_eq!(served.agent.client().ask(9, &Request::Members, 2).len(), 2, "the RPC still works");
     drop(clients);
-    assert!(!served.agent.says("Too many open files"), "{}", served.agent.said());
+    assert!(!served.agent.said().contains("Too many open files"), "{}", served.agent.said());
 }
