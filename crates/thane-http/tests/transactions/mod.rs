@@ -80,3 +80,16 @@ async fn a_stale_read_needs_no_leader() {
     agent.stop_voter().await;
     assert_eq!(results(&transact(&agent, "?stale", [operation("get", "a")]).await), json!([["a", "MQ=="]]));
 }
+
+#[tokio::test]
+async fn a_request_is_decoded_as_go_decodes_it() {
+    let agent = Agent::start_with_voter("a", "decoding").await;
+    let sloppy = json!({"kv": {"verb": "set", "KEY": "Up", "value": "MQ==", "Flags": null}, "Node": null});
+    let written = transact(&agent, "", [sloppy, operation("get", "Up")]).await;
+    assert_eq!(results(&written), json!([["Up", null], ["Up", "MQ=="]]));
+    assert_eq!(results(&ask(agent.http, &Request::put("/v1/txn", "null")).await), json!([]));
+    assert_eq!(
+        transact(&agent, "", [operation("set", "")]).await.json()["Errors"][0]["What"],
+        "Must provide key"
+    );
+}

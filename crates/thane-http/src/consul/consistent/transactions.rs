@@ -17,7 +17,7 @@ use thane::consistent::{
     ConsistentError, ConsistentKv, ConsistentStore, IdenticalCas, Pair, Refusal, Step, Why, limits,
 };
 
-use self::operation::{Failure, KeyRequest, Operation, Request, empty_pair, without_value};
+use self::operation::{Failure, KeyRequest, Operation, empty_pair, without_value};
 use self::plan::Plan;
 use super::keys::PairDocument;
 use super::{Mode, add_freshness, keys_of, undecided};
@@ -76,12 +76,11 @@ fn parse(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {
         let text = format!("Request body({} bytes) too large, max size: {BODY_BYTES_MAX} bytes", body.len());
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
-    let requests: Vec<Request> = serde_json::from_slice(body)
-        .map_err(|error| ApiError::bad_request(format!("Failed to parse body: {error}")))?;
+    let requests = operation::decode(body)?;
     if requests.len() > limits::LARGE_STEPS_MAX {
         return Err(too_many_operations(requests.len(), limits::LARGE_STEPS_MAX, ""));
     }
-    requests.into_iter().map(Request::on_key).collect()
+    Ok(requests)
 }
 
 fn too_many_operations(count: usize, limit: usize, advice: &str) -> ApiError {
@@ -171,14 +170,7 @@ async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, A
 
 /// Whether a large transaction was refused as a whole, which replicas report as an invalid first step.
 fn was_not_admitted(operations: &[Operation], refusals: &[Refusal]) -> bool {
-    let is_first_invalid = matches!(
-        operations.first(),
-        Some(Operation::Step(Step::Put { key, .. } | Step::Acquire { key, .. }))
-            if !(1..=limits::KEY_BYTES_MAX).contains(&key.len())
-    );
-    operations.len() > limits::STEPS_MAX
-        && refusals == [Refusal { step: 0, why: Why::Invalid }]
-        && !is_first_invalid
+    operations.len() > limits::STEPS_MAX && refusals == [Refusal { step: 0, why: Why::Invalid }]
 }
 
 #[derive(Debug, Serialize)]

@@ -7,31 +7,45 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use thane::consistent::{Check, ConsistentStore, Pair, SessionId, Step, Why};
+use serde_json::Value;
+use thane::consistent::{Check, ConsistentStore, Pair, SessionId, Step, Why, limits};
 
 use crate::ApiError;
 
+/// Decodes the body of a request.
+pub(super) fn decode(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {
+    let requests =
+        serde_json::from_slice(body).map(normalize).and_then(serde_json::from_value::<Option<Vec<Request>>>);
+    let requests =
+        requests.map_err(|error| ApiError::bad_request(format!("Failed to parse body: {error}")))?;
+    let on_key = |request| match request {
+        Request { kv: Some(kv), node: None, service: None, check: None } => Ok(kv),
+        _ => Err(ApiError::bad_request("A transaction supports only operations on keys (KV)")),
+    };
+    requests.into_iter().flatten().map(on_key).collect()
+}
+
+/// Converts field names to lowercase and drops null fields, because Go's decoder ignores both case and nulls.
+fn normalize(value: Value) -> Value {
+    match value {
+        Value::Array(elements) => elements.into_iter().map(normalize).collect(),
+        Value::Object(fields) => {
+            let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
+            fields.map(|(name, value)| (name.to_ascii_lowercase(), normalize(value))).collect()
+        }
+        other => other,
+    }
+}
+
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Request {
-    #[serde(rename = "KV", alias = "kv")]
+struct Request {
     kv: Option<KeyRequest>,
     node: Option<IgnoredAny>,
     service: Option<IgnoredAny>,
     check: Option<IgnoredAny>,
 }
 
-impl Request {
-    pub(super) fn on_key(self) -> Result<KeyRequest, ApiError> {
-        match self {
-            Self { kv: Some(kv), node: None, service: None, check: None } => Ok(kv),
-            _ => Err(ApiError::bad_request("A transaction supports only operations on keys (KV)")),
-        }
-    }
-}
-
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
 pub(super) struct KeyRequest {
     verb: String,
     #[serde(default)]
@@ -67,6 +81,18 @@ impl KeyRequest {
 
     /// Returns the operation, or the reason why it is invalid.
     pub(super) fn parse(&self) -> Result<Operation, String> {
+        if ["set", "cas", "lock"].contains(&&*self.verb) {
+            match self.key.len() {
+                0 => return Err("Must provide key".to_owned()),
+                1..=limits::KEY_BYTES_MAX => {}
+                bytes => {
+                    return Err(format!(
+                        "the key has {bytes} bytes, and the maximum is {}",
+                        limits::KEY_BYTES_MAX
+                    ));
+                }
+            }
+        }
         let key = self.key.as_str().into();
         let value = || {
             let value = STANDARD.decode(self.value.as_deref().unwrap_or_default());
