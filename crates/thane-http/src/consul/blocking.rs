@@ -1,7 +1,7 @@
-//! Blocking queries: `index=N&wait=T` is answered once the answer is another one than that with the index N.
+//! Blocking queries: a request with `index=N&wait=T` returns once its response differs from the response that had index N.
 //!
-//! An index has the time at which this member learned of the last change, and some bits of a hash of the answer. Members that know the same
-//! have the same hash, whenever they learned it. So a client behind a load balancer neither misses a change nor asks without end.
+//! An index holds the time at which this member learned of the last change, and a few bits of the response's hash. Members with the same
+//! data compute the same hash, so a client behind a load balancer neither misses a change nor polls in a tight loop.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -23,26 +23,26 @@ use crate::{ApiError, JSON, Params};
 
 /// The wait of a query that has an index and no `wait`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
-/// The longest wait.
+/// Maximum wait.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// A wait is longer by a part that differs, up to this fraction, so that clients do not all return at once.
+/// Each wait is extended by a varying amount up to this fraction, so that clients do not all return together.
 const SPREAD: u32 = 16;
 /// Minimum time between two changes that a client is woken for. An isolated change is delivered immediately, but a rollout is combined into
 /// few responses, because clients often do expensive work after each one.
 const RESPONSE_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause after a notification that did not change the response, which bounds the work of checking.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// Delay of an answer that probably says nothing new: the client has a later one of another member, or the same with another time. Without it,
-/// a client that goes from one member to the other would ask without end as long as they differ.
+/// Delay of a response that is probably not new to the client, whose index comes from a member that is ahead. Without it, a client that
+/// alternates between members would poll in a tight loop for as long as they differ.
 const CATCH_UP: Duration = Duration::from_millis(500);
-/// Wait of a client that knows the answer unless two answers have the same bits in the index.
+/// Maximum wait if the client's index matches the hash but is older than the last change, because the hash bits may have collided.
 const DOUBTFUL_WAIT: Duration = Duration::from_secs(1);
 
-/// An answer that a client can wait for.
+/// A response that clients can block on.
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
     pub(crate) payload: Payload,
-    /// A hash of what the answer says, the same on all members. What is no change, such as the output of a check, is left out.
+    /// A hash of the contents that is equal on all members. It excludes details that should wake no client, such as a check's output.
     pub(crate) hash: u64,
     /// When this member learned of the last change, in milliseconds since 1970.
     pub(crate) changed: u64,
@@ -59,15 +59,15 @@ impl Answer {
         Self { payload: Payload::new(status, content_type, body), hash, changed }
     }
 
-    /// An answer as JSON.
+    /// Creates a JSON response.
     ///
     /// # Errors
-    /// When the value has no form in JSON.
+    /// If the value cannot be encoded, or is too large.
     pub(crate) fn json(value: &impl Serialize, hash: u64, changed: u64) -> Result<Self, ApiError> {
         Ok(Self { payload: Payload::json(value)?, hash, changed })
     }
 
-    /// There is nothing, and a client can wait for something: a 404 without a body.
+    /// Creates a 404 without a body. Clients can block on it until something exists.
     pub(crate) fn nothing(changed: u64) -> Self {
         Self { payload: Payload::nothing(), hash: 0, changed }
     }
@@ -77,17 +77,17 @@ impl Answer {
         index(self.changed, self.hash)
     }
 
-    /// The index for a client that has a former one, maybe from a member whose clock is ahead: an index never falls.
+    /// Returns an index above the client's, which may come from a member whose clock is ahead.
     fn index_after(&self, known: u64) -> u64 {
         index_after(known, self.changed, self.hash)
     }
 
-    /// Whether the client has probably learned this answer, or a later one, from another member.
+    /// Returns whether the client probably has this response, or a newer version, from another member.
     fn is_old_for(&self, index: u64) -> bool {
         has_hash(index, self.hash) || time_of(index) >= self.changed
     }
 
-    /// Whether a client that has this index knows the answer already.
+    /// Returns whether a client with this index already has the response.
     fn is_known_by(&self, index: u64, now: u64) -> bool {
         has_hash(index, self.hash)
             && time_of(index).saturating_add(CLOCKS_DIFFER_MAX) >= self.changed
@@ -95,7 +95,7 @@ impl Answer {
     }
 }
 
-/// A source of notifications that an answer may have changed.
+/// A source of notifications that a response may have changed.
 pub(crate) trait Changes: Send {
     /// Waits for the next change. It may also return without one.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
@@ -104,13 +104,13 @@ pub(crate) trait Changes: Send {
 impl Changes for tokio::sync::watch::Receiver<u64> {
     async fn changed(&mut self) {
         if self.changed().await.is_err() {
-            // The node has stopped, and nothing changes any more.
+            // The node has stopped, so there are no more changes.
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// What a client waits for.
+/// The parameters of a blocking query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Wanted {
     index: u64,
@@ -118,7 +118,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// `None`: the client does not wait.
+    /// Returns `None` if the request does not block.
     fn read(params: &Params) -> Result<Option<Self>, ApiError> {
         let index = params.get("index").filter(|it| !it.is_empty()).map(str::parse);
         let index = index.transpose().map_err(|_malformed| ApiError::bad_request("Invalid index"))?;
@@ -149,7 +149,7 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
 /// Responds immediately, or waits for a change if the client already has the current response. A waiting client holds no body.
 ///
 /// # Errors
-/// When the parameters are malformed, or `evaluate` fails.
+/// If the parameters are malformed, or `evaluate` fails.
 pub(crate) async fn respond(
     params: &Params,
     mut changes: impl Changes,
@@ -172,7 +172,7 @@ pub(crate) async fn respond(
         let index = if is_possible(known, begun) { answer.index_after(known) } else { answer.index() };
         return Ok(answer.payload.with_index(index));
     }
-    // The index may be of another member, which has learned of the same change earlier, or of the change before.
+    // The index may come from a member that learned of this change earlier, or it may belong to the previous change.
     let is_doubtful = time_of(known) < answer.changed;
     let wait = if is_doubtful { wait.min(DOUBTFUL_WAIT) } else { wait + wait / SPREAD * spread() / 64 };
     let until = Instant::now() + wait;
@@ -195,18 +195,18 @@ pub(crate) async fn respond(
     }
 }
 
-/// Whether a client waits at all. If not, nobody has to watch for changes.
+/// Returns whether a request blocks, and therefore needs to watch for changes.
 ///
 /// # Errors
-/// When the parameters are malformed.
+/// If the parameters are malformed.
 pub(crate) fn waits(params: &Params) -> Result<bool, ApiError> {
     Ok(Wanted::read(params)?.is_some())
 }
 
-/// Answers with a value that is never the same for long. Who waits for a change gets it after `period`.
+/// Responds with a value that changes constantly. A blocking query returns after `period`.
 ///
 /// # Errors
-/// When the parameters are malformed, or the value has no form in JSON.
+/// If the parameters are malformed, or the value cannot be encoded.
 pub(crate) async fn respond_after<T: Serialize>(
     params: &Params,
     period: Duration,
@@ -221,15 +221,15 @@ pub(crate) async fn respond_after<T: Serialize>(
     Ok(answer.payload.with_index(index))
 }
 
-/// An answer that nobody can wait for, as JSON.
+/// Creates a JSON response without an index.
 ///
 /// # Errors
-/// When the value has no form in JSON.
+/// If the value cannot be encoded, or is too large.
 pub(crate) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
     Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))], size::json(value)?).into_response())
 }
 
-/// Another number from 0 to 63 for each client that waits, spread evenly.
+/// Returns a number from 0 to 63. Consecutive calls spread evenly over that range.
 pub(crate) fn spread() -> u32 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     // 39 is close to the golden ratio of 64.
@@ -282,7 +282,7 @@ mod tests {
             (present.index(), true),
             (index(TODAY + 5_000, 7), true),
             (index(TODAY, 8), false),
-            // The same answer may have come back in the meantime.
+            // The response may have changed and changed back in the meantime.
             (index(TODAY - 60_000, 7), false),
             (index(TODAY + 60_000, 7), false),
             (1, false),
