@@ -117,7 +117,7 @@ impl Sequencer {
             }
             LogCommand::Restore { .. } => return (Vec::new(), Vec::new()),
             LogCommand::Order { time, .. } | LogCommand::DecideLarge { time, .. } => {
-                self.time = self.time.max(*time)
+                self.time = self.time.max(*time);
             }
             LogCommand::Decide { time, own, above, .. } => {
                 self.time = self.time.max(*time);

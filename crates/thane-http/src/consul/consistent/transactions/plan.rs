@@ -128,7 +128,7 @@ impl<'a> Plan<'a> {
             match (&self.operations[*at], step) {
                 (Operation::GetOrEmpty(key), Step::Check { .. }) => results.push(empty_pair(key)),
                 (Operation::Step(Step::Check { .. }), Step::Get(_)) => {
-                    results.extend(pairs.next().map(without_value))
+                    results.extend(pairs.next().map(without_value));
                 }
                 (_, Step::GetTree(prefix)) => {
                     // The tree ends where its keys stop ascending, or at a key that a later step creates.
@@ -188,7 +188,7 @@ mod tests {
         for (revision, operation) in (2..).zip(operations) {
             match operation {
                 Operation::GetOrEmpty(key) => {
-                    results.push(store.get(key).cloned().unwrap_or_else(|| empty_pair(key)))
+                    results.push(store.get(key).cloned().unwrap_or_else(|| empty_pair(key)));
                 }
                 Operation::Step(step) => {
                     match store.apply(revision, 0, &Command::Transact(vec![step.clone()])).outcome {
