@@ -214,7 +214,7 @@ pub fn run(mut arguments: Arguments) -> Result<Outcome> {
     let passed = process::succeeds(tests.env(WITHOUT_CLIENTS, without.join(",")))?;
     println!("{} with {}", if passed { "passed" } else { "FAILED" }, with.join(", "));
     if !without.is_empty() {
-        println!("NOT RUN, for they could not be installed: {}", without.join(", "));
+        println!("NOT RUN, because they could not be installed: {}", without.join(", "));
     }
     Ok(Outcome::held_if(passed && without.is_empty()))
 }

@@ -150,7 +150,7 @@ fn definition_files_are_valid_that_an_agent_takes() {
     let skipped = format!("server = false\n{}", service(""));
     for (text, exit_code, says) in [
         (service(""), 0, "All definitions are valid."),
-        (skipped, 0, "An agent takes these files all the same."),
+        (skipped, 0, "An agent would accept these files despite the warnings."),
         (service("  prot = 80\n"), 1, "did you mean port?"),
     ] {
         std::fs::write(&file, &text).unwrap();

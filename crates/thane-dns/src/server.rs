@@ -52,10 +52,10 @@ pub enum StartError {
     #[error(transparent)]
     Settings(#[from] SettingsError),
     /// Each question would come back.
-    #[error("the recursor {0} is this server itself; name the DNS server of your network")]
+    #[error("the recursor {0} is this server itself; use your network's DNS server")]
     OwnRecursor(SocketAddr),
     /// The address is taken, or not of this machine.
-    #[error("cannot answer DNS on {addr}: {error}; choose another address or port")]
+    #[error("cannot serve DNS on {addr}: {error}; choose another address or port")]
     Listen {
         /// The address.
         addr: SocketAddr,
@@ -197,7 +197,7 @@ async fn serve_streams(listener: TcpListener, responder: Arc<Responder>) {
                 connections.spawn(async move {
                     let _permit = permit;
                     if let Err(error) = serve_stream(stream, &responder).await {
-                        tracing::debug!(target: "agent.dns", "closed the connection of {from}: {error}");
+                        tracing::debug!(target: "agent.dns", "closed the connection from {from}: {error}");
                     }
                 });
             }

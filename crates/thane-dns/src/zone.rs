@@ -52,22 +52,20 @@ impl Default for Settings {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SettingsError {
-    /// The domain is no domain name.
-    #[error("the domain \"{0}\" is no domain name; use labels of 1 to 63 bytes, such as consul")]
+    /// The domain is not a valid domain name.
+    #[error("the domain \"{0}\" is not a valid domain name; use labels of 1 to 63 bytes, such as consul")]
     Domain(String),
     /// The datacenter is no label.
-    #[error(
-        "the datacenter \"{0}\" has no place in a domain name; use one label of 1 to 63 bytes, such as dc1"
-    )]
+    #[error("the datacenter \"{0}\" is not a valid DNS label; use one label of 1 to 63 bytes, such as dc1")]
     Datacenter(String),
     /// No names would fit under them.
-    #[error("the domain and the datacenter have {bytes} bytes together; use {SUFFIX_BYTES_MAX} at most")]
+    #[error("the domain and the datacenter total {bytes} bytes, but the maximum is {SUFFIX_BYTES_MAX}")]
     TooLong {
         /// Their size in a message.
         bytes: usize,
     },
     /// Caches could not use it.
-    #[error("a time to live of {0:?} is too long; use {TTL_SECONDS_MAX} seconds at most")]
+    #[error("a TTL of {0:?} is too long; the maximum is {TTL_SECONDS_MAX} seconds")]
     Ttl(Duration),
     /// Each unanswered question is sent to all of them.
     #[error("there are {0} recursors; use {RECURSORS_MAX} at most")]
@@ -146,11 +144,11 @@ mod tests {
         let many = vec!["abcdefghi"; 17].join(".");
         let servers = vec![SocketAddr::from(([127, 0, 0, 1], 53)); 9];
         for (settings, reason) in [
-            (Settings { domain: String::new(), ..good.clone() }, "is no domain name"),
-            (Settings { domain: "a..b".to_owned(), ..good.clone() }, "is no domain name"),
-            (Settings { domain: long, ..good.clone() }, "is no domain name"),
-            (Settings { datacenter: "a.b".to_owned(), ..good.clone() }, "has no place"),
-            (Settings { domain: many, ..good.clone() }, "have 175 bytes together"),
+            (Settings { domain: String::new(), ..good.clone() }, "is not a valid domain name"),
+            (Settings { domain: "a..b".to_owned(), ..good.clone() }, "is not a valid domain name"),
+            (Settings { domain: long, ..good.clone() }, "is not a valid domain name"),
+            (Settings { datacenter: "a.b".to_owned(), ..good.clone() }, "is not a valid DNS label"),
+            (Settings { domain: many, ..good.clone() }, "total 175 bytes"),
             (Settings { ttl: Duration::MAX, ..good.clone() }, "is too long"),
             (Settings { recursors: servers, ..good.clone() }, "there are 9 recursors"),
         ] {

@@ -129,6 +129,7 @@ mod health {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Health, D::Error> {
         let name = String::deserialize(from)?;
-        Health::parse(&name).ok_or_else(|| D::Error::custom("a state is passing, warning or critical"))
+        Health::parse(&name)
+            .ok_or_else(|| D::Error::custom("the status must be passing, warning or critical"))
     }
 }

@@ -67,7 +67,7 @@ pub enum RegistryError {
     #[error("Unknown check ID {0:?}. Ensure that the check ID is passed, not the check name.")]
     UnknownCheck(String),
     /// Programs report only to checks with a TTL.
-    #[error("the check {0:?} has no TTL: this agent finds its state by itself")]
+    #[error("the check {0:?} has no TTL: this agent determines its status, so clients cannot set it")]
     NotReported(String),
     /// A program has sent a command to run. Whoever reaches the API could then run anything.
     #[error(
@@ -76,7 +76,7 @@ pub enum RegistryError {
     ScriptFromProgram(String),
     /// Other members may not change the tags of this service.
     #[error(
-        "the service {0:?} keeps its tags: register it with EnableTagOverride to change them from elsewhere"
+        "the service {0:?} does not allow tag changes through the catalog: register it with EnableTagOverride"
     )]
     TagsAreFixed(String),
     /// The definition makes no sense.
@@ -84,7 +84,7 @@ pub enum RegistryError {
     Invalid(String),
     /// An earlier process has persisted something that this version cannot read.
     #[error(
-        "cannot read what is persisted of the service {service:?}: {reason}; start the version that wrote it"
+        "cannot read the persisted state of the service {service:?}: {reason}; start the version that wrote it"
     )]
     Unreadable {
         /// The ID of the service; empty: the checks of the node.

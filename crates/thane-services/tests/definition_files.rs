@@ -109,8 +109,8 @@ fn every_form_that_people_write_means_what_it_means_to_consul() {
     assert_eq!(
         notes,
         [
-            "09-agent-too.hcl:2:1: settings of Consul's agent are skipped: log_level, ports",
-            "10-mesh.hcl:4:11: connect and proxy are ignored: there is no service mesh here",
+            "09-agent-too.hcl:2:1: ignoring Consul agent settings: log_level, ports",
+            "10-mesh.hcl:4:11: connect and proxy are ignored: Thane has no service mesh",
         ]
     );
     let backup = all.services.iter().find(|it| it.definition.service.id == "backup").unwrap();
@@ -145,12 +145,12 @@ fn a_problem_names_line_key_and_remedy() {
         (
             "a.json",
             "{\"service\": {\"name\": \"w\",\n\"prot\": 1}}",
-            "a.json:2:1: service.prot: there is no such key; did you mean port?",
+            "a.json:2:1: service.prot: unknown key; did you mean port?",
         ),
         (
             "a.json",
             r#"{"service": {"name": "w", "enableTagOverride": true}}"#,
-            "a.json:1:27: service.enableTagOverride: there is no such key; did you mean enable_tag_override?",
+            "a.json:1:27: service.enableTagOverride: unknown key; did you mean enable_tag_override?",
         ),
         (
             "a.hcl",
@@ -160,7 +160,7 @@ fn a_problem_names_line_key_and_remedy() {
         (
             "a.hcl",
             "service \"w\" { port = 1 }",
-            "a.hcl:1:9: service.w: a block has no label here; if it is the name, write name = \"w\" into it",
+            "a.hcl:1:9: service.w: this block cannot have a label; to name it, put name = \"w\" inside it",
         ),
         (
             "a.toml",
@@ -175,23 +175,23 @@ fn a_problem_names_line_key_and_remedy() {
         (
             "a.json",
             r#"{"service": {"name": "w"}, "bind": "1.2.3.4"}"#,
-            "a.json:1:28: bind: a definition file has service, services, check and checks; settings of Thane stand in a file of their own",
+            "a.json:1:28: bind: a definition file can contain only service, services, check and checks; put Thane settings in a separate file",
         ),
         (
             "a.json",
             "{\"name\": \"w\"}",
-            "a.json:1:2: name: a service stands in a map of its own: write { \"service\": { \"name\": ... } }",
+            "a.json:1:2: name: a service must be nested under its own key: write { \"service\": { \"name\": ... } }",
         ),
         ("a.hcl", "service {\n  name = w\n}", "a.hcl:2:10: strings must be in double quotes: \"w\""),
         (
             "a.json",
             r#"{"check": {"name": "c", "ttl": "1h"}, "service": {"name": "w", "check": {"id": "c", "ttl": "1h"}}}"#,
-            "a.json:1:11: the check c has the same ID as one at a.json:1:50: give it another one",
+            "a.json:1:11: the check c has the same ID as the check at a.json:1:50: give it a unique ID",
         ),
         (
             "a.json",
             r#"{"services": [{"name": "w"}, {"name": "w", "port": 1}]}"#,
-            "a.json:1:30: the service w is defined here once more: that at a.json:1:15 does not count",
+            "a.json:1:30: the service w is defined again here, which overrides the definition at a.json:1:15",
         ),
     ] {
         let folder = Folder::new("problem", [(file, text.as_bytes())]);

@@ -41,24 +41,24 @@ fn bodies_are_accepted_and_refused_as_by_consul() {
 #[test]
 fn a_refusal_names_the_field_and_the_remedy() {
     for (body, expected) in [
-        (r#"{"Name": "x", "Nonsense": 1}"#, "Nonsense: there is no such key"),
-        (r#"{"Name": "x", "Prot": 1}"#, "Prot: there is no such key; did you mean Port?"),
+        (r#"{"Name": "x", "Nonsense": 1}"#, "Nonsense: unknown key"),
+        (r#"{"Name": "x", "Prot": 1}"#, "Prot: unknown key; did you mean Port?"),
         (r#"{"Name": "x", "Port": "80"}"#, "Port: a whole number without quotes belongs here, not a text"),
         (r#"{"Name": "x", "Port": 80.5}"#, "Port: a whole number without quotes belongs here, not a number"),
-        (r#"{"Name": "x", "Tags": ["a", 1]}"#, "Tags[1]: a text in quotes belongs here, not a number"),
+        (r#"{"Name": "x", "Tags": ["a", 1]}"#, "Tags[1]: a quoted string belongs here, not a number"),
         (
             r#"{"Name": "x", "Checks": [{"TTL": "1s"}, {"TTL": "5"}]}"#,
             "Checks[1].TTL: the unit is missing: write a number with its unit, such as 30s, 1m30s or 24h",
         ),
         (
             r#"{"Name": "x", "Check": {"Interval": "1s"}}"#,
-            "Check: what to check is missing: write args, http, tcp, udp, grpc, h2ping, ttl or alias_service",
+            "Check: the check has no type: set args, http, tcp, udp, grpc, h2ping, ttl or alias_service",
         ),
-        (r#"{"Name": "x", "Namespace": "team"}"#, "Namespace: there is only \"default\": leave it out"),
-        (r#"{"Name": "a\u0000b"}"#, "Name: a name has no control characters"),
+        (r#"{"Name": "x", "Namespace": "team"}"#, "Namespace: only \"default\" is supported: omit this key"),
+        (r#"{"Name": "a\u0000b"}"#, "Name: a name cannot contain control characters"),
         (
             "{\"Name\":\n \"x\",}",
-            "the body is no JSON: invalid character '}' looking for beginning of object key string, line 2, column 6",
+            "the body is not valid JSON: invalid character '}' looking for beginning of object key string, line 2, column 6",
         ),
     ] {
         assert_eq!(

@@ -256,6 +256,6 @@ impl Record {
 /// An answer that does not belong to the command. That is a bug of ours, and must not stop the application.
 fn unexpected(answer: &ServicesAnswer) -> CommandError {
     CommandError::Layer(format!(
-        "the directory of services answered {answer:?}: a bug in thane, please report it"
+        "unexpected result from the service directory: {answer:?}; this is a bug in Thane, please report it"
     ))
 }

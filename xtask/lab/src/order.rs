@@ -207,7 +207,7 @@ impl Link {
             if let Some(leader) = leader_among(&voters, &(0..VOTERS).collect::<Vec<_>>()) {
                 return Ok(leader);
             }
-            ensure!(begun.elapsed() < 2 * PATIENCE, "the voters do not come together: {voters:?}");
+            ensure!(begun.elapsed() < 2 * PATIENCE, "the voters did not form a cluster: {voters:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }

@@ -115,7 +115,7 @@ impl Operation for RegisterServices {
             Error::invalid(problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("\n"))
         })?;
         let Some(definitions) = read else {
-            return Err(Error::invalid(format!("{file}: there is no service and no check in it")));
+            return Err(Error::invalid(format!("{file}: no services or checks are defined here")));
         };
         let services: Vec<_> = definitions.services.into_iter().map(|it| it.definition).collect();
         let checks = definitions.checks.into_iter().map(|it| it.definition).collect();
@@ -164,7 +164,7 @@ fn explained(agent: &Agent, refused: RegistryError) -> Error {
             found.node.name
         )),
         Some(found) if !found.service.is_agent_api() => Error::not_found(format!(
-            "the service {id:?} is one of {}: name that agent with -rpc-addr",
+            "the service {id:?} is registered on {}; connect to that agent with -rpc-addr",
             found.node.owner
         )),
         _ => refused.into(),

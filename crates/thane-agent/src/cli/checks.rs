@@ -16,12 +16,12 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "checks",
         "checks [flags] [SERVICE]",
-        "Lists the health checks of all members, those that fail first, with what they have found. Of checks of other\n\
-         agents that is what they found when the state last changed.",
+        "Lists the health checks of all members, with their output. Failing checks come first. For checks on other\n\
+         agents, the output dates from the last change of status.",
     )))
     .mixed()
-    .string("node", "", "Only those of this node.")
-    .bool("failing", false, "Only those that do not pass.")
+    .string("node", "", "Show only the checks of this node.")
+    .bool("failing", false, "Show only checks that are not passing.")
     .example("thane checks -failing")
     .example("thane checks web")
 }
@@ -30,14 +30,14 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let service = match parsed.args() {
         [] => "",
         [service] => service,
-        _ => return Err(Failure::Usage("It takes the name of one service, or none.")),
+        _ => return Err(Failure::Usage("Specify at most one service name.")),
     };
     let format = Format::of(parsed)?;
     let request = ListChecks { service: service.to_owned(), node: parsed.string("node").to_owned() };
     let mut checks = call(parsed, "listing checks", &request)?;
     if checks.is_empty() && !(service.is_empty() && request.node.is_empty()) {
         let message = "There is no such service or node.";
-        return Err(Failure::mendable(message, "'thane services' and 'thane members' list them."));
+        return Err(Failure::mendable(message, "List them with 'thane services' and 'thane members'."));
     }
     if parsed.bool("failing") {
         checks.retain(|check| check.health != "passing");

@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command { name: "list", synopsis: "List the services", flags: list_flags, run: Run::Parsed(list) },
     Command {
         name: "maint",
-        synopsis: "Take a service, or all of a node, out of service for a while",
+        synopsis: "Put a service or a whole node into maintenance mode",
         flags: maint_flags,
         run: Run::Parsed(maint),
     },
@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "validate",
-        synopsis: "Check definition files, without an agent",
+        synopsis: "Validate definition files without an agent",
         flags: validate_flags,
         run: Run::Parsed(validate),
     },
@@ -52,8 +52,8 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "services",
         "services [flags] [COMMAND]",
-        "Each agent has the services of its machine, and all agents know all of them. Without a command it lists them.\n\
-         'thane checks' tells why one is not healthy.",
+        "Each agent registers the services on its machine, and every agent has the full catalog. Without a subcommand,\n\
+         this lists the services. Use 'thane checks' to see why a service is unhealthy.",
     )))
     .example("thane services register -name=web -port=8080 -check-http=http://127.0.0.1:8080/health")
 }
@@ -68,7 +68,7 @@ fn list_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "services list",
         "services list [flags]",
-        "Lists the services of the cluster by name, with how many of their instances pass all checks.",
+        "Lists the cluster's services by name, with the number of instances that pass all checks.",
     )))
 }
 
@@ -123,7 +123,7 @@ fn show_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "services show",
         "services show [flags] NAME",
-        "Shows the instances of a service: its node, its ID there, its address, its state and its tags.",
+        "Shows the node, ID, address, health and tags of each instance of a service.",
     )))
     .mixed()
 }
@@ -133,7 +133,7 @@ const HEALTH: usize = 3;
 const TAGS: usize = 4;
 
 fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (name, format) = (the_only(parsed, "It takes the name of one service.")?, Format::of(parsed)?);
+    let (name, format) = (the_only(parsed, "Specify exactly one service name.")?, Format::of(parsed)?);
     let entries = call(parsed, "listing services", &ListServices { name: name.to_owned() })?;
     if entries.is_empty() {
         let message = format!("There is no service '{name}'.");
@@ -187,20 +187,20 @@ fn register_flags() -> FlagSet {
     with_connection(FlagSet::new(
         "services register",
         "services register [flags] [FILE...]",
-        "Registers the services of definition files, or one that the flags describe. The agent keeps them until they are\n\
-         deregistered, also over a restart if it has a -data-dir.",
+        "Registers the services in definition files, or a single service described by flags. The agent keeps them until\n\
+         they are deregistered. They survive a restart if the agent has a -data-dir.",
     ))
     .mixed()
     .string("name", "", "Name of the service.")
-    .string("id", "", "Identifies it on this machine; the name unless given.")
-    .string("address", "", "Address of the service; that of its machine unless given.")
+    .string("id", "", "ID of the service on this agent. Defaults to the name.")
+    .string("address", "", "Address of the service. Defaults to the node's address.")
     .int("port", 0, "Its port.")
-    .list("tag", "A tag; one flag for each.")
-    .list("meta", "Metadata, KEY=VALUE; one flag for each.")
-    .string("check-http", "", "URL that answers with 2xx while the service is healthy.")
-    .string("check-tcp", "", "HOST:PORT that takes connections while the service is healthy.")
-    .string("check-interval", "10s", "Time between two checks.")
-    .string("check-ttl", "", "How long the service is healthy after it has said so over HTTP.")
+    .list("tag", "Tag of the service. Can be repeated.")
+    .list("meta", "Metadata as KEY=VALUE. Can be repeated.")
+    .string("check-http", "", "URL that responds with 2xx while the service is healthy.")
+    .string("check-tcp", "", "HOST:PORT that accepts connections while the service is healthy.")
+    .string("check-interval", "10s", "Interval between checks.")
+    .string("check-ttl", "", "How long the service stays healthy after each heartbeat that it sends over HTTP.")
     .example("thane services register -name=web -port=8080 -check-http=http://127.0.0.1:8080/health")
     .example("thane services register web.hcl")
 }
@@ -211,9 +211,11 @@ fn register(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut requests = Vec::new();
     match (&given, files) {
         (Some(_), [_, ..]) => {
-            return Err(Failure::Usage("It takes files, or -name with other flags, not both."));
+            return Err(Failure::Usage(
+                "Specify either definition files or -name with other flags, not both.",
+            ));
         }
-        (None, []) => return Err(Failure::Usage("It takes a -name, or definition files.")),
+        (None, []) => return Err(Failure::Usage("Specify -name or definition files.")),
         (Some(service), []) => {
             let text = service.to_string().into_bytes();
             requests.push(RegisterServices { file: "the flags.json".to_owned(), text });
@@ -260,13 +262,14 @@ fn deregister_flags() -> FlagSet {
     with_connection(FlagSet::new(
         "services deregister",
         "services deregister [flags] ID",
-        "Removes a service from the agent that has it, with its checks.",
+        "Removes a service and its checks from the agent where it is registered.",
     ))
     .mixed()
 }
 
 fn deregister(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let id = the_only(parsed, "It takes the ID of one service; 'thane services show NAME' lists them.")?;
+    let id =
+        the_only(parsed, "Specify exactly one service ID. List the IDs with 'thane services show NAME'.")?;
     call(parsed, "removing the service", &DeregisterService { id: id.to_owned() })?;
     Ok(output.line(&format!("Service '{id}' is gone."))?)
 }
@@ -275,12 +278,12 @@ fn maint_flags() -> FlagSet {
     with_connection(FlagSet::new(
         "services maint",
         "services maint [flags] [ID]",
-        "Takes a service of the agent out of all answers for healthy ones, or all its services without an ID, until -disable\n\
-         puts them back.",
+        "Puts a service into maintenance mode, which excludes it from queries for healthy instances. Without an ID, this\n\
+         applies to all of the agent's services. Use -disable to end maintenance.",
     ))
     .mixed()
     .bool("disable", false, "End the maintenance.")
-    .string("reason", "", "Why, for people who wonder.")
+    .string("reason", "", "Reason for the maintenance, shown to operators.")
     .example("thane services maint -reason='new disk' web-1")
 }
 
@@ -288,7 +291,7 @@ fn maint(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let id = match parsed.args() {
         [] => "",
         [id] => id,
-        _ => return Err(Failure::Usage("It takes the ID of one service, or none.")),
+        _ => return Err(Failure::Usage("Specify at most one service ID.")),
     };
     let begins = !parsed.bool("disable");
     let request = MaintainService { id: id.to_owned(), begins, reason: parsed.string("reason").to_owned() };
@@ -312,7 +315,7 @@ fn validate_flags() -> FlagSet {
 
 fn validate(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if parsed.args().is_empty() {
-        return Err(Failure::Usage("It takes files or directories."));
+        return Err(Failure::Usage("Specify at least one file or directory."));
     }
     let Findings { warnings, errors } = validation::validate(parsed.args());
     for message in warnings.iter().chain(&errors) {
@@ -321,9 +324,9 @@ fn validate(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let problems = errors.len();
     match problems {
         0 if warnings.is_empty() => Ok(output.line("All definitions are valid.")?),
-        0 => Ok(output.line("An agent takes these files all the same.")?),
-        1 => Err(Failure::Aside("1 problem: an agent would not take these files.".to_owned())),
-        _ => Err(Failure::Aside(format!("{problems} problems: an agent would not take these files."))),
+        0 => Ok(output.line("An agent would accept these files despite the warnings.")?),
+        1 => Err(Failure::Aside("1 problem: an agent would reject these files.".to_owned())),
+        _ => Err(Failure::Aside(format!("{problems} problems: an agent would reject these files."))),
     }
 }
 

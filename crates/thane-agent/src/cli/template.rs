@@ -48,7 +48,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let jobs = parsed.args().iter().map(|text| Target::parse(text, check, timeout).map(Job::new));
     let mut jobs = jobs.collect::<Result<Vec<_>, _>>()?;
     if jobs.is_empty() {
-        return Err(Failure::Usage("It takes at least one IN:OUT."));
+        return Err(Failure::Usage("Specify at least one IN:OUT."));
     }
     if parsed.bool("once") { run_once(parsed, &mut jobs, output) } else { follow(parsed, &mut jobs, output) }
 }
@@ -80,7 +80,7 @@ fn follow(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<(), 
                 }
             }
             Err(Failure::Told { message, .. }) => {
-                output.line(&format!("{message}; the files stay as they are"))?;
+                output.line(&format!("{message}; the files are left unchanged"))?;
                 has_failed = true;
             }
             Err(other) => return Err(other),

@@ -33,7 +33,7 @@ pub fn answer_cells(node: &Node, settings: Settings) -> Result<Serving, Settings
         async move {
             let (transport, question) = request.split_first().ok_or("the question is empty")?;
             match responder.begin(question, if *transport == 0 { Transport::Udp } else { Transport::Tcp }) {
-                Next::Nothing => Err("this is no question of DNS".to_owned()),
+                Next::Nothing => Err("the request is not a valid DNS query".to_owned()),
                 Next::Answer(answer) => Ok(answer.into()),
                 Next::Ask(unfinished) => Ok(responder.finish(*unfinished).await.into()),
             }

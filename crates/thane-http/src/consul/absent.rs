@@ -11,7 +11,7 @@ use crate::params::Name;
 use crate::{Api, ApiError};
 
 const NO_MESH: &str = "there is no service mesh: use TLS between your services";
-const NO_QUERIES: &str = "there are no prepared queries: ask health/service with near, tag or filter";
+const NO_QUERIES: &str = "there are no prepared queries: use health/service with near, tag or filter";
 const NO_ENTRIES: &str = "there are no configuration entries, which only a service mesh needs";
 const NO_LOG: &str = "the log is not served over HTTP: see thane monitor";
 
@@ -19,7 +19,7 @@ const NO_LOG: &str = "the log is not served over HTTP: see thane monitor";
 const ABSENT: [(&str, &str); 5] = [
     ("connect", NO_MESH),
     ("agent/connect", NO_MESH),
-    ("discovery-chain", "there is no service mesh: ask health/service"),
+    ("discovery-chain", "there is no service mesh: use health/service"),
     ("query", NO_QUERIES),
     ("operator", "there are no servers to operate: see thane order and thane keys"),
 ];

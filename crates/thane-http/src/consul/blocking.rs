@@ -137,7 +137,7 @@ pub(crate) fn wait(params: &Params) -> Result<Duration, ApiError> {
         || duration::nanoseconds(text).map(|nanos| Duration::from_nanos(nanos.max(0).cast_unsigned()));
     let wait = parse_duration(text).map_or_else(signed, Ok);
     let wait =
-        wait.map_err(|_malformed| ApiError::bad_request("Invalid wait time: give it a unit, such as 30s"))?;
+        wait.map_err(|_malformed| ApiError::bad_request("Invalid wait time: add a unit, such as 30s"))?;
     Ok(if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) })
 }
 

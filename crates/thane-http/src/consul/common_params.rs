@@ -25,7 +25,7 @@ impl CommonParams {
         for name in ["ns", "partition"] {
             if params.get(name).is_some_and(|value| !matches!(value, "" | "default")) {
                 return Err(ApiError::bad_request(format!(
-                    "Invalid query parameter: {name:?} - there is only \"default\""
+                    "Invalid query parameter: {name:?} - only \"default\" is supported"
                 )));
             }
         }

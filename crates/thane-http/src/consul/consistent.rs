@@ -42,9 +42,10 @@ async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
 fn undecided(error: ConsistentError) -> ApiError {
     match error.refusal() {
         Some(Why::NoSession(id)) => ApiError::internal(format!("invalid session \"{id}\"")),
-        Some(Why::Full) => {
-            ApiError::new(StatusCode::INSUFFICIENT_STORAGE, "There is no room: consistent keys take 64 MiB")
-        }
+        Some(Why::Full) => ApiError::new(
+            StatusCode::INSUFFICIENT_STORAGE,
+            "The consistent store is full: its limit is 64 MiB",
+        ),
         Some(why) => ApiError::bad_request(why.to_string()),
         None => ApiError::internal(format!("No cluster leader: {error}")),
     }

@@ -49,7 +49,7 @@ fn encode(head: &impl Serialize, body: &[u8]) -> Result<Bytes, String> {
 }
 
 fn decode<H: DeserializeOwned>(message: &Bytes) -> Result<(H, Body), String> {
-    let end = message.iter().position(|byte| *byte == b'\n').ok_or("a forwarded message has no head")?;
+    let end = message.iter().position(|byte| *byte == b'\n').ok_or("a forwarded message has no header")?;
     let head = serde_json::from_slice(&message[..end]).map_err(|error| error.to_string())?;
     Ok((head, message.slice(end + 1..).into()))
 }
@@ -84,7 +84,10 @@ impl Api {
         body: Body,
     ) -> Result<Response, ApiError> {
         let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_too_long_or_broken| {
-            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "A request to another datacenter may have 1 MiB")
+            ApiError::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "A request to another datacenter is limited to 1 MiB",
+            )
         })?;
         // The token is this agent's secret.
         let query = request.uri.query().unwrap_or_default().split('&').filter(|it| !it.starts_with("token="));
@@ -116,12 +119,12 @@ impl Api {
                 let request = Request::builder().method(&*method).uri(uri).body(body).ok();
                 let request = request
                     .filter(|it| is_forwarded(it.uri().path()))
-                    .ok_or("this is no request for a datacenter")?;
+                    .ok_or("this request cannot be forwarded between datacenters")?;
                 let Ok(response) = routes.call(request).await;
                 let (parts, body) = response.into_parts();
                 let body = to_bytes(body, BODY_BYTES_MAX).await;
                 let body = body.map_err(
-                    |_too_long| "the answer has more than 1 MiB; ask for less, or ask an agent there",
+                    |_too_long| "the response exceeds 1 MiB; narrow the request, or send it to an agent in that datacenter",
                 )?;
                 let headers = parts
                     .headers

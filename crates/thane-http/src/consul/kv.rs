@@ -83,7 +83,7 @@ fn refused(error: CommandError) -> ApiError {
     match error {
         CommandError::NoLayer { .. } => ApiError::new(
             StatusCode::NOT_IMPLEMENTED,
-            "this agent has no keys: it runs with disable_kv; ask another one",
+            "this agent has no keys: it runs with disable_kv; use another agent",
         ),
         other => ApiError::internal(other),
     }
@@ -261,7 +261,7 @@ impl Size {
 }
 
 pub(crate) fn too_many() -> ApiError {
-    let text = format!("these keys have more than {} MiB; ask with a longer prefix", ANSWER_BYTES_MAX >> 20);
+    let text = format!("the matching keys exceed {} MiB; use a longer prefix", ANSWER_BYTES_MAX >> 20);
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
 }
 
@@ -357,7 +357,7 @@ async fn write(
     refuse_locks(&params)?;
     if key.len() > limits::KEY_BYTES_MAX || key.chars().any(char::is_control) {
         let bytes = limits::KEY_BYTES_MAX;
-        let text = format!("A key has {bytes} bytes at most, and no control characters");
+        let text = format!("A key is limited to {bytes} bytes and cannot contain control characters");
         return Err(ApiError::bad_request(text));
     }
     if value.len() > VALUE_BYTES_MAX {

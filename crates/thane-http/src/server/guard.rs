@@ -39,17 +39,17 @@ impl Api {
         if !matches!(request.method, Method::GET | Method::HEAD | Method::OPTIONS)
             && request.headers.get_all(header::ORIGIN).iter().any(|origin| !is_origin_of(origin, host))
         {
-            return Err(forbidden("Pages of another origin may not change anything here"));
+            return Err(forbidden("Cross-origin requests cannot make changes"));
         }
         match (&self.settings().token, host) {
             // A rebinding page does not know the token, so the host does not matter.
             (Some(token), _) if !self.is_public_file(request.uri.path()) && !has_token(request, token) => {
                 Err(forbidden(
-                    "Permission denied: this agent wants its token in X-Consul-Token, or as Bearer in Authorization",
+                    "Permission denied: send this agent's token in X-Consul-Token, or as a Bearer token in Authorization",
                 ))
             }
             (None, Some(host)) if !self.is_trusted_host(host) => Err(forbidden(format!(
-                "{host:?} is not a name of this agent. If it should be one, add it to http_hosts in the configuration"
+                "{host:?} is not a name of this agent. To allow it, add it to http_hosts in the configuration"
             ))),
             _ => Ok(()),
         }

@@ -122,10 +122,14 @@ const FIELDS: &[Field<Draft>] = &[
         unsupported(tree, from, "this is the old form of args: write args = [\"PROGRAM\", \"ARGUMENT\"]");
     }),
     either(field("docker_container_id", "DockerContainerID", |_, tree, from| {
-        unsupported(tree, from, "checks do not enter containers: write args = [\"docker\", \"exec\", ...]");
+        unsupported(tree, from, "Docker checks are not supported: write args = [\"docker\", \"exec\", ...]");
     })),
     field("alias_node", "AliasNode", |_, tree, from| {
-        unsupported(tree, from, "an alias names a service of the same agent: write alias_service alone");
+        unsupported(
+            tree,
+            from,
+            "an alias can only refer to a service on the same agent: use alias_service alone",
+        );
     }),
     field("os_service", "OSService", |_, tree, from| {
         unsupported(
@@ -159,7 +163,7 @@ pub(super) fn health(tree: &Tree, from: &mut Decoder, into: &mut Health) {
     match Health::parse(&name) {
         Some(health) => *into = health,
         None if name.is_empty() => {}
-        None => from.fault(tree.at, "a state is passing, warning or critical"),
+        None => from.fault(tree.at, "the status must be passing, warning or critical"),
     }
 }
 
@@ -173,7 +177,7 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
     }
     if owner == Owner::Named && draft.name.is_empty() {
         if from.source == Source::Request || draft.id.is_empty() {
-            from.fault(tree.at, "the check has no name: write one");
+            from.fault(tree.at, "the check has no name: add one");
         }
         draft.name.clone_from(&draft.id);
     }
@@ -183,7 +187,7 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
     if is_script && from.source == Source::Request {
         from.forbidden(
             tree.at,
-            "no program is run that came over HTTP: write this check into a definition file of the agent",
+            "script checks cannot be registered over HTTP: put this check in one of the agent's definition files",
         );
     }
     let present = |text: String| Some(text).filter(|text| !text.is_empty());
@@ -246,17 +250,18 @@ impl Draft {
             [kind] => kind,
             [] => {
                 return Err(
-                    "what to check is missing: write args, http, tcp, udp, grpc, h2ping, ttl or alias_service".to_owned()
+                    "the check has no type: set args, http, tcp, udp, grpc, h2ping, ttl or alias_service"
+                        .to_owned(),
                 );
             }
-            _ => return Err(format!("a check does one thing: keep one of {}", given.join(", "))),
+            _ => return Err(format!("a check can have only one type: keep one of {}", given.join(", "))),
         };
         match (kind, self.interval) {
             ("ttl", Some(_)) => {
-                return Err("a check with a ttl waits for reports: leave out interval, or ttl".to_owned());
+                return Err("a check cannot have both interval and ttl: remove one of them".to_owned());
             }
             ("args" | "http" | "tcp" | "udp" | "h2ping" | "grpc", None) => {
-                return Err("the interval is missing: write one, such as \"10s\"".to_owned());
+                return Err("the interval is missing: add one, such as \"10s\"".to_owned());
             }
             _ => {}
         }

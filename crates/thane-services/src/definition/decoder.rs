@@ -183,14 +183,14 @@ impl Decoder {
         let near = near.and_then(|near| names.zip(&spelt).find(|(_, spelling)| *spelling == near));
         let is_label = self.source == Source::File(Format::Hcl) && matches!(tree.value, Value::Map(_));
         let problem = match near {
-            Some((near, _)) => format!("there is no such key; did you mean {near}?"),
+            Some((near, _)) => format!("unknown key; did you mean {near}?"),
             None if is_label && !self.path.is_empty() => {
                 format!(
-                    "a block has no label here; if it is the name, write name = \"{}\" into it",
+                    "this block cannot have a label; to name it, put name = \"{}\" inside it",
                     shown(name)
                 )
             }
-            None => "there is no such key".to_owned(),
+            None => "unknown key".to_owned(),
         };
         self.within(name, |it| it.fault(*at, problem));
     }
@@ -212,7 +212,7 @@ impl Decoder {
     pub(super) fn text(&mut self, tree: &Tree, into: &mut String) {
         match &tree.value {
             Value::Text(text) => into.clone_from(text),
-            _ => self.wrong(tree, "a text in quotes"),
+            _ => self.wrong(tree, "a quoted string"),
         }
     }
 
@@ -220,7 +220,7 @@ impl Decoder {
     pub(super) fn id(&mut self, tree: &Tree, into: &mut String) {
         self.text(tree, into);
         if into.contains(char::is_control) {
-            self.fault(tree.at, "a name has no control characters");
+            self.fault(tree.at, "a name cannot contain control characters");
         }
     }
 
@@ -254,14 +254,14 @@ impl Decoder {
         self.whole(tree, &mut number);
         match u32::try_from(number) {
             Ok(number) => *into = number,
-            Err(_out_of_range) => self.fault(tree.at, "a number from 0 belongs here"),
+            Err(_out_of_range) => self.fault(tree.at, "the number must be from 0 to 4294967295"),
         }
     }
 
     /// A list of strings. As in Go, `null` is an empty string.
     pub(super) fn texts(&mut self, tree: &Tree, into: &mut Vec<String>) {
         let Value::List(elements) = &tree.value else {
-            self.wrong(tree, "a list of texts, [\"...\"],");
+            self.wrong(tree, "a list of strings, [\"...\"],");
             return;
         };
         *into = vec![String::new(); elements.len()];
@@ -300,7 +300,7 @@ impl Decoder {
             Value::Float(nanos) if self.source == Source::Request => {
                 let whole =
                     (0.0..=WHOLE_MAX * 1024.0).contains(nanos).then(|| Duration::from_nanos(*nanos as u64));
-                whole.ok_or_else(|| "these are no nanoseconds".to_owned())
+                whole.ok_or_else(|| "not a valid number of nanoseconds".to_owned())
             }
             _ => {
                 self.wrong(tree, "a duration in quotes, such as \"30s\",");

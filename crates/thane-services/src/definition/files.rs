@@ -113,14 +113,14 @@ pub fn read_specs(shown_file: &str, text: &str, tree: &Tree, format: Format) -> 
         {
             skipped.push((entry.at, &*entry.name));
         } else {
-            let problem = "a definition file has service, services, check and checks; \
-                           settings of Thane stand in a file of their own";
+            let problem = "a definition file can contain only service, services, check and checks; \
+                           put Thane settings in a separate file";
             from.within(&entry.name, |it| it.fault(entry.at, problem));
         }
     }
     if let [(first, _), ..] = skipped[..] {
         let names: Vec<_> = skipped.iter().map(|(_, name)| shown(name)).collect();
-        from.note(first, format!("settings of Consul's agent are skipped: {}", names.join(", ")));
+        from.note(first, format!("ignoring Consul agent settings: {}", names.join(", ")));
     }
     let mut places = Places { file: shown_file, text, at: 0, line: 1, column: 1 };
     let mut problem = |at, text, is_error| Problem { place: places.place(at), text, is_error };
@@ -176,7 +176,7 @@ impl Specs {
             if let Some(before) = last.insert(id.clone(), number) {
                 let before = &all.services[before].place;
                 let text = format!(
-                    "the service {} is defined here once more: that at {before} does not count",
+                    "the service {} is defined again here, which overrides the definition at {before}",
                     shown(id)
                 );
                 all.notes.push(Problem { place: service.place.clone(), text, is_error: false });
@@ -209,7 +209,7 @@ impl Specs {
         for (id, place) in of_services.chain(named) {
             if let Some(before) = places.insert(id, place) {
                 let text = format!(
-                    "the check {} has the same ID as one at {before}: give it another one",
+                    "the check {} has the same ID as the check at {before}: give it a unique ID",
                     shown(id)
                 );
                 notes.push(Problem { place: place.clone(), text, is_error: false });
@@ -228,13 +228,13 @@ pub fn validate(path: &Path) -> Vec<Problem> {
     if !path.is_dir() {
         return match examine(path) {
             Ok(Some(specs)) => problems_of(vec![specs]),
-            Ok(None) => problem("there is no service and no check in it".to_owned(), false),
+            Ok(None) => problem("no services or checks are defined here".to_owned(), false),
             Err(problems) => problems,
         };
     }
     let files = match folder::documents(path) {
         Ok(files) if files.is_empty() => {
-            return problem("there is no file *.json, *.hcl or *.toml in it".to_owned(), false);
+            return problem("the directory has no *.json, *.hcl or *.toml files".to_owned(), false);
         }
         Ok(files) => files,
         Err(error) => return problem(format!("the directory cannot be read: {error}"), true),
@@ -280,7 +280,7 @@ pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs
     let problem = |place: String, text: String| vec![Problem { place, text, is_error: true }];
     let whole = |text: String| problem(shown_file.to_owned(), text);
     let format = Format::of(Path::new(shown_file))
-        .ok_or_else(|| whole("the names of definition files end in .json, .hcl or .toml".to_owned()))?;
+        .ok_or_else(|| whole("the name of a definition file must end in .json, .hcl or .toml".to_owned()))?;
     let text = &*text::decode(bytes).map_err(|error| whole(error.to_string()))?;
     let tree = document::parse(text, format).map_err(|error| {
         let remedy = error.remedy.map(|remedy| format!(": {remedy}")).unwrap_or_default();
@@ -297,7 +297,7 @@ pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs
     match entries.iter().find(|entry| entry.name.eq_ignore_ascii_case("name")) {
         Some(name) => {
             let text_of =
-                "name: a service stands in a map of its own: write { \"service\": { \"name\": ... } }";
+                "name: a service must be nested under its own key: write { \"service\": { \"name\": ... } }";
             Err(problem(place(shown_file, text, name.at), text_of.to_owned()))
         }
         None => Ok(None),

@@ -51,7 +51,7 @@ pub struct Report {
 /// let web = request::service_spec(br#"{"Name": "web", "Port": 80, "Check": {"TTL": "10s"}}"#)?;
 /// assert_eq!((&*web.service.id, web.checks.len()), ("web", 1));
 /// let refused = request::service_spec(br#"{"Name": "web", "Prot": 80}"#).unwrap_err();
-/// assert_eq!((refused.status(), &*refused.to_string()), (400, "Prot: there is no such key; did you mean Port?"));
+/// assert_eq!((refused.status(), &*refused.to_string()), (400, "Prot: unknown key; did you mean Port?"));
 /// # Ok::<(), request::RequestError>(())
 /// ```
 ///
@@ -114,7 +114,7 @@ const REPORT: &[Field<(Option<Health>, String)>] = &[
 
 /// Reads a body that is one JSON object.
 fn read<T>(body: &[u8], read: impl FnOnce(&mut Decoder, &Tree) -> Option<T>) -> Result<T, RequestError> {
-    let invalid = |reason: String| RequestError::Invalid(format!("the body is no JSON: {reason}"));
+    let invalid = |reason: String| RequestError::Invalid(format!("the body is not valid JSON: {reason}"));
     let text = str::from_utf8(body).map_err(|_not_utf8| invalid("it is not UTF-8".to_owned()))?;
     if text.trim().is_empty() {
         return Err(RequestError::Invalid("the body is empty: send a JSON object".to_owned()));
@@ -135,6 +135,6 @@ fn read<T>(body: &[u8], read: impl FnOnce(&mut Decoder, &Tree) -> Option<T>) -> 
         (None, Some(found)) => Ok(found),
         (Some(fault), _) if fault.is_forbidden => Err(RequestError::Refused(fault.text)),
         (Some(fault), _) => Err(RequestError::Invalid(fault.text)),
-        (None, None) => Err(RequestError::Invalid("the body says nothing".to_owned())),
+        (None, None) => Err(RequestError::Invalid("the body has no definition".to_owned())),
     }
 }

@@ -118,7 +118,7 @@ fn is_empty(tree: &Tree) -> bool {
 }
 
 fn no_mesh(tree: &Tree, from: &mut Decoder) {
-    from.note(tree.at, "connect and proxy are ignored: there is no service mesh here");
+    from.note(tree.at, "connect and proxy are ignored: Thane has no service mesh");
 }
 
 /// A namespace or partition. There is one of each.
@@ -126,7 +126,7 @@ pub(super) fn only_default(tree: &Tree, from: &mut Decoder) {
     let mut name = String::new();
     from.text(tree, &mut name);
     if !name.is_empty() && name != "default" {
-        from.fault(tree.at, "there is only \"default\": leave it out");
+        from.fault(tree.at, "only \"default\" is supported: omit this key");
     }
 }
 
@@ -165,29 +165,29 @@ pub(super) fn read_entry(from: &mut Decoder, tree: &Tree) -> Service {
 /// Fills in what follows from the rest, and tells what makes no sense.
 fn complete(from: &mut Decoder, at: usize, service: &mut Service) {
     if service.name.is_empty() {
-        from.fault(at, "the service has no name: write one");
+        from.fault(at, "the service has no name: add one");
     }
     if service.id.is_empty() {
         service.id.clone_from(&service.name);
     }
     if !PORTS.contains(&service.port) {
-        from.fault(at, format!("there is no port {}: write a number up to 65535", service.port));
+        from.fault(at, format!("invalid port {}: use a number up to 65535", service.port));
     }
     let is_dns_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     if let (false, Source::File(_)) = (is_dns_name(&service.name), from.source) {
         let name = shown(&service.name);
-        from.note(at, format!("DNS cannot ask for the name {name}: use letters, digits and dashes"));
+        from.note(at, format!("the name {name} cannot be looked up in DNS: use letters, digits and dashes"));
     }
     let address = service.address.trim_matches(['[', ']']).parse();
     if [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()].map(Ok).contains(&address) {
         let address = &service.address;
-        from.fault(at, format!("nobody can reach the address {address}: leave it out for that of the agent"));
+        from.fault(at, format!("the address {address} is not reachable: omit it to use the agent's address"));
     }
     let Weights { passing, warning } = service.weights;
     if !(1..=WEIGHT_MAX).contains(&passing) || !(0..=WEIGHT_MAX).contains(&warning) {
         from.fault(
             at,
-            format!("weights go up to {WEIGHT_MAX}, and begin at 1 for passing and at 0 for warning"),
+            format!("weights must be at most {WEIGHT_MAX}, and at least 1 for passing and 0 for warning"),
         );
     }
     if service.meta.len() > META_MAX {
@@ -197,11 +197,11 @@ fn complete(from: &mut Decoder, at: usize, service: &mut Service) {
         let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
         if name.is_empty() || name.len() > META_NAME_BYTES_MAX || !is_name {
             let wanted = format!("up to {META_NAME_BYTES_MAX} letters, digits, dashes and underscores");
-            from.fault(at, format!("meta has the name {:?}: it may have {wanted}", shown(name)));
+            from.fault(at, format!("invalid meta key {:?}: use {wanted}", shown(name)));
         }
         if value.len() > META_VALUE_BYTES_MAX {
             let name = shown(name);
-            from.fault(at, format!("the value of {name} in meta has more than {META_VALUE_BYTES_MAX} bytes"));
+            from.fault(at, format!("the value of {name} in meta exceeds {META_VALUE_BYTES_MAX} bytes"));
         }
     }
 }

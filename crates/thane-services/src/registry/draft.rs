@@ -319,7 +319,7 @@ pub(super) fn validate_addresses(service: &Service) -> Result<(), RegistryError>
 pub(super) fn check_id(what: &str, id: &str) -> Result<(), RegistryError> {
     if id.chars().any(char::is_control) {
         return Err(RegistryError::Invalid(format!(
-            "the {what} ID {id:?} has control characters; leave them out"
+            "the {what} ID {id:?} contains control characters; remove them"
         )));
     }
     Ok(())

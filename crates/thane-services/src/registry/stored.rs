@@ -122,7 +122,9 @@ fn read(private: &[u8]) -> Result<Stored, String> {
         // Written by an application that does without a registry.
         None => Ok(Stored::default()),
         Some((&VERSION, json)) => serde_json::from_slice(json).map_err(|error| error.to_string()),
-        Some((version, _)) => Err(format!("it has the format {version}, and this version knows {VERSION}")),
+        Some((version, _)) => {
+            Err(format!("it has format {version}, but this release supports format {VERSION}"))
+        }
     }
 }
 

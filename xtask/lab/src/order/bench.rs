@@ -115,7 +115,7 @@ fn millis(time: Duration) -> f64 {
 
 fn print_rate(what: &str, Rate { each_second, median, p99, client_cores }: Rate) {
     println!(
-        "    {what:<26} {each_second:>8.0} a second, median {:.1} ms, p99 {:.1} ms; the clients use {client_cores:.2} cores",
+        "    {what:<26} {each_second:>8.0} per second, median {:.1} ms, p99 {:.1} ms; the clients use {client_cores:.2} cores",
         millis(median),
         millis(p99)
     );
@@ -133,7 +133,7 @@ async fn rate(program: &Path, clients: usize, time: Duration) -> Result<()> {
         let decided: u64 =
             link.voters().await?.iter().map(|it: &OrderVoter| it.decided).max().unwrap_or(1).max(1);
         let published: f64 = ours.each_second * (time + WARM_UP).as_secs_f64();
-        println!("    some {:.0} messages went together into one entry", published / decided as f64);
+        println!("    about {:.0} messages were batched into each entry", published / decided as f64);
         let leader: usize = link.leader().await?;
         let alone: Rate = load::<Link>(&[herd.place().ip(leader)], 1, BYTES, time).await?;
         print_rate("Thane, one client", alone);
@@ -158,7 +158,7 @@ async fn rate(program: &Path, clients: usize, time: Duration) -> Result<()> {
     print_rate("etcd, one client", theirs_alone);
     drop(servers);
     println!(
-        "    Thane takes {:.1} times as many as etcd; with one client {:.1} times",
+        "    Thane has {:.1} times the throughput of etcd; with one client {:.1} times",
         ours.each_second / theirs.each_second,
         alone.each_second / theirs_alone.each_second
     );
@@ -173,7 +173,7 @@ async fn locks(program: &Path, clients: usize, time: Duration) -> Result<()> {
         let herd = start(program, VOTERS, 5, &folders)?;
         let leader = Link::wait_for(herd.place().ip(0)).await?.leader().await?;
         let took = locks::handover(&ips(&herd), Duration::from_secs(3)).await?;
-        println!("    a holder with a lease of 3 s vanishes: another has the lock after {took:.2?}");
+        println!("    a holder with a lease of 3 s vanishes: a waiter acquires the lock after {took:.2?}");
         locks::rates::<locks::Locks>(&ips(&herd), herd.place().ip(leader), clients, time).await?
     };
     let place = Place::loopback(6);
@@ -187,7 +187,7 @@ async fn locks(program: &Path, clients: usize, time: Duration) -> Result<()> {
         print_rate(&format!("{who}, one client"), one);
     }
     println!(
-        "    Thane takes {:.1} times as many as etcd; with one client {:.2} times",
+        "    Thane has {:.1} times the throughput of etcd; with one client {:.2} times",
         ours[0].each_second / theirs[0].each_second,
         ours[1].each_second / theirs[1].each_second
     );
@@ -296,10 +296,10 @@ async fn spread(program: &Path, rounds: usize) -> Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    for (what, mut times) in ["the event", "the message, from its answer on,"].into_iter().zip(times) {
+    for (what, mut times) in ["the event", "the message, once acknowledged,"].into_iter().zip(times) {
         times.sort_unstable();
         println!(
-            "    {what:<12} is at the last member after {:.1} ms in the median",
+            "    {what:<12} reaches the last member after {:.1} ms (median)",
             millis(times[times.len() / 2])
         );
     }

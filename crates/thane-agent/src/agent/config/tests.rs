@@ -277,7 +277,7 @@ fn definitions_stand_beside_settings_and_change_none() {
     assert!(definitions.services[1].place.ends_with("d/web.json:1:13"), "{definitions:?}");
     let [first, second] = config.warnings() else { panic!("{config:?}") };
     assert!(
-        first.ends_with("d/db.hcl:2:1: settings of Consul's agent are skipped: retry_join, node_name"),
+        first.ends_with("d/db.hcl:2:1: ignoring Consul agent settings: retry_join, node_name"),
         "{first}"
     );
     assert!(second.ends_with("skipped: encrypt"), "{second}");
@@ -289,7 +289,7 @@ fn a_wrong_definition_is_told_with_file_line_and_key() {
     for (file, expected) in [
         (
             ("d/b.hcl", "service {\n  name = \"b\"\n  prot = 1\n}"),
-            "Error decoding 'd/b.hcl': d/b.hcl:3:3: service.prot: there is no such key; did you mean port?",
+            "Error decoding 'd/b.hcl': d/b.hcl:3:3: service.prot: unknown key; did you mean port?",
         ),
         (
             ("d/b.hcl", "service {\n  name = b\n}"),
@@ -302,7 +302,7 @@ fn a_wrong_definition_is_told_with_file_line_and_key() {
     let key = ("d/b.json", r#"{"service": {"name": "b"}, "encrypt_key": "MDEyMzQ1Njc4OWFiY2RlZg=="}"#);
     let refused = everything(&[good, key], &["d"], &[]).unwrap_err();
     assert!(
-        refused.contains("d/b.json:1:28: encrypt_key: ") && refused.contains("a file of their own"),
+        refused.contains("d/b.json:1:28: encrypt_key: ") && refused.contains("in a separate file"),
         "{refused}"
     );
 }

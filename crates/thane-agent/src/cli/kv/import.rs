@@ -39,7 +39,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         [file] => Box::new(BufReader::new(
             File::open(file).map_err(|error| Failure::told(format!("Cannot read '{file}': {error}")))?,
         )),
-        _ => return Err(Failure::Usage("It takes one file.")),
+        _ => return Err(Failure::Usage("Specify at most one file.")),
     };
     let mut import = Import {
         parsed: parsed.clone(),
@@ -70,7 +70,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn unreadable(line: u64, error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::InvalidData => format!("Line {line} is no UTF-8; save the file as that"),
+        io::ErrorKind::InvalidData => format!("Line {line} is not valid UTF-8; save the file as UTF-8"),
         _ => format!("Cannot read line {line}: {error}"),
     }
 }
@@ -126,7 +126,7 @@ impl Unit {
 
     fn refused(self, number: u64, error: &RpcError) -> Failure {
         let state = if error.is_in_doubt() {
-            format!("{} {number} and those behind it may be written; import the file again.", self.one)
+            format!("{} {number} and later ones may have been written; import the file again.", self.one)
         } else {
             self.before(number)
         };

@@ -126,7 +126,10 @@ async fn write(
     }
     let condition = Condition::read(&params)?;
     if key.len() > limits::KEY_BYTES_MAX {
-        return Err(ApiError::bad_request(format!("A key has {} bytes at most", limits::KEY_BYTES_MAX)));
+        return Err(ApiError::bad_request(format!(
+            "The maximum key length is {} bytes",
+            limits::KEY_BYTES_MAX
+        )));
     }
     if value.len() > limits::VALUE_BYTES_MAX {
         return Err(kv::too_long(value.len()));
@@ -157,7 +160,7 @@ async fn delete(State(api): State<Api>, Name(key): Name, params: Params) -> Resu
             return Err(ApiError::bad_request("Conflicting flags: recurse, cas"));
         }
         Condition::Cas(expected) => Some(expected),
-        _ => return Err(ApiError::bad_request("DELETE takes neither acquire nor release")),
+        _ => return Err(ApiError::bad_request("DELETE does not support acquire or release")),
     };
     let key = key.into();
     decide(&api, if is_tree { Step::DeleteTree(key) } else { Step::Delete { key, expects } }).await

@@ -108,7 +108,7 @@ impl Fields {
         match self.0.get(&name.to_lowercase()) {
             None => Ok(""),
             Some(Value::String(text)) => Ok(text),
-            Some(_) => Err(ApiError::bad_request(format!("Request decode failed: {name} must be text"))),
+            Some(_) => Err(ApiError::bad_request(format!("Request decode failed: {name} must be a string"))),
         }
     }
 
@@ -130,7 +130,7 @@ impl Fields {
     /// A text such as `15s`, or a number: of seconds if it is small, and of nanoseconds otherwise.
     fn lock_delay(&self) -> Result<Duration, ApiError> {
         let malformed =
-            || ApiError::bad_request("Request decode failed: LockDelay must be a time such as 15s");
+            || ApiError::bad_request("Request decode failed: LockDelay must be a duration such as 15s");
         match self.0.get("lockdelay") {
             None => Ok(LOCK_DELAY),
             Some(Value::String(text)) => parse_duration(text).ok_or_else(malformed),

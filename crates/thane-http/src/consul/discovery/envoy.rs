@@ -84,13 +84,14 @@ struct SocketAddress {
 }
 
 pub(super) async fn endpoints(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {
-    let request: Request = serde_json::from_slice(&body)
-        .map_err(|error| ApiError::bad_request(format!("This is no DiscoveryRequest in JSON: {error}")))?;
+    let request: Request = serde_json::from_slice(&body).map_err(|error| {
+        ApiError::bad_request(format!("The body is not a valid JSON DiscoveryRequest: {error}"))
+    })?;
     if !matches!(request.type_url.as_str(), "" | ASSIGNMENT) {
-        return Err(ApiError::bad_request(format!("There are only resources of the type {ASSIGNMENT}")));
+        return Err(ApiError::bad_request(format!("The only supported resource type is {ASSIGNMENT}")));
     }
     if request.resource_names.len() > CLUSTERS_MAX {
-        return Err(ApiError::bad_request(format!("A request can name {CLUSTERS_MAX} clusters at most")));
+        return Err(ApiError::bad_request(format!("A request can name at most {CLUSTERS_MAX} clusters")));
     }
     let services = api.node().services();
     services.loaded().await.map_err(ApiError::internal)?;

@@ -45,7 +45,7 @@ struct Parser<'a> {
 /// Reads a filter for objects with these fields.
 pub(super) fn parse(text: &str, fields: &'static Kind) -> Result<Expression, ApiError> {
     if text.len() > BYTES_MAX {
-        return Err(ApiError::bad_request(format!("a filter can have {BYTES_MAX} bytes at most")));
+        return Err(ApiError::bad_request(format!("the filter exceeds the maximum of {BYTES_MAX} bytes")));
     }
     let mut tokens = tokens(text)?;
     tokens.reverse();
@@ -59,7 +59,7 @@ pub(super) fn parse(text: &str, fields: &'static Kind) -> Result<Expression, Api
 
 fn wrong(text: &str, at: usize, what: &str) -> ApiError {
     let place = text.get(..at).unwrap_or(text).chars().count() + 1;
-    ApiError::bad_request(format!("wrong filter at character {place}: {what}"))
+    ApiError::bad_request(format!("invalid filter at character {place}: {what}"))
 }
 
 fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, ApiError> {
@@ -73,13 +73,13 @@ fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, ApiError> {
             (Token::Sign(sign), sign.len())
         } else if matches!(first, '"' | '`') {
             let Some(end) = end_of_quoted(rest) else {
-                return Err(wrong(text, at, "the quote has no end"));
+                return Err(wrong(text, at, "missing closing quote"));
             };
             (Token::Quoted(unquote(&rest[..end]).ok_or_else(|| wrong(text, at, ESCAPES))?), end)
         } else {
             let is_end = |it: char| it.is_whitespace() || "()[]\"`=!".contains(it);
             match rest.find(is_end).unwrap_or(rest.len()) {
-                0 => return Err(wrong(text, at, "compare with == or !=, and put other signs into quotes")),
+                0 => return Err(wrong(text, at, "compare with == or !=, and put other symbols in quotes")),
                 length => (Token::Word(&rest[..length]), length),
             }
         };
@@ -88,10 +88,9 @@ fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, ApiError> {
     }
 }
 
-const ESCAPES: &str =
-    r#"after a backslash only \, ", n, r, t or u with four digits; or use `…`, where it means itself"#;
+const ESCAPES: &str = r#"a backslash must be followed by \, ", n, r, t, or u and four digits; for a literal backslash, use `…`"#;
 
-/// Where a text in quotes ends. In double quotes a backslash protects the next character.
+/// Where a quoted string ends. In double quotes a backslash protects the next character.
 fn end_of_quoted(text: &str) -> Option<usize> {
     let mut characters = text.char_indices();
     let (_, quote) = characters.next()?;
@@ -132,7 +131,9 @@ impl Parser<'_> {
 
     fn one(&mut self) -> Result<Expression, ApiError> {
         if self.depth == DEPTH_MAX {
-            return Err(self.wrong(&format!("brackets and \"not\" can be nested {DEPTH_MAX} times at most")));
+            return Err(
+                self.wrong(&format!("brackets and \"not\" can be nested at most {DEPTH_MAX} levels deep"))
+            );
         }
         self.depth += 1;
         let expression = if self.takes("not") {
@@ -211,7 +212,7 @@ impl Parser<'_> {
     fn contains(&self, field: &Operand, value: String, is_negated: bool) -> Result<Match, ApiError> {
         let (path, kind) = self.find(field)?;
         if !matches!(kind, Kind::Text | Kind::Texts | Kind::Entries(_)) {
-            return Err(self.wrong_at(field.at, &format!("{} contains no texts", field.text)));
+            return Err(self.wrong_at(field.at, &format!("{} does not contain strings", field.text)));
         }
         Ok(Match { path, test: Test::Contains(value), is_negated })
     }
@@ -219,22 +220,22 @@ impl Parser<'_> {
     fn matches(&mut self, field: &Operand, is_negated: bool) -> Result<Match, ApiError> {
         let (path, kind) = self.find(field)?;
         if *kind != Kind::Text {
-            return Err(self.wrong_at(field.at, &format!("{} is no text", field.text)));
+            return Err(self.wrong_at(field.at, &format!("{} is not a string", field.text)));
         }
         let Operand { at, text: pattern, .. } = self.operand("a pattern")?;
         self.patterns += 1;
         if self.patterns > PATTERNS_MAX {
-            return Err(self.wrong_at(at, &format!("a filter can have {PATTERNS_MAX} patterns at most")));
+            return Err(self.wrong_at(at, &format!("a filter can have at most {PATTERNS_MAX} patterns")));
         }
         let pattern = Pattern::new(&pattern)
-            .map_err(|error| self.wrong_at(at, &format!("the pattern cannot be used: {error}")))?;
+            .map_err(|error| self.wrong_at(at, &format!("invalid pattern: {error}")))?;
         Ok(Match { path, test: Test::Matches(pattern), is_negated })
     }
 
     /// The way to a field, and what it has.
     fn find(&self, field: &Operand) -> Result<(Vec<Step>, &'static Kind), ApiError> {
         let Some(names) = &field.path else {
-            return Err(self.wrong_at(field.at, "expected a field, which has no quotes"));
+            return Err(self.wrong_at(field.at, "expected an unquoted field name"));
         };
         let mut path = Vec::new();
         let mut kind = self.fields;
@@ -259,7 +260,7 @@ impl Parser<'_> {
                 }
                 _ => {
                     return Err(
-                        self.wrong_at(field.at, &format!("unknown field {name:?}: it is below a value"))
+                        self.wrong_at(field.at, &format!("unknown field {name:?}: its parent has no fields"))
                     );
                 }
             }

@@ -79,14 +79,14 @@ impl FromIterator<Entry> for Flags {
 pub(super) fn edit(store: &Kv, key: &str, value: &[u8], flags: u64) -> Result<Option<Edit>, ApiError> {
     if is_companion(key) {
         return Err(ApiError::bad_request(format!(
-            "Keys that begin with {FLAGS_PREFIX} have the flags of others"
+            "The prefix {FLAGS_PREFIX} is reserved for storing the flags of other keys"
         )));
     }
     let companion = companion(key);
     let action = if flags > 0 {
         if companion.len() > limits::KEY_BYTES_MAX {
             let bytes = limits::KEY_BYTES_MAX - FLAGS_PREFIX.len();
-            return Err(ApiError::bad_request(format!("A key with flags has {bytes} bytes at most")));
+            return Err(ApiError::bad_request(format!("A key with flags is limited to {bytes} bytes")));
         }
         Action::Put(flags_entry(key, value, flags).1.into())
     } else if store.get(&companion).is_some() {

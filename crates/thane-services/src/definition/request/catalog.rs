@@ -100,7 +100,7 @@ pub fn catalog_change(body: &[u8]) -> Result<CatalogChange, RequestError> {
         let mut change = CatalogChange::default();
         from.fields(&[CHANGE], tree, &mut change);
         if change.registration.node.name.is_empty() {
-            from.forbidden(tree.at, "Node is missing: write the name of the machine");
+            from.forbidden(tree.at, "Node is missing: set it to the name of the machine");
         }
         Some(change)
     })
@@ -221,7 +221,7 @@ fn read_check(from: &mut Decoder, tree: &Tree) -> external::ExternalCheck {
         read.check.id.clone_from(&read.check.name);
     }
     if read.check.id.is_empty() {
-        from.fault(tree.at, "the check has neither CheckID nor Name: write one");
+        from.fault(tree.at, "the check has neither CheckID nor Name: set one of them");
     }
     read
 }

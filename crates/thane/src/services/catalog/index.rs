@@ -270,7 +270,7 @@ impl Index {
                     (_, read) => {
                         let why =
                             read.err().map_or("its name is malformed".to_owned(), |error| error.to_string());
-                        tracing::warn!(target: "thane::serf", kind = "service_record_malformed", "left out a service of {owner}: {why}");
+                        tracing::warn!(target: "thane::serf", kind = "service_record_malformed", "skipped a service of {owner}: {why}");
                     }
                 }
             }
