@@ -1,5 +1,5 @@
-//! Everything that the agent's RPC can do, over HTTP, below `/v1/thane/`: for programs in languages without a client for the
-//! RPC, for shells and for browsers. `docs/reference/http-api.md` is its manual.
+//! The agent's full RPC functionality over HTTP, under `/v1/thane/`. It serves shells, browsers, and languages without an
+//! RPC client. See `docs/reference/http-api.md`.
 //!
 //! [`routes`] goes into the server of the crate `thane-http`, whose guard checks the token. Each handler translates its
 //! request into an operation of the [API layer](crate::api), and the result into that operation's JSON form.
@@ -44,13 +44,13 @@ use crate::metrics;
 /// Streams of all clients together.
 const STREAMS_MAX: usize = 1024;
 
-/// What all requests share.
+/// The state shared by all requests.
 #[derive(Debug, Clone)]
 struct Context {
     backend: Arc<Backend>,
     /// The store that the routes of keys mean.
     store: Store,
-    /// The queries of others that clients may answer.
+    /// Queries from other members that clients may respond to.
     pending: Arc<PendingQueries>,
     /// A permit for each stream.
     streams: Arc<Semaphore>,
@@ -113,7 +113,7 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
             get(keyring::list).post(keyring::install).put(keyring::make_primary).delete(keyring::remove),
         )
         .layer(map_response(response::classify_rejection))
-        // Bodies are read up to a limit of their own.
+        // Request bodies have a separate size limit.
         .layer(DefaultBodyLimit::disable())
         .with_state(context);
     let routes = Router::new().nest("/v1/thane", routes);

@@ -1,9 +1,9 @@
-//! A whole layer: members vote on a colour, and everybody knows the result.
+//! A complete layer: members vote on a color, and every member learns the result.
 //!
 //! Run it with `cargo run --example layer -p thane-core`. The cluster is simulated, so that the run is the same each time.
 //!
-//! A vote is spread to all members that have this layer. Each member keeps the last vote of everybody, so a message that comes twice changes
-//! nothing. Whoever comes later, or missed a vote, gets it when it exchanges state with somebody.
+//! A vote is gossiped to all members that have this layer. Each member keeps every voter's latest vote, so duplicate
+//! messages are harmless. A member that joins later, or misses a vote, gets it in its next state exchange.
 
 #![allow(clippy::print_stdout, reason = "it is what the example is for")]
 
@@ -16,18 +16,18 @@ use thane_core::Replay;
 use thane_core::layer::{Heard, Layer, LayerContext};
 use thane_sim::{HostId, Quality, World};
 
-/// The same number on all members. Applications have 32 to 63.
+/// The layer's ID, which must be the same on all members. IDs 32 to 63 are reserved for applications.
 const COLOURS: u8 = 40;
 
-/// What this member knows of the vote.
+/// This member's view of the vote.
 #[derive(Debug, Default)]
 struct Colours {
-    /// Each member's last vote: how many it has cast, and the colour.
+    /// Each member's latest vote: its sequence number and the color.
     votes: BTreeMap<String, (u32, String)>,
 }
 
 impl Colours {
-    /// Takes a vote, written as `name number colour`. Says what became of it.
+    /// Applies a vote in the form `name number colour`, and returns the outcome.
     fn take(&mut self, vote: &str) -> Heard {
         let mut words = vote.splitn(3, ' ');
         let (Some(name), Some(number), Some(colour)) = (words.next(), words.next(), words.next()) else {
@@ -41,14 +41,14 @@ impl Colours {
         Heard::News
     }
 
-    /// All votes, one a line.
+    /// Returns all votes, one per line.
     fn all(&self) -> String {
         let line =
             |(name, (number, colour)): (&String, &(u32, String))| format!("{name} {number} {colour}\n");
         self.votes.iter().map(line).collect()
     }
 
-    /// The colours and how many want each.
+    /// Returns the number of votes for each color.
     fn result(&self) -> String {
         let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
         for (_, colour) in self.votes.values() {
@@ -64,12 +64,12 @@ impl Layer for Colours {
         COLOURS
     }
 
-    /// A vote has come. If it is news, the node passes it on.
+    /// Handles an incoming vote. If the vote is new, the node forwards it.
     fn hear(&mut self, _cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
         str::from_utf8(message).map_or(Heard::Malformed, |vote| self.take(vote))
     }
 
-    /// Two members compare what they know: first only how much, then, if that differs, all.
+    /// Compares state with a peer: first only a summary, then all votes if the summaries differ.
     fn exchange(&mut self, _cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
         let cast: u32 = self.votes.values().map(|(number, _)| number).sum();
         let Some(heard) = heard else { return Some(cast.to_string().into()) };
@@ -81,11 +81,11 @@ impl Layer for Colours {
         for vote in heard.lines() {
             self.take(vote);
         }
-        // Whoever was told everything answers only if it knows more than it was told.
+        // After receiving the peer's full state, respond only if this member has votes that the peer is missing.
         (self.all() != heard && had != heard).then(|| self.all().into())
     }
 
-    /// The application votes for a colour, or asks for the result with an empty command.
+    /// Votes for a color. An empty command requests the result.
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
         let colour = str::from_utf8(command).map_err(|_error| "a colour is a word".to_owned())?;
         if !colour.is_empty() {
@@ -99,13 +99,13 @@ impl Layer for Colours {
     }
 }
 
-/// What this member holds for the result.
+/// Returns the result as this member sees it.
 fn result_at(world: &mut World, host: HostId) -> String {
     let result = world.command(host, |node, now| node.command_layer(now, COLOURS, b""));
     String::from_utf8_lossy(&result.expect("it runs").expect("the layer answers")).into_owned()
 }
 
-/// Members vote, and one more comes afterwards. Gives what each holds for the result.
+/// Has the members vote, and then adds one more member. Returns the result as each member sees it.
 fn vote() -> Vec<(String, String)> {
     let mut world = World::new(7, Quality::good());
     let names = ["ada", "ben", "cleo", "dan", "eve"];

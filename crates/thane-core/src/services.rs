@@ -4,7 +4,7 @@
 //! change it. The core does not read records: the library `thane` gives them their meaning.
 //!
 //! * A change is identified by a dot: the life of the owner's process, and a sequence number (`owner`). If others claim a change that the
-//!   owner has not made, it refutes that, as members in SWIM do: it begins a new life, and writes all its records again.
+//!   owner has not made, the owner refutes it, as members do in SWIM: it begins a new life, and rewrites all its records.
 //! * Changes travel by gossip until a [rule](crate::stop) ends it. Long records are fetched (`replica`). Anti-entropy repairs what gossip
 //!   lost (`anti_entropy`).
 //! * With storage, the own records survive restarts (`persistence`). Those of others are copied anew.
@@ -68,7 +68,7 @@ mod timer {
 #[derive(Debug, Clone)]
 pub struct Memory(Contents);
 
-/// The services of one member, and what it knows of those of others.
+/// One member's services, and its replica of the other members' services.
 #[derive(Debug, Default)]
 pub struct Services {
     view: View,
@@ -99,7 +99,7 @@ impl Services {
         self.replica.break_off();
     }
 
-    /// Has this member claim that another one has written a record. Its anti-entropy tells others.
+    /// Makes this member falsely claim that another member wrote a record. Anti-entropy spreads the claim.
     #[doc(hidden)]
     pub fn claim(&mut self, owner: &str, id: &str, record: Bytes) {
         self.view.change().claim(&owner.into(), &id.into(), record);

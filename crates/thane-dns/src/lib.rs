@@ -9,10 +9,11 @@
 //! | `1.0.0.10.in-addr.arpa` | PTR |
 //! | `consul` | SOA, NS |
 //!
-//! A name that only has names below it, such as `service.consul`, gets an empty answer. NXDOMAIN would deny those too (RFC 8020).
+//! A name that exists only as a parent of other names, such as `service.consul`, gets an empty response. NXDOMAIN would
+//! deny the names below it too (RFC 8020).
 //!
-//! [`answer`] is a pure function from the bytes of a question to those of its answer. [`Server`] puts it on UDP and TCP, and passes
-//! questions about other domains on to recursors.
+//! [`answer`] is a pure function from an encoded query to an encoded response. [`Server`] serves it over UDP and TCP, and
+//! forwards queries for other domains to recursors.
 //!
 //! | module | its one job |
 //! | --- | --- |
@@ -41,9 +42,9 @@ pub use self::zone::{Settings, SettingsError, Zone};
 /// A domain name with its own bytes.
 type Name = domain::base::Name<Vec<u8>>;
 
-/// The answer to a question, both as bytes of a DNS message; `None` if the bytes deserve none.
+/// Returns the encoded response to an encoded DNS query, or `None` if the input should be ignored.
 ///
-/// Addresses are rotated by `turn`, since many programs take the first. Other domains are refused.
+/// Addresses are rotated by `turn`, since many clients use only the first. Queries for other domains are refused.
 pub fn answer(
     question: &[u8],
     index: &Index,

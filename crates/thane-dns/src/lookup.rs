@@ -1,4 +1,4 @@
-//! The records of a name, from the catalog.
+//! Looks up the records for a name in the catalog.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use crate::query::Query;
 use crate::reply::{Data, Record, Reply};
 use crate::zone::{Zone, under};
 
-/// How many host names may lead from one to the next.
+/// Maximum length of a chain of host names.
 const ALIASES_MAX: usize = 3;
 /// The times of the SOA record, in seconds. (Consul: `config/default.go`.)
 const REFRESH_SECONDS: u32 = 3600;
@@ -49,19 +49,19 @@ struct Lookup<'a> {
     visits: Cell<usize>,
 }
 
-/// What a name has.
+/// The result of looking up a name.
 #[derive(Debug)]
 enum Found {
-    /// Records of the type that is asked for. None: the name has others.
+    /// The records of the requested type. Empty if the name has only other types.
     Records(Vec<Record>),
-    /// No such name, or nobody healthy.
+    /// The name does not exist, or has no healthy instances.
     Nothing,
 }
 
 impl Lookup<'_> {
     fn reply(&self, query: &Query) -> Reply {
         if query.edns.is_some_and(|edns| edns.version > 0) {
-            // The record that extends the answer says so.
+            // The OPT record of the response carries the error.
             return Reply::failure(Rcode::NOERROR);
         }
         if !matches!(query.class, Class::IN | Class::ANY) {
@@ -75,7 +75,7 @@ impl Lookup<'_> {
                     None => Reply::failure(Rcode::REFUSED),
                 };
             }
-            // Consul has no path there either. Its names are ours all the same.
+            // Consul also fails when it has no path to the datacenter. The name is still in our domain.
             Asked::OtherDatacenter(_) => return Reply { is_ours: true, ..Reply::failure(Rcode::SERVFAIL) },
             Asked::Origin => {
                 let reply = self.origin(query.rtype);
@@ -181,7 +181,7 @@ impl Lookup<'_> {
         self.visits.set(self.visits.get() + 1);
     }
 
-    /// The SRV records of instances, always in the same order, so that load balancers do not start anew.
+    /// Returns the SRV records of instances in a stable order, so that load balancers do not reload.
     fn places<'i>(
         &self,
         healthy: impl Iterator<Item = (&'i Instance, Health)>,
@@ -220,7 +220,8 @@ impl Lookup<'_> {
         records
     }
 
-    /// Whether the name of its node leads to an instance. Otherwise the name of its address does, so that each name has one address.
+    /// Whether the node's name resolves to the instance's address. If not, a name derived from the address is used, so that
+    /// each name has one address.
     fn is_at_its_node(&self, instance: &Instance) -> bool {
         let node = &instance.node;
         let is_known_by_name = || self.index.node(&node.name).is_some_and(|it| it.address == node.address);
@@ -277,7 +278,7 @@ impl Lookup<'_> {
         exactly.or_else(in_any_case).map(|node| &**node)
     }
 
-    /// The name of who has an address: a node, or else a service.
+    /// Returns the name of the node with this address, or else of the service with it.
     fn owner(&self, ip: IpAddr) -> Option<Name> {
         let text = ip.to_string();
         // IPv6 addresses have several spellings.

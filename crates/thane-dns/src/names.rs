@@ -9,7 +9,7 @@ use domain::base::name::Label;
 use crate::Name;
 use crate::zone::Zone;
 
-/// What a name asks for. Texts are as they were written.
+/// The meaning of a queried name. Strings keep their original case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Asked {
     /// The domain itself.
@@ -20,7 +20,7 @@ pub(crate) enum Asked {
     Node(String),
     /// The address in the name.
     Address(IpAddr),
-    /// Who has this address.
+    /// A reverse lookup of this address.
     Reverse(IpAddr),
     /// A fixed part of the other names, such as `service.consul`. It exists, but has no records.
     Branch,
@@ -33,7 +33,7 @@ pub(crate) enum Asked {
 }
 
 impl Asked {
-    /// What the name asks for. SRV records may be asked for without `service`. (Consul: `dns.go`, dispatch.)
+    /// Interprets a queried name. SRV queries may omit the `service` label. (Consul: `dns.go`, dispatch.)
     pub(crate) fn read(name: &Name, rtype: Rtype, zone: &Zone) -> Self {
         if !name.ends_with(&zone.origin) {
             return reverse(name).map_or(Self::Elsewhere, Self::Reverse);
@@ -78,7 +78,7 @@ impl Asked {
     }
 }
 
-/// Returns the datacenter that a name would belong to if it were another one, such as `dc2` for `web.service.dc2.consul` or `dc2.consul`.
+/// Returns the label that could name a different datacenter, such as `dc2` for `web.service.dc2.consul` or `dc2.consul`.
 pub(crate) fn other_datacenter(name: &Name, zone: &Zone) -> Option<String> {
     match Asked::read(name, Rtype::SRV, zone) {
         Asked::OtherDatacenter(datacenter) => Some(datacenter),

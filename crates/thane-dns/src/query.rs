@@ -1,27 +1,27 @@
-//! Bytes to a question.
+//! Parses DNS queries.
 
 use domain::base::iana::{Class, Opcode, Rcode, Rtype};
 use domain::base::{Header, Message, MessageBuilder, ToName};
 
 use crate::Name;
 
-/// Most bytes of an answer by UDP to who says nothing of its size. (RFC 1035, section 4.2.1.)
+/// Maximum size of a UDP response if the client advertises no size. (RFC 1035, section 4.2.1.)
 const PACKET_BYTES: usize = 512;
-/// Most bytes of any answer by UDP.
+/// Maximum size of any UDP response.
 const PACKET_BYTES_MAX: usize = 65_507;
-/// Most bytes of an answer by TCP.
+/// Maximum size of a TCP response.
 const STREAM_BYTES_MAX: usize = 65_535;
 
-/// How a question came.
+/// The transport over which a query arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    /// In a packet of its own. Anybody may have forged its source.
+    /// A datagram, whose source address may be forged.
     Udp,
-    /// On a connection.
+    /// A TCP connection.
     Tcp,
 }
 
-/// A question, and what else matters of its message.
+/// A question, with the relevant fields of its message.
 #[derive(Debug, Clone)]
 pub(crate) struct Query {
     pub(crate) header: Header,
@@ -30,24 +30,25 @@ pub(crate) struct Query {
     pub(crate) rtype: Rtype,
     pub(crate) class: Class,
     pub(crate) edns: Option<Edns>,
-    /// Most bytes of its answer.
+    /// Maximum size of the response.
     pub(crate) answer_bytes_max: usize,
 }
 
-/// An extended question. (RFC 6891.)
+/// The EDNS parameters of a query. (RFC 6891.)
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Edns {
     pub(crate) version: u8,
-    /// The size of packets that the client takes.
+    /// The maximum packet size that the client accepts.
     pub(crate) packet_bytes: u16,
     pub(crate) dnssec_ok: bool,
 }
 
 impl Query {
-    /// The question in these bytes.
+    /// Parses a query.
     ///
     /// # Errors
-    /// The refusal to send instead; none to what is no question, so that two servers never answer each other.
+    /// The error response to send instead. A message that is not a query gets none, so that two servers cannot respond to
+    /// each other forever.
     pub(crate) fn parse(bytes: &[u8], transport: Transport) -> Result<Self, Option<Vec<u8>>> {
         let message = Message::from_slice(bytes).map_err(|_short| None)?;
         let header = message.header();
@@ -79,7 +80,7 @@ impl Query {
     }
 }
 
-/// A header alone. It is no longer than what it answers.
+/// Builds a response with only a header, which is never longer than the query.
 pub(crate) fn refusal(asked: Header, rcode: Rcode) -> Vec<u8> {
     let mut message = MessageBuilder::new_vec();
     let header = message.header_mut();

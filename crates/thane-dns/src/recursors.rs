@@ -15,16 +15,16 @@ use tokio::time::timeout;
 use crate::Name;
 use crate::query::Transport;
 
-/// Questions that wait for recursors at the same time. Those beyond fail at once.
+/// Maximum number of concurrent queries to recursors. Additional queries fail immediately.
 const OUTSTANDING_MAX: usize = 512;
-/// How long a recursor has before the next one is asked. (Consul: `recursor_timeout`.)
+/// How long to wait for a recursor before trying the next. (Consul: `recursor_timeout`.)
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Bytes of a packet that is asked for on our own behalf: one of this size is never fragmented.
+/// The UDP payload size that this server advertises in its own queries. Packets of this size are never fragmented.
 const PACKET_BYTES: u16 = 1232;
-/// Addresses of one host that are taken over.
+/// Maximum number of addresses to use for one host.
 const ADDRESSES_MAX: usize = 16;
 
-/// The servers, in the order in which they are asked.
+/// The recursors, in the order in which they are tried.
 #[derive(Debug)]
 pub(crate) struct Recursors {
     servers: Vec<SocketAddr>,
@@ -40,8 +40,8 @@ impl Recursors {
         self.servers.is_empty()
     }
 
-    /// The first answer that is no failure; else the last failure; `None` if no server answers. It has `answer_bytes_max` bytes at
-    /// most: a longer one is marked as truncated.
+    /// Returns the first successful response, otherwise the last failure, or `None` if no server responds. A response
+    /// longer than `answer_bytes_max` is truncated and marked accordingly.
     pub(crate) async fn ask(
         &self,
         question: &[u8],
@@ -76,7 +76,7 @@ impl Recursors {
         failure
     }
 
-    /// The addresses of a host: those of one type, or of both for [`Rtype::ANY`].
+    /// Resolves a host to addresses of one type, or of both types for [`Rtype::ANY`].
     pub(crate) async fn addresses(&self, host: &Name, rtype: Rtype) -> Vec<IpAddr> {
         let mut ips = Vec::new();
         for one in [Rtype::A, Rtype::AAAA].into_iter().filter(|it| [*it, Rtype::ANY].contains(&rtype)) {
@@ -106,7 +106,7 @@ fn question(host: &Name, rtype: Rtype) -> Option<Vec<u8>> {
     Some(message.finish())
 }
 
-/// The addresses in an answer to a question for one host. Aliases on the way do not matter.
+/// Extracts the addresses from a response about one host, ignoring any intermediate aliases.
 fn read(answer: &[u8]) -> Vec<IpAddr> {
     let records = Message::from_slice(answer).ok().and_then(|message| message.answer().ok());
     let ips = records.into_iter().flatten().map_while(Result::ok).filter_map(|record| {
@@ -119,7 +119,7 @@ fn read(answer: &[u8]) -> Vec<IpAddr> {
     ips.take(ADDRESSES_MAX).collect()
 }
 
-/// Asks from a port and with an ID that nobody can guess.
+/// Queries over UDP, from an unpredictable port and with an unpredictable ID.
 async fn by_packet(server: SocketAddr, question: &[u8], answer_bytes_max: usize) -> io::Result<Vec<u8>> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -155,7 +155,7 @@ async fn by_stream(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
 fn is_answer(answer: &[u8], question: &[u8]) -> bool {
     match (Message::from_slice(answer), Message::from_slice(question)) {
         (Ok(answer), Ok(question)) => {
-            // Servers that cannot read a question may leave it out.
+            // A server that cannot parse a question may omit it from the response.
             answer.is_answer(question)
                 || answer.header_counts().qdcount() == 0
                     && answer.is_error()
@@ -166,7 +166,7 @@ fn is_answer(answer: &[u8], question: &[u8]) -> bool {
     }
 }
 
-/// The header and question of an answer, with the flag that has clients ask again by TCP.
+/// Returns only the header and question of a response, with the flag that makes clients retry over TCP.
 fn truncated(answer: &[u8]) -> Option<Vec<u8>> {
     let answer = Message::from_slice(answer).ok()?;
     let question = answer.sole_question().ok()?;
@@ -178,7 +178,7 @@ fn truncated(answer: &[u8]) -> Option<Vec<u8>> {
     Some(message.finish())
 }
 
-/// Reads a message with its length before it.
+/// Reads a length-prefixed message.
 pub(crate) async fn read_message(
     stream: &mut (impl AsyncRead + Unpin),
     bytes_max: usize,
@@ -192,7 +192,7 @@ pub(crate) async fn read_message(
     Ok(message)
 }
 
-/// Writes a message with its length before it, in one piece.
+/// Writes a length-prefixed message in a single write.
 pub(crate) async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(|_too_long| io::ErrorKind::InvalidData)?;
     let mut bytes = Vec::with_capacity(2 + message.len());

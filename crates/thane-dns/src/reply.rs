@@ -1,4 +1,4 @@
-//! Records to bytes, as many as fit.
+//! Encodes as many records as fit into a response.
 
 use std::net::IpAddr;
 
@@ -14,26 +14,26 @@ use crate::Name;
 use crate::query::{Edns, Query, refusal};
 use crate::zone::Zone;
 
-/// What a record says.
+/// The data of a record.
 pub(crate) type Data = ZoneRecordData<Vec<u8>, Name>;
 
-/// Bytes of a header, and where the name of the question is.
+/// The size of the header, which is also the offset of the question's name.
 const HEADER_BYTES: usize = 12;
 /// Bytes of a question without its name.
 const QUESTION_BYTES: usize = 4;
 /// Bytes of a record without its owner and data.
 const RECORD_BYTES: usize = 10;
-/// Bytes of the record that extends a message.
+/// The size of the OPT record.
 const OPT_BYTES: usize = 11;
 /// Bytes of a pointer to an earlier name.
 const POINTER_BYTES: usize = 2;
-/// Where pointers reach, in bytes.
+/// The first offset that a compression pointer cannot reach.
 const POINTER_END: usize = 1 << 14;
 
 /// A record, and the addresses of the host that it points to.
 #[derive(Debug)]
 pub(crate) struct Record {
-    /// The name; `None`: that of the question.
+    /// The owner name. `None` means the name in the question.
     pub(crate) owner: Option<Name>,
     pub(crate) data: Data,
     pub(crate) addresses: Vec<IpAddr>,
@@ -65,7 +65,7 @@ impl Record {
     }
 }
 
-/// An answer before it is written.
+/// A response that has not been encoded yet.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) rcode: Rcode,
@@ -84,7 +84,7 @@ impl Reply {
         Self { rcode, is_ours: false, answers: Vec::new(), authority: Vec::new() }
     }
 
-    /// The bytes of the answer. Records that do not fit are left out, with the flag that has clients ask again by TCP.
+    /// Encodes the response. If records do not fit, they are omitted and the flag is set that makes clients retry over TCP.
     pub(crate) fn encode(&self, query: &Query, zone: &Zone) -> Vec<u8> {
         self.try_encode(query, zone).unwrap_or_else(|_too_many| refusal(query.header, Rcode::SERVFAIL))
     }
@@ -104,7 +104,7 @@ impl Reply {
         let mut message = message.question();
         message.push((&query.name, query.rtype, query.class))?;
 
-        // Addresses of hosts come after all else, and name their owner by a pointer to where it stands already.
+        // Host addresses come last, and refer to their owner with a pointer to its earlier occurrence.
         let mut hosts = Vec::new();
         let mut message = message.answer();
         for record in answers {
@@ -112,7 +112,7 @@ impl Reply {
             if let Some(target) = record.target() {
                 let target = Owner::At(message.as_slice().len() - target.len(), target);
                 if matches!(record.data, Data::Cname(_)) {
-                    // An alias and what it stands for are one answer.
+                    // An alias and the addresses of its target both belong in the answer section.
                     for ip in &record.addresses {
                         message.push(Written { owner: target, ttl: zone.ttl, data: &address(*ip) })?;
                     }
@@ -163,7 +163,7 @@ fn owner<'a>(record: &'a Record, query: &'a Query) -> Owner<'a> {
     }
 }
 
-/// What is left of the size of an answer.
+/// The space remaining in a response.
 struct Room {
     bytes: usize,
     bytes_max: usize,
@@ -197,9 +197,9 @@ impl Room {
 /// The name that a record belongs to.
 #[derive(Debug, Clone, Copy)]
 enum Owner<'a> {
-    /// One that stands at this position of the message already.
+    /// A name that already appears at this offset in the message.
     At(usize, &'a Name),
-    /// One that does not.
+    /// A name that has not appeared yet, and is written in full.
     Whole(&'a Name),
 }
 

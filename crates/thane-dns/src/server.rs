@@ -1,7 +1,8 @@
-//! Answers by UDP and TCP.
+//! The UDP and TCP server.
 //!
-//! Everything that strangers can make grow is bounded: connections and how long they are idle, the bytes of a question, and the
-//! questions that wait for recursors. What the catalog knows is answered at once.
+//! Every resource that untrusted clients can consume is bounded: the number of connections and their idle time, the size of
+//! a query, and the number of queries waiting for recursors. Queries that the catalog can resolve get an immediate
+//! response.
 
 mod counts;
 mod datacenters;
@@ -29,32 +30,32 @@ use crate::query::Transport;
 use crate::recursors::{read_message, write_message};
 use crate::zone::{Settings, SettingsError, Zone};
 
-/// Most bytes of a question. They have some 50, and 300 with the longest name.
+/// Maximum size of a query. A typical query has about 50 bytes, or 300 with the longest name.
 const QUESTION_BYTES_MAX: usize = 4096;
-/// Connections at the same time. More wait until one is closed.
+/// Maximum number of concurrent connections. Additional clients wait until a connection closes.
 const CONNECTIONS_MAX: usize = 256;
-/// How long a connection may be idle, or take for a question or an answer.
+/// Maximum time that a connection may be idle, or spend transferring one query or response.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// Questions by UDP that wait for recursors. Those beyond are dropped, and clients ask again.
+/// Maximum number of UDP queries waiting for recursors. Additional queries are dropped, and clients retry.
 const WAITING_MAX: usize = 512;
 /// With this many waiting, a query no longer waits for a catalog that is loading, so that room is left for other domains.
 const WAITING_FOR_CATALOG_MAX: usize = WAITING_MAX / 2;
-/// Pause after a socket failed, so that a failure that lasts costs nothing.
+/// Delay after a socket error, so that a persistent error does not cause a busy loop.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
-/// Attempts to find a port that is free for both UDP and TCP.
+/// Maximum number of attempts to find a port that is free for both UDP and TCP.
 const PORTS_MAX: usize = 16;
 
 /// Why the server cannot start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The settings are wrong.
+    /// The settings are invalid.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// Each question would come back.
+    /// A recursor is this server itself, so forwarded queries would loop.
     #[error("the recursor {0} is this server itself; use your network's DNS server")]
     OwnRecursor(SocketAddr),
-    /// The address is taken, or not of this machine.
+    /// The address is in use, or does not belong to this machine.
     #[error("cannot serve DNS on {addr}: {error}; choose another address or port")]
     Listen {
         /// The address.
@@ -64,7 +65,7 @@ pub enum StartError {
     },
 }
 
-/// A DNS server. It ends when this is dropped.
+/// A DNS server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct Server {
     addr: SocketAddr,
@@ -73,19 +74,19 @@ pub struct Server {
 }
 
 impl Server {
-    /// Answers on this address from now on, by UDP and TCP. With port 0 it takes one that is free. It must be called within a tokio
-    /// runtime.
+    /// Starts serving on this address over UDP and TCP. Port 0 selects a free port. Requires a tokio runtime.
     ///
     /// # Errors
-    /// If the settings are wrong, or nothing can listen there.
+    /// If the settings are invalid, or the address cannot be bound.
     pub async fn start(addr: SocketAddr, settings: Settings, catalog: Catalog) -> Result<Self, StartError> {
         Self::start_with(addr, settings, catalog, None).await
     }
 
-    /// As [`Server::start`], with the catalog of a node. Questions for other datacenters go to the cells of those names.
+    /// Like [`Server::start`], but uses a node's catalog. Queries for other datacenters are forwarded to the cells with
+    /// those names.
     ///
     /// # Errors
-    /// The same.
+    /// If the settings are invalid, or the address cannot be bound.
     pub async fn start_on(addr: SocketAddr, settings: Settings, node: &Node) -> Result<Self, StartError> {
         Self::start_with(addr, settings, node.services().catalog().clone(), Some(node.cells())).await
     }
@@ -110,7 +111,7 @@ impl Server {
         Ok(Self { addr, counts, tasks })
     }
 
-    /// Its address and port.
+    /// Returns the address that the server listens on.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
@@ -120,7 +121,7 @@ impl Server {
         self.counts.clone()
     }
 
-    /// Ends it. Its port is free afterwards.
+    /// Stops the server, and waits until its port is released.
     pub async fn stop(mut self) {
         self.tasks.shutdown().await;
     }
@@ -209,7 +210,7 @@ async fn serve_streams(listener: TcpListener, responder: Arc<Responder>) {
     }
 }
 
-/// Answers one question after the other, until the client closes the connection or is idle.
+/// Serves queries one at a time, until the client closes the connection or goes idle.
 async fn serve_stream(mut stream: TcpStream, responder: &Responder) -> io::Result<()> {
     stream.set_nodelay(true)?;
     loop {
@@ -219,7 +220,7 @@ async fn serve_stream(mut stream: TcpStream, responder: &Responder) -> io::Resul
             Ok(Err(_)) | Err(_) => return Ok(()),
         };
         let answer = match responder.begin(&question, Transport::Tcp) {
-            // Nothing good will follow.
+            // The client is not speaking DNS, so close the connection.
             Next::Nothing => {
                 responder.counts.dropped(Transport::Tcp);
                 return Ok(());

@@ -1,4 +1,4 @@
-//! The settings, and the names that follow from them.
+//! The server's settings, and the names derived from them.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,11 +8,12 @@ use domain::base::name::NameBuilder;
 
 use crate::Name;
 
-/// Most servers that other domains are asked at.
+/// Maximum number of recursors.
 const RECURSORS_MAX: usize = 8;
-/// Most bytes of the domain and the datacenter together. With them an IPv6 address and most names of nodes fit into a name.
+/// Maximum combined size of the domain and the datacenter. It leaves enough space in a name for an IPv6 address and for
+/// most node names.
 const SUFFIX_BYTES_MAX: usize = 160;
-/// The longest time to live, in seconds. (RFC 2181, section 8.)
+/// Maximum TTL in seconds. (RFC 2181, section 8.)
 const TTL_SECONDS_MAX: u64 = i32::MAX as u64;
 
 /// The settings of a DNS server.
@@ -22,11 +23,11 @@ pub struct Settings {
     pub node: String,
     /// The domain of all names.
     pub domain: String,
-    /// The datacenter, which may stand before the domain.
+    /// The datacenter, an optional label before the domain.
     pub datacenter: String,
-    /// How long others may cache an answer, negative ones too.
+    /// How long resolvers may cache a response, including a negative response.
     pub ttl: Duration,
-    /// Leaves out instances with a warning.
+    /// Whether to omit instances with a warning.
     pub only_passing: bool,
     /// The DNS servers for all other domains, in the order in which they are tried. Without any, other domains are refused.
     pub recursors: Vec<SocketAddr>,
@@ -55,24 +56,24 @@ pub enum SettingsError {
     /// The domain is not a valid domain name.
     #[error("the domain \"{0}\" is not a valid domain name; use labels of 1 to 63 bytes, such as consul")]
     Domain(String),
-    /// The datacenter is no label.
+    /// The datacenter is not a valid DNS label.
     #[error("the datacenter \"{0}\" is not a valid DNS label; use one label of 1 to 63 bytes, such as dc1")]
     Datacenter(String),
-    /// No names would fit under them.
+    /// The domain and the datacenter are too long to leave space for names under them.
     #[error("the domain and the datacenter total {bytes} bytes, but the maximum is {SUFFIX_BYTES_MAX}")]
     TooLong {
-        /// Their size in a message.
+        /// Their combined encoded size.
         bytes: usize,
     },
-    /// Caches could not use it.
+    /// The TTL exceeds the maximum that DNS allows.
     #[error("a TTL of {0:?} is too long; the maximum is {TTL_SECONDS_MAX} seconds")]
     Ttl(Duration),
-    /// Each unanswered question is sent to all of them.
+    /// There are too many recursors. A query that gets no response is sent to each of them.
     #[error("there are {0} recursors; use {RECURSORS_MAX} at most")]
     Recursors(usize),
 }
 
-/// The domain that is answered for: checked [`Settings`].
+/// The domain that the server is authoritative for, built from validated [`Settings`].
 #[derive(Debug, Clone)]
 pub struct Zone {
     pub(crate) settings: Settings,
@@ -91,7 +92,7 @@ impl Zone {
     /// Checks the settings.
     ///
     /// # Errors
-    /// When a name does not fit into DNS, or a limit is exceeded.
+    /// If a name is not valid in DNS, or a limit is exceeded.
     pub fn new(settings: Settings) -> Result<Self, SettingsError> {
         let domain = settings.domain.trim_end_matches('.');
         let origin = under(domain, &Name::root_vec());
@@ -121,7 +122,7 @@ impl Zone {
     }
 }
 
-/// The name made of these labels before those of `origin`; `None` if it does not fit into DNS.
+/// Prepends these labels to `origin`. Returns `None` if the result is not a valid DNS name.
 pub(crate) fn under(labels: &str, origin: &Name) -> Option<Name> {
     let mut name = NameBuilder::new_vec();
     for label in labels.split('.') {

@@ -37,42 +37,42 @@ pub use self::server::{Limits, Observer, Refusal, Responded, Site, Tls, serve};
 /// The media type of most responses.
 const JSON: &str = "application/json";
 
-/// The future of a method that a program implements.
+/// The future returned by a method that the application implements.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What requests may ask of the program around the node.
+/// Operations that the API delegates to the application that hosts the node.
 pub trait Control: fmt::Debug + Send + Sync {
-    /// Reads the program's files again.
+    /// Reloads the application's files.
     ///
     /// # Errors
-    /// With a sentence; everything stays as it was.
+    /// A message for the user. Nothing has changed in that case.
     fn reload(&self) -> BoxFuture<'_, Result<(), String>>;
 
     /// Joins a cluster.
     ///
     /// # Errors
-    /// With a sentence.
+    /// A message for the user.
     fn join(&self, address: String) -> BoxFuture<'_, Result<(), String>>;
 
-    /// Leaves the cluster, and ends the program afterwards.
+    /// Leaves the cluster, and then shuts down the application.
     ///
     /// # Errors
-    /// With a sentence.
+    /// A message for the user.
     fn leave(&self) -> BoxFuture<'_, Result<(), String>>;
 
-    /// Declares a failed member gone.
+    /// Marks a failed member as left.
     ///
     /// # Errors
-    /// With a sentence.
+    /// A message for the user.
     fn force_leave(&self, name: String, prune: bool) -> BoxFuture<'_, Result<(), String>>;
 
     /// Sends a user event.
     ///
     /// # Errors
-    /// With a sentence.
+    /// A message for the user.
     fn user_event(&self, name: String, payload: Vec<u8>) -> BoxFuture<'_, Result<(), String>>;
 
-    /// The program's metrics, as `agent/metrics` answers them.
+    /// Returns the application's metrics in the format of `agent/metrics`.
     fn metrics(&self) -> BoxFuture<'_, serde_json::Value>;
 
     /// Takes a backup of the cluster. With `is_stale`, it must not wait for the voters.
@@ -101,30 +101,30 @@ fn no_backups() -> ApiError {
 pub struct Settings {
     /// The name of the datacenter.
     pub datacenter: String,
-    /// The domain of DNS, which `agent/self` tells.
+    /// The DNS domain, as reported by `agent/self`.
     pub domain: String,
-    /// Where DNS is served, which `agent/self` tells too.
+    /// The address of the DNS server, as reported by `agent/self`.
     pub dns_addr: Option<SocketAddr>,
-    /// The version that clients of Consul see.
+    /// The version that is reported to Consul clients.
     pub consul_version: String,
     /// Public DNS names to accept in the `Host` header if there is no token.
     pub hosts: Vec<String>,
-    /// The token that requests must have.
+    /// The token that requests must carry.
     pub token: Option<String>,
-    /// The folder of a page for browsers, such as `/ui/`. They are sent there from `/`, and get its files without a token. So these may say
-    /// nothing about the cluster.
+    /// The path of a web UI, such as `/ui/`. Browsers are redirected there from `/`. Its files are served without a token,
+    /// so they must not reveal anything about the cluster.
     pub page: Option<&'static str>,
-    /// Whose keys `/v1/kv` has.
+    /// The backend for `/v1/kv`.
     pub keys: KeysFrom,
 }
 
 /// The keys that clients read and write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum KeysFrom {
-    /// The store of CRDTs: always writable, and without locks.
+    /// The CRDT store, which is always writable but has no locks.
     #[default]
     Store,
-    /// Consistent keys, which the voters decide: with sessions, locks and transactions.
+    /// Consistent keys, which are replicated with Raft and support sessions, locks and transactions.
     Order,
 }
 
@@ -157,7 +157,7 @@ struct Parts {
 }
 
 impl Api {
-    /// The API of a node. It needs a runtime of tokio, in which it follows the node's events.
+    /// Creates the API for a node. Requires a tokio runtime, on which it follows the node's events.
     pub fn new(node: thane::Node, registry: Registry, control: Arc<dyn Control>, settings: Settings) -> Self {
         let consul = consul::Shared::new(&node);
         let api = Self(Arc::new(Parts { node, registry, control, settings, consul }));
@@ -175,7 +175,7 @@ impl Api {
         &self.0.registry
     }
 
-    /// The program around the node.
+    /// Returns the application that hosts the node.
     pub fn control(&self) -> &dyn Control {
         &*self.0.control
     }

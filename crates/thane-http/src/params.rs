@@ -1,4 +1,4 @@
-//! What a handler reads of a request: [`Params`], the [`Name`] at the end of the path, and the [`Content`].
+//! Request extractors for handlers: [`Params`], the [`Name`] at the end of the path, and the [`Content`].
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -105,7 +105,7 @@ impl<S: Sync> FromRequest<S> for Content {
     }
 }
 
-/// Decodes percent signs, and plus signs where they stand for spaces. What is no valid code stays as it is.
+/// Decodes percent escapes, and plus signs where they mean spaces. Invalid escapes are left unchanged.
 pub(crate) fn decode(text: &str, has_plus: bool) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

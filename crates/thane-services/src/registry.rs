@@ -1,4 +1,4 @@
-//! The services and checks of this member.
+//! The registry of this member's services and checks.
 
 mod aliases;
 mod counters;
@@ -35,28 +35,28 @@ use self::outputs::Outputs;
 use crate::checks::{Schedule, driver, shortened};
 use crate::definition::{CheckDefinition, CheckSpec, Probe, ServiceDefinition, ServiceSpec};
 
-/// The time for a change to reach the node's memory, which it does within microseconds unless the process has no processor.
+/// Maximum time for a change to reach the node's memory. This takes microseconds unless the process is starved of CPU.
 const MEMORY_MAX: Duration = Duration::from_millis(500);
 
-/// Who has registered something.
+/// The origin of a registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// A program, over HTTP or RPC. It stays until it is deregistered.
+    /// A client, over HTTP or RPC. The registration stays until it is deregistered.
     Program,
-    /// A definition file. It goes when the file no longer has it.
+    /// A definition file. The registration is removed when the file no longer contains it.
     File,
 }
 
-/// What happens to the checks that an earlier registration of the service has brought.
+/// How to treat the checks from an earlier registration of the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExistingChecks {
     /// They stay, unless the new registration has one with the same ID.
     Keep,
-    /// They go.
+    /// They are removed.
     Replace,
 }
 
-/// Why a registration or a report has failed. Nothing was changed, unless the error says otherwise.
+/// The reason that a registration or status update failed. Nothing was changed, unless the error says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RegistryError {
@@ -66,10 +66,10 @@ pub enum RegistryError {
     /// There is no such check on this member.
     #[error("Unknown check ID {0:?}. Ensure that the check ID is passed, not the check name.")]
     UnknownCheck(String),
-    /// Programs report only to checks with a TTL.
+    /// Clients can only report the status of TTL checks.
     #[error("the check {0:?} has no TTL: this agent determines its status, so clients cannot set it")]
     NotReported(String),
-    /// A program has sent a command to run. Whoever reaches the API could then run anything.
+    /// A client tried to register a script check. Allowing that would let any API client run arbitrary commands.
     #[error(
         "the check {0:?} runs a command: define it in a file in the configuration directory of this agent"
     )]
@@ -79,21 +79,21 @@ pub enum RegistryError {
         "the service {0:?} does not allow tag changes through the catalog: register it with EnableTagOverride"
     )]
     TagsAreFixed(String),
-    /// The definition makes no sense.
+    /// The definition is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// An earlier process has persisted something that this version cannot read.
+    /// A previous run persisted data that this release cannot read.
     #[error(
         "cannot read the persisted state of the service {service:?}: {reason}; start the version that wrote it"
     )]
     Unreadable {
-        /// The ID of the service; empty: the checks of the node.
+        /// The ID of the service, or empty for the node's checks.
         service: String,
-        /// What is wrong.
+        /// A description of the problem.
         reason: String,
     },
-    /// With [`WriteError::NotKept`] the change is made, and other members know it, but it would not survive a restart yet: the registry
-    /// tries again until it would. With all other reasons nothing was changed.
+    /// With [`WriteError::NotKept`], the change is applied and replicated, but would not survive a restart yet. The
+    /// registry retries until it is persisted. With any other error, nothing was changed.
     #[error(transparent)]
     NotWritten(#[from] WriteError),
 }
@@ -114,13 +114,13 @@ impl From<RegistryError> for thane::Error {
 /// A check of this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnCheck {
-    /// The check with its present output.
+    /// The check with its current output.
     pub check: Check,
-    /// The service that it belongs to, if it does not concern the whole node.
+    /// The service that it belongs to, or `None` for a node check.
     pub service: Option<Arc<Service>>,
 }
 
-/// The services and checks of this member. Clones are cheap. Its checks run until the last one is dropped, or the node stops.
+/// This member's services and checks. Clones are cheap. The checks run until the last clone is dropped or the node stops.
 #[derive(Debug, Clone)]
 pub struct Registry(Arc<Running>);
 
@@ -138,7 +138,7 @@ impl Drop for Running {
     }
 }
 
-/// What the handles and the driver of the checks share.
+/// The state shared by the handles and the check driver.
 #[derive(Debug)]
 pub(crate) struct Shared {
     node: thane::Node,
@@ -147,7 +147,7 @@ pub(crate) struct Shared {
     state: Mutex<State>,
     /// Wakes the driver when the schedule has changed.
     pub(crate) rescheduled: Notify,
-    /// Whether a program has registered something.
+    /// Whether a client has registered anything.
     has_programs: watch::Sender<bool>,
     /// The number of changes that have been applied.
     applied: watch::Sender<u64>,
@@ -161,7 +161,7 @@ pub(crate) struct State {
     /// The service of each check of this node; an empty ID is the node itself.
     checks: BTreeMap<String, String>,
     aliases: Aliases,
-    /// Entries whose last write has not reached the disk, or which have a newer output than the disk.
+    /// Entries whose last write or latest output has not reached the disk.
     pub(crate) behind: BTreeSet<RecordId>,
     pub(crate) schedule: Schedule,
     failures: Failures,
@@ -181,11 +181,12 @@ fn is_registered(write: &Write) -> bool {
 }
 
 impl Registry {
-    /// The registry of a node, with what an earlier process has registered. Its checks begin: each has its last state, and runs within a
-    /// second. Call [`Registry::load`] afterwards, also without any definition files, since services of former files are still there.
+    /// Starts a node's registry and restores the registrations of the previous run. Each check resumes with its last
+    /// status, and runs within a second. Call [`Registry::load`] afterward, even if there are no definition files, to
+    /// remove services whose files are gone.
     ///
     /// # Errors
-    /// If what is on the disk cannot be read by this version.
+    /// If this release cannot read the persisted registrations.
     pub async fn start(node: &thane::Node) -> Result<Self, RegistryError> {
         let shared = Arc::new(Shared {
             node: node.clone(),
@@ -224,7 +225,8 @@ impl Registry {
         self.0.shared.state().entries.get(&RecordId::service(id))?.service().cloned()
     }
 
-    /// All checks of this member, ordered by ID. They have their newest output, which others get with the next state.
+    /// Returns this member's checks, ordered by ID. They have their latest output, which other members receive with the
+    /// next status change.
     pub fn checks(&self) -> Vec<OwnCheck> {
         let state = self.0.shared.state();
         let own = |(_, entry): (_, &Arc<Entry>)| {
@@ -259,17 +261,18 @@ impl Registry {
         self.0.shared.state().failures.has_failed_since(id, mark)
     }
 
-    /// Waits until a program has registered something. Without a disk that is lost with this process, so the agent can warn then.
+    /// Waits until a client has registered something. Without a disk, such registrations are lost when the process exits,
+    /// so the agent uses this to log a warning.
     pub async fn registered_by_program(&self) {
         // The sender lives as long as this handle.
         _ = self.0.shared.has_programs.subscribe().wait_for(|has| *has).await;
     }
 
-    /// Registers a service with its checks, or replaces the one with the same ID. Checks that stay as they were keep their state. If
-    /// nothing differs, nothing is written.
+    /// Registers a service with its checks, or replaces the one with the same ID. Unchanged checks keep their status. If
+    /// nothing has changed, nothing is written.
     ///
     /// # Errors
-    /// When the definition makes no sense, when a program wants a command to be run, or when the service could not be written.
+    /// If the definition is invalid, a client tries to register a script check, or the service cannot be written.
     pub async fn register_service(
         &self,
         definition: impl Into<ServiceSpec>,
@@ -279,10 +282,10 @@ impl Registry {
         self.change(|draft| draft.register_service(definition, existing, source)).await
     }
 
-    /// Registers services and checks that belong together: all, or none if one is refused.
+    /// Registers services and checks atomically: if one is rejected, none is registered.
     ///
     /// # Errors
-    /// As [`Registry::register_service`] and [`Registry::register_check`].
+    /// The same as for [`Registry::register_service`] and [`Registry::register_check`].
     pub async fn register_specs(
         &self,
         services: Vec<ServiceSpec>,
@@ -315,15 +318,15 @@ impl Registry {
     /// Removes a service and its checks.
     ///
     /// # Errors
-    /// When there is none, or the change could not be written.
+    /// If the service does not exist, or the change cannot be written.
     pub async fn deregister_service(&self, id: &str) -> Result<(), RegistryError> {
         self.change(|draft| draft.remove_service(id)).await
     }
 
-    /// Registers a check of the node, or of a service that is there.
+    /// Registers a check for the node or for an existing service.
     ///
     /// # Errors
-    /// When the service is not there, when a program wants a command to be run, or when the check could not be written.
+    /// If the service does not exist, a client tries to register a script check, or the check cannot be written.
     pub async fn register_check(
         &self,
         definition: impl Into<CheckSpec>,
@@ -335,7 +338,7 @@ impl Registry {
     /// Removes a check. It need not exist.
     ///
     /// # Errors
-    /// When the change could not be written.
+    /// If the change cannot be written.
     pub async fn deregister_check(&self, id: &str) -> Result<(), RegistryError> {
         self.change(|draft| {
             draft.remove_check(id);
@@ -344,14 +347,14 @@ impl Registry {
         .await
     }
 
-    /// A program reports the state of a check with a TTL.
+    /// Sets the status of a TTL check, as reported by a client.
     ///
     /// # Errors
-    /// When there is no such check, or it has no TTL, or another state could not be written.
+    /// If the check does not exist or has no TTL, or a change of status cannot be written.
     pub async fn report(&self, id: &str, health: Health, output: String) -> Result<(), RegistryError> {
         let output = shortened(output);
         let now = self.0.shared.now();
-        // First of all, so that it does not expire while this change waits for others.
+        // Reset the TTL first, so that the check does not expire while this change is queued.
         self.0.shared.state().schedule.reported(id, health, now);
         self.change(|draft| {
             let unknown = || RegistryError::UnknownCheck(id.to_owned());
@@ -365,10 +368,11 @@ impl Registry {
         .await
     }
 
-    /// Sets the tags of a service from elsewhere. They stay until it is registered with other tags than before.
+    /// Overrides the tags of a service. The override lasts until the service is registered with tags that differ from its
+    /// previous registration.
     ///
     /// # Errors
-    /// When there is no such service, or it was registered without `enable_tag_override`.
+    /// If the service does not exist, or was registered without `enable_tag_override`.
     pub async fn override_tags(&self, id: &str, tags: Vec<String>) -> Result<(), RegistryError> {
         self.change(|draft| draft.override_tags(id, tags)).await
     }
@@ -393,7 +397,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time on the clock of the node, which never goes back.
+    /// The time on the node's monotonic clock.
     pub(crate) fn now(&self) -> thane::Time {
         self.node.now()
     }
@@ -403,7 +407,7 @@ impl Shared {
         _ = self.node.stopped().await;
     }
 
-    /// Makes a change as a whole: writes the records that announce something else, applies it, and waits for the disk.
+    /// Makes a change atomically: writes the records whose contents differ, applies the change, and waits for the disk.
     async fn change(
         self: &Arc<Self>,
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), RegistryError>,
@@ -411,7 +415,7 @@ impl Shared {
         self.change_and(Disk::Awaited, change).await
     }
 
-    /// As [`Shared::change`], but a disk that does not answer holds up nobody: the entries are written again later.
+    /// Like [`Shared::change`], but an unresponsive disk does not block the caller. The entries are written again later.
     pub(crate) async fn change_soon(
         self: &Arc<Self>,
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), RegistryError>,
@@ -436,7 +440,7 @@ impl Shared {
             self.state().behind.extend(changes.unsaved);
             return Ok(());
         }
-        // A client that hangs up drops this future. What is written then has to be applied all the same.
+        // A client that disconnects drops this future, but anything already written must still be applied.
         let shared = Arc::clone(self);
         let writing = tokio::spawn(async move { shared.write(changes, disk, order).await });
         writing.await.unwrap_or(Err(WriteError::Refused(thane::CommandError::Stopped).into()))
@@ -451,7 +455,8 @@ impl Shared {
         let Changes { entries, writes, unsaved: _ } = changes;
         let written: BTreeSet<_> = writes.iter().map(|write| write.id.clone()).collect();
         let mut writing = std::pin::pin!(self.announce(writes));
-        // The node has the records at once. Only the disk can take long, and the next change need not wait for that.
+        // The records reach the node's memory immediately. Only the disk can be slow, and the next change need not wait for
+        // it.
         let result = timeout(MEMORY_MAX, &mut writing).await;
         if let Ok(Err(error)) = &result
             && !matches!(error, WriteError::NotKept { .. })
@@ -501,7 +506,7 @@ impl Shared {
         }
     }
 
-    /// Writes entries again that the disk does not have as they are.
+    /// Rewrites the entries that are out of date on disk.
     pub(crate) async fn catch_up(self: &Arc<Self>) -> Result<(), RegistryError> {
         self.change_soon(|draft| {
             draft.write_behind();
@@ -525,9 +530,9 @@ impl State {
         self.entries.iter().take_while(|(id, _)| id.node.is_empty())
     }
 
-    /// Takes over what a draft has changed. The work is proportional to that.
+    /// Applies a draft's changes, in time proportional to their number.
     fn apply(&mut self, changed: BTreeMap<RecordId, Option<Entry>>, now: thane::Time) {
-        // A check may move from one service to another, so all former ones go first.
+        // A check may move from one service to another, so remove all the old checks first.
         let mut former = BTreeSet::new();
         for id in changed.keys().filter(|id| id.node.is_empty()) {
             let Some(entry) = self.entries.get(id) else { continue };

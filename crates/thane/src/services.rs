@@ -1,4 +1,4 @@
-//! Services of the cluster: each member lists its own, and finds those of all others.
+//! Service discovery: each member announces its own services and can look up those of every other member.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -18,9 +18,9 @@
 //! # }
 //! ```
 //!
-//! All members with [`Builder::services`](crate::Builder::services) have the whole [`Catalog`], and nobody but the owner of a service can
-//! change it. When a member fails, its services are critical at once. When it leaves, they go with it. Services on machines
-//! without an agent are [`external`], and belong to the whole cluster.
+//! Every member with [`Builder::services`](crate::Builder::services) has the whole [`Catalog`], and only the owner of a
+//! service can change it. When a member fails, its services become critical immediately. When it leaves, they are removed.
+//! Services on machines without an agent are [`external`], and belong to the whole cluster.
 
 pub mod catalog;
 pub mod external;
@@ -48,15 +48,16 @@ use crate::kv::{WriteError, wait_for_disk};
 use crate::loading::{self, LOADING_WAIT_MAX};
 use crate::node::Node;
 
-/// Bytes of an output that travel with its check. A longer one is a record of its own, so that it does not hold up the state.
+/// Maximum length of an output that is stored with its check. A longer output gets a separate record, so that it does not
+/// delay status changes.
 const OUTPUT_BYTES_MAX: usize = 128;
 
-/// What the handles of a node share to reach its directory.
+/// The state that a node's handles share to access its service directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Directory {
     pub(crate) view: View,
     pub(crate) catalog: Catalog,
-    /// What is durable of this member's records.
+    /// How much of this member's records has reached the disk.
     pub(crate) kept: watch::Receiver<OnDisk>,
 }
 
@@ -66,14 +67,14 @@ pub struct Services {
     node: Node,
 }
 
-/// A change of one of this member's records.
+/// A change to one of this member's records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
     /// The name of the record.
     pub id: RecordId,
-    /// Its contents; `None` removes it.
+    /// The new contents. `None` removes the record.
     pub record: Option<Record>,
-    /// What this member keeps beside it, for itself.
+    /// Private data that is stored with the record and is not replicated.
     pub private: Bytes,
 }
 
@@ -100,10 +101,11 @@ impl Services {
         loading::wait(LOADING_WAIT_MAX, ensure_loaded, |until| self.node.pause_until(until)).await
     }
 
-    /// Registers a service of this member, or replaces the one with the same ID. `private` is kept on this member's disk beside it.
+    /// Registers a service of this member, or replaces the one with the same ID. `private` is stored with it on this
+    /// member's disk.
     ///
     /// # Errors
-    /// As [`Services::write`].
+    /// The same as for [`Services::write`].
     pub async fn register(&self, service: Service, private: &[u8]) -> Result<(), WriteError> {
         let id = RecordId::service(&service.id);
         let private = Bytes::copy_from_slice(private);
@@ -113,7 +115,7 @@ impl Services {
     /// Removes a service of this member. It need not exist.
     ///
     /// # Errors
-    /// As [`Services::write`].
+    /// The same as for [`Services::write`].
     pub async fn deregister(&self, id: &str) -> Result<(), WriteError> {
         self.write(vec![Write { id: RecordId::service(id), record: None, private: Bytes::new() }]).await
     }
@@ -143,11 +145,12 @@ impl Services {
         self.write(vec![Write { id, record, private: Bytes::new() }]).await
     }
 
-    /// Writes records of this member: all, or none if one is refused. Afterwards they are in the catalog, and durable if this member has a disk
-    /// ([`Builder::storage`](crate::Builder::storage)). Replication does not wait for that.
+    /// Writes records of this member atomically: if one is rejected, none is written. On return they are in the catalog,
+    /// and are durable if this member has a disk ([`Builder::storage`](crate::Builder::storage)). Replication does not wait
+    /// for the disk.
     ///
     /// # Errors
-    /// When a limit is exceeded, or the records are not durable.
+    /// If a limit is exceeded, or the records cannot be persisted.
     pub async fn write(&self, writes: Vec<Write>) -> Result<(), WriteError> {
         let number = self.write_to_memory(self.encode(writes)).await?;
         self.persisted(number).await
@@ -182,7 +185,8 @@ impl Services {
         }
     }
 
-    /// The records of this member, as [`Services::write`] has written them. After a restart they are those of the earlier process.
+    /// Returns this member's records, as written by [`Services::write`]. After a restart, these are the records of the
+    /// previous run.
     pub fn own(&self) -> Vec<Write> {
         let read = |own: OwnRecord| {
             let id = RecordId::decode(&own.id)?;
@@ -211,7 +215,7 @@ impl Services {
         own
     }
 
-    /// Gives long outputs records of their own, and removes those that are not needed any more.
+    /// Moves long outputs into separate records, and removes output records that are no longer needed.
     fn encode(&self, writes: Vec<Write>) -> Vec<OwnRecord> {
         let view = &self.node.inner.directory.view;
         let mut records = Vec::new();
@@ -253,7 +257,7 @@ impl Record {
     }
 }
 
-/// An answer that does not belong to the command. That is a bug of ours, and must not stop the application.
+/// The error for a result that does not match the command. That is a bug in Thane, but it must not crash the application.
 fn unexpected(answer: &ServicesAnswer) -> CommandError {
     CommandError::Layer(format!(
         "unexpected result from the service directory: {answer:?}; this is a bug in Thane, please report it"

@@ -1,4 +1,4 @@
-//! Services, and the servers for HTTP and DNS by which others find them.
+//! Starts the service registry, and the HTTP and DNS servers through which clients discover services.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ impl ServingSettings {
     /// Reads them from the configuration.
     ///
     /// # Errors
-    /// When they contradict each other.
+    /// If the settings conflict.
     pub(super) fn read(config: &Layer) -> Result<Self, String> {
         let text = |key: &str| config.text(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let tls = match (text("http_cert_file"), text("http_key_file")) {
@@ -88,7 +88,7 @@ impl ServingSettings {
         addresses.into_iter().filter_map(|(name, address)| Some((name, address.as_deref()?)))
     }
 
-    /// To clients of Consul a cell is a datacenter.
+    /// Consul clients see a cell as a datacenter.
     fn datacenter(&self, agent: &Agent) -> String {
         agent.node.cells().own().map_or(&self.datacenter, |cell| &cell.name).clone()
     }
@@ -111,20 +111,20 @@ impl ServingSettings {
     }
 }
 
-/// The running servers. They end when this is dropped.
+/// The running servers. Dropping this stops them.
 #[derive(Debug, Default)]
 pub(super) struct Serving {
     _servers: JoinSet<()>,
     _dns: Option<DnsThread>,
-    /// Answers to the HTTP and DNS that other cells forward.
+    /// Serves the HTTP requests and DNS queries that other cells forward.
     _for_cells: Vec<thane::cells::Serving>,
 }
 
 impl Serving {
-    /// Starts the registry and the servers, as far as they are configured.
+    /// Starts the registry and whichever servers are configured.
     ///
     /// # Errors
-    /// What is to be shown.
+    /// A message for the user.
     pub(super) async fn start(
         settings: &Settings,
         agent: &Arc<Agent>,
@@ -136,7 +136,7 @@ impl Serving {
         let has_cell = agent.node.cells().own().is_some();
         let serves_http = settings.has_services() && (has_cell || serving.http_addr.is_some());
         if serves_http {
-            // Only this start sets it.
+            // Nothing else sets this value.
             _ = agent.http_kv.set(serving.keys);
         }
         // A voter has a data directory. Other agents without HTTP have nothing to report.
@@ -195,7 +195,7 @@ impl Serving {
                     local.set_ip(agent.node.advertise_addr().ip());
                 }
                 let scheme = if tls.is_some() { "https" } else { "http" };
-                // Only this start sets it.
+                // Nothing else sets this value.
                 _ = agent.http.set(format!("{scheme}://{local}"));
                 api_addr = Some((scheme, local));
             }
@@ -244,16 +244,16 @@ fn recursor(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-/// Makes the services and checks that come from files the same as those of the files.
+/// Updates the file-based services and checks to match the definition files.
 ///
 /// # Errors
-/// What is to be shown; nothing has changed then.
+/// A message for the user. Nothing has changed in that case.
 pub(super) async fn register(registry: &Registry, definitions: Specs) -> Result<(), String> {
     let registered = registry.load(definitions).await;
     registered.map_err(|reason| format!("Error registering services from definition files: {reason}"))
 }
 
-/// Listens on the address of a flag. Beyond loopback, clients need a token.
+/// Listens on the address given by a flag. A non-loopback address requires a token.
 async fn bind(flag: &str, address: &str, token: Option<&str>) -> Result<TcpListener, String> {
     let failed = |reason: String| format!("Error starting the -{flag} listener on {address}: {reason}");
     let (host, port) = host_and_port(flag, address).map_err(failed)?;

@@ -29,7 +29,7 @@ use super::{Caller, Consistency, Context, Operation, View};
 const TRANSFERS_MAX: usize = 4;
 /// Maximum number of exports that hold a copy of their keys between requests.
 const EXPORTS_MAX: usize = 16;
-/// How long a new agent may take to compare its topics with those of other members.
+/// Maximum time for a new agent to synchronize its topics with other members.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
 const SYNC_POLL: Duration = Duration::from_millis(50);
 
@@ -101,8 +101,8 @@ impl Operation for OpenConsistentKeys {
     }
 }
 
-/// Returns the node, once it has compared its topics with those of other members. Until then, an agent that has just joined would take the
-/// cluster for one without topics and without voters.
+/// Returns the node once it has synchronized its topics with other members. Until then, a newly joined agent would assume
+/// that the cluster has no topics and no voters.
 struct OpenTopics;
 
 impl Operation for OpenTopics {

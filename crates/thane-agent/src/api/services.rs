@@ -53,7 +53,7 @@ impl Operation for ListChecks {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let Self { service, node } = self;
-        // The agent knows the newest outputs of its own checks, and others hear of them when a state changes.
+        // Only this agent has the latest outputs of its checks. Other members receive them when a status changes.
         let own = cx.agent().registry()?.checks();
         let own: BTreeMap<_, _> = own.iter().map(|own| (&own.check.id, &own.check.output)).collect();
         let own_name = cx.node().name();
@@ -97,7 +97,7 @@ impl Operation for WaitForServices {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let mut changes = cx.node().services().catalog().watch(Subject::Any);
         let wait = Duration::from_nanos(self.wait_ns).min(WAIT_MAX);
-        // Without news until then, the client learns that nothing has changed.
+        // On a timeout, the client gets an unchanged response.
         _ = tokio::time::timeout(wait, changes.wait_for(|changed| *changed > self.after)).await;
         let changed = *changes.borrow();
         Ok(ServicesChanged { changed })

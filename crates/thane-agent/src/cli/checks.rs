@@ -68,7 +68,7 @@ fn row(check: &CheckEntry) -> [String; 5] {
     [check.health.clone(), check.node.clone(), service.to_owned(), check.id.clone(), output]
 }
 
-/// A check, as programs read it.
+/// A check in JSON output.
 #[derive(Serialize)]
 struct Entry<'a> {
     health: &'a str,

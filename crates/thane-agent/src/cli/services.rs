@@ -1,4 +1,4 @@
-//! `thane services`: lists the services of the cluster, and manages those of an agent.
+//! `thane services`: lists the cluster's services, and manages an agent's services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,7 +128,7 @@ fn show_flags() -> FlagSet {
     .mixed()
 }
 
-/// The column of the state, and that of the tags, which may be long.
+/// The indexes of the health column and of the tags column, which may be long.
 const HEALTH: usize = 3;
 const TAGS: usize = 4;
 
@@ -156,12 +156,12 @@ fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     )?)
 }
 
-/// An address before a port: IPv6 ones have brackets there.
+/// Formats an address for use before a port, with brackets for IPv6.
 fn shown(address: &str) -> String {
     if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
 }
 
-/// An instance, as programs read it.
+/// An instance in JSON output.
 #[derive(Serialize)]
 struct Entry<'a> {
     name: &'a str,

@@ -1,8 +1,9 @@
-//! Anti-entropy: pairs of replicas find the owners whose records differ, and copy what they lack.
+//! Anti-entropy: pairs of replicas find the owners whose records differ, and copy the missing records.
 //!
-//! After a change, each member sends its digest to random members. If it differs, the receiver opens a session: it sends a hash for each group
-//! of owners, gets a summary of each owner in the groups that differ, and requests the records that it lacks. A session only brings what its
-//! opener lacks. If the digests still differ at its end, the other side opens one too.
+//! After a change, each member sends its digest to random members. If the digests differ, the receiver opens a session: it
+//! sends a hash for each group of owners, gets a summary of each owner in the groups that differ, and requests the records
+//! that it is missing. Records flow only to the side that opened the session. If the digests still differ afterward, the
+//! other side opens a session too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,17 +20,17 @@ use crate::layer::{LayerContext, Talk};
 use crate::output::StreamId;
 use crate::replication::{AntiEntropySchedule, PeerState};
 
-/// Sessions for single changes at the same time.
+/// Maximum number of concurrent sessions that fetch a single change.
 const FETCHES_MAX: usize = 16;
-/// Messages of this side in one session. What is left then is for the next one.
+/// Maximum number of messages that this side sends in one session. Remaining work is left for the next session.
 const TURNS_MAX: u32 = 4096;
-/// Dots in one request.
+/// Maximum number of dots in one request.
 const WANTED_MAX: usize = 8192;
-/// Delay before members that have joined are told that there are records.
+/// Delay before notifying newly joined members that records exist.
 const SOON: Duration = Duration::from_millis(20);
-/// Delay before that is repeated, for those whom it did not reach.
+/// Delay before repeating the notification, for members that missed it.
 const AGAIN: Duration = Duration::from_secs(1);
-/// Members that are told so at one time.
+/// Maximum number of new members to notify in one round.
 const GREETED_MAX: usize = 3;
 /// Maximum number of sessions that do not count as caught up because the peer had records of unknown members. The member list
 /// usually follows within moments, but a member that failed before this one joined may never become known.
@@ -47,12 +48,12 @@ struct Copying {
 #[derive(Debug)]
 struct Session {
     with: Arc<str>,
-    /// The change that it fetches. `None`: it compares all owners.
+    /// The change that the session fetches, or `None` if it compares all owners.
     about: Option<(Arc<str>, Dot)>,
-    /// The digest of the other side, which it should compare again if the session does not make both equal.
+    /// The peer's digest. If the digests still differ after the session, the peer should compare again.
     theirs: Option<u64>,
     copying: BTreeMap<Arc<str>, Copying>,
-    /// Owners behind this name are still to be compared.
+    /// Owners that sort after this name have yet to be compared.
     later: Option<Arc<str>>,
     turns: u32,
     /// The state that the peer reported in its first reply.
@@ -67,9 +68,9 @@ pub(super) struct AntiEntropy {
     sessions: BTreeMap<StreamId, Session>,
     /// Members that have joined, and do not know yet whether there are records.
     newcomers: BTreeSet<Arc<str>>,
-    /// Members that have joined since this one last looked how many there are.
+    /// The number of members that have joined since this member last checked the cluster size.
     joined: usize,
-    /// How often this member still announces its own records.
+    /// The remaining number of announcements of this member's own records.
     announcements: u32,
     /// See [`RETRIES_FOR_MEMBERS_MAX`].
     retries_for_members: u32,
@@ -129,7 +130,7 @@ impl Replica {
         to: &str,
         part: &Part,
     ) {
-        // If that member has gone, the next round asks another one.
+        // If that member is gone, the next round picks a different member.
         _ = cx.send(to, &self.comparison(cx, contents, to, part));
     }
 
@@ -140,7 +141,7 @@ impl Replica {
         contents.compared();
     }
 
-    /// Some members have joined. If most of the others are new to this one, it is new to them.
+    /// Handles newly joined members. If most members are new to this member, then it is the newcomer.
     pub(super) fn meet_newcomers(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         let (joined, others) = (std::mem::take(&mut self.anti_entropy.joined), cx.live().saturating_sub(1));
         let has_records = contents.published().is_some_and(|own| own.len() > 0);
@@ -157,12 +158,13 @@ impl Replica {
             self.send_comparison(cx, contents, name, &Part::Compare(contents.digest()));
         }
         if 10 * joined > others {
-            // A partition has healed, or it is a young cluster.
+            // A partition has healed, or the cluster has just formed.
             self.anti_entropy.has_news(cx);
         }
     }
 
-    /// The timer has fired: announces this member's records, and once more for those who did not know it yet.
+    /// Announces this member's records when the timer fires, and repeats that for members that did not know this member
+    /// yet.
     pub(super) fn announce_again(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         self.anti_entropy.announcements = self.anti_entropy.announcements.saturating_sub(1);
         self.announce(cx, contents);
@@ -209,8 +211,8 @@ impl Replica {
         }
     }
 
-    /// This layer's part of a state exchange: a digest, and the reply to it. A member without records says nothing, once it knows that the
-    /// others have none either, or has got theirs.
+    /// This layer's part of a state exchange: a digest, and the reply to it. A member without records sends nothing, once
+    /// it knows that the others have none either or has received theirs.
     pub(super) fn exchange(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -248,7 +250,8 @@ impl Replica {
 
     // ---- the side that opens a session ----
 
-    /// Opens a session that compares all owners, unless one is open. `tells`: whether the other side should compare afterwards too.
+    /// Opens a session that compares all owners, unless one is open. `tells` is whether the peer should compare afterward
+    /// too.
     pub(super) fn begin(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -265,7 +268,7 @@ impl Replica {
         self.open(cx, with, &first, None, tells.then_some(theirs));
     }
 
-    /// Fetches a change that was announced, with all that its owner has changed before.
+    /// Fetches an announced change, along with all of its owner's earlier changes.
     pub(super) fn fetch(&mut self, cx: &mut LayerContext<'_>, from: &str, id: (Arc<str>, Dot)) {
         if self.anti_entropy.sessions.len() < FETCHES_MAX {
             self.open(cx, from, &Part::Show(Arc::clone(&id.0)), Some(id), None);
@@ -295,7 +298,7 @@ impl Replica {
             peer_state: None,
             has_unknown_owner: false,
         };
-        // If the member has gone or has too many sessions, another one is asked later.
+        // If the member is gone or has too many sessions, a different member is tried later.
         if let Ok(stream) = cx.open(with, &message.into_bytes()) {
             self.anti_entropy.sessions.insert(stream, session);
         } else {
@@ -303,7 +306,7 @@ impl Replica {
         }
     }
 
-    /// An event of a session's stream.
+    /// Handles an event on a session's stream.
     pub(super) fn talk(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -313,7 +316,7 @@ impl Replica {
     ) {
         match (self.anti_entropy.sessions.remove(&stream), what) {
             (None, Talk::Said(said)) => match self.answer(cx, contents, said) {
-                // The other side waits for an answer, or for the end of the stream.
+                // The other side waits for a response or for the end of the stream.
                 Some(answer) if cx.answer(stream, &answer).is_ok() => {}
                 _ => cx.close(stream),
             },
@@ -388,7 +391,7 @@ impl Replica {
         session.next_request(&cx.own_name(), contents)
     }
 
-    /// Begins to copy what this replica lacks of an owner.
+    /// Starts copying the records of an owner that this replica is missing.
     fn handle_summary(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -402,7 +405,7 @@ impl Replica {
         if digest == theirs.digest && seen >= theirs.seen {
             return;
         }
-        // Who has seen less than others of itself, or has other records, was set back.
+        // An owner that is not ahead of us on its own records, yet has different ones, was rolled back.
         let is_set_back = *session.with == **owner && seen >= theirs.seen && digest != 0;
         let mut lacking = match known {
             Some(known) => known.lacks(&theirs),
@@ -447,7 +450,7 @@ impl Replica {
             if let Some(hops) = self.rumors.arrived(&id) {
                 self.spread_notice(cx, owner, dot, None, hops);
             }
-            // It stays a session for one owner.
+            // The session remains limited to one owner.
             session.about = Some(id);
         }
     }
@@ -516,7 +519,8 @@ impl Session {
     }
 }
 
-/// Forgets the records of members that run without services since they were started anew. Nobody checks those services any more.
+/// Forgets the records of members that have restarted with services disabled, because nothing checks those services any
+/// more.
 fn forget_lost(cx: &LayerContext<'_>, contents: &mut Contents) {
     let lost: Vec<_> = contents.owners().filter(|name| cx.lacks_layer(name)).cloned().collect();
     for name in &lost {
@@ -528,7 +532,7 @@ fn summary(owner: &Arc<str>, Summary { seen, digest, dots }: Summary) -> Part {
     Part::Summary { owner: Arc::clone(owner), seen, digest, dots }
 }
 
-/// Adds to `reply` what one part of a request asks for.
+/// Adds the response to one part of a request to `reply`.
 fn answer_part(contents: &Contents, part: Part, reply: &mut Message) {
     match part {
         Part::Groups { after, sums } => {

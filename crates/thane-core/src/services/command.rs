@@ -1,4 +1,4 @@
-//! Commands from the application to the directory, and the answers.
+//! Commands from the application to the service directory, and their results.
 //!
 //! Reads need no command: see [`super::View`].
 
@@ -17,14 +17,14 @@ pub enum ServicesCommand {
         /// Milliseconds since 1970.
         epoch: u64,
     },
-    /// Rows that an earlier process has persisted, ordered by key. They follow [`ServicesCommand::Begin`].
+    /// Restore rows that a previous run persisted, ordered by key. This follows [`ServicesCommand::Begin`].
     Restore {
         /// Some of the rows.
         rows: Vec<(Bytes, Bytes)>,
     },
     /// Persist changes from now on, with [`crate::Output::Keep`].
     Keep,
-    /// Write or remove records of this member: all, or none if one is refused.
+    /// Write or remove records of this member atomically: if one is rejected, none is written.
     Write {
         /// The records.
         records: Vec<OwnRecord>,
@@ -36,25 +36,25 @@ pub enum ServicesCommand {
 /// A record of this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnRecord {
-    /// The name of the record, unique among those of its owner.
+    /// The name of the record, unique for its owner.
     pub id: Arc<str>,
-    /// What all members have. `None` removes the record.
+    /// The replicated contents. `None` removes the record.
     pub record: Option<Bytes>,
-    /// What only this member keeps beside it.
+    /// Private data that is stored with the record and is not replicated.
     pub private: Bytes,
 }
 
-/// What a command is answered.
+/// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServicesAnswer {
     /// Done.
     Done,
-    /// To [`ServicesCommand::Write`].
+    /// The result of [`ServicesCommand::Write`].
     Written {
-        /// The records are durable once [`OnDisk::number`] has reached this. 0: there is no disk.
+        /// The records are durable once [`OnDisk::number`] reaches this value. It is 0 if there is no disk.
         number: u64,
     },
-    /// The answer to [`ServicesCommand::Status`].
+    /// The result of [`ServicesCommand::Status`].
     Status(Status),
 }
 

@@ -1,4 +1,4 @@
-//! The contents of a replica: members, their records, and what this member keeps for itself.
+//! The contents of a replica: members, their records, and this member's private data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use super::view;
 use crate::digest::mix;
 use crate::member::{Member, Status};
 
-/// Replicas compare owners in so many groups.
+/// The number of groups into which replicas divide owners for comparison.
 pub(crate) const GROUPS: usize = 64;
 
-/// A record of this member, as its application has written it. Others may still have an earlier one.
+/// A record of this member, as its application wrote it. Other members may still have an earlier version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OwnEntry {
     pub(crate) record: Bytes,
@@ -29,20 +29,20 @@ pub(super) struct Contents {
     pub(super) own: BTreeMap<Arc<str>, OwnEntry>,
     members: BTreeMap<Arc<str>, Member>,
     owners: BTreeMap<Arc<str>, Owner>,
-    /// The part of each live owner in `sums`.
+    /// The contribution of each live owner to `sums`.
     counted: BTreeMap<Arc<str>, u64>,
     sums: [u64; GROUPS],
-    /// Bytes of all records of others.
+    /// The total size of other members' records.
     bytes: usize,
     news: News,
     is_compared: bool,
     pub(super) is_over: bool,
 }
 
-/// What the reader of the view has not seen.
+/// Changes that the reader of the view has not seen yet.
 #[derive(Debug, Clone, Default)]
 struct News {
-    /// Until it begins to read, everything is news.
+    /// Until the reader first reads, everything counts as changed.
     has_reader: bool,
     members: BTreeSet<Arc<str>>,
     records: BTreeSet<(Arc<str>, Arc<str>)>,
@@ -89,7 +89,7 @@ impl Contents {
         self.owners.get(name)
     }
 
-    /// Whether this member has once had what another one has.
+    /// Whether this member has caught up with another member at least once.
     pub(super) fn is_compared(&self) -> bool {
         self.is_compared
     }
@@ -99,7 +99,7 @@ impl Contents {
         self.owners.keys()
     }
 
-    /// The records of this member, as others should have them.
+    /// Returns this member's records as published to other members.
     pub(super) fn published(&self) -> Option<&Owner> {
         self.owners.get(&self.own_name)
     }
@@ -114,7 +114,8 @@ impl Contents {
         self.bytes
     }
 
-    /// The same on replicas with the same records of live members; 0 without any.
+    /// Returns a digest of the records of live members, or 0 if there are none. Replicas with the same records have the
+    /// same digest.
     pub(super) fn digest(&self) -> u64 {
         self.sums.iter().copied().fold(0, u64::wrapping_add)
     }
@@ -123,8 +124,8 @@ impl Contents {
         &self.sums
     }
 
-    /// The owners behind this name whose groups have other hashes, in the order of their names. This member is always among them: others may
-    /// still have what it has removed.
+    /// Returns the owners after this name whose group hashes differ, sorted by name. This member is always included,
+    /// because peers may still have records that it has removed.
     pub(super) fn differing(&self, sums: &[u64], after: &str) -> impl Iterator<Item = (&Arc<str>, Summary)> {
         let differs = self.sums.iter().zip(sums).map(|(ours, theirs)| ours != theirs).collect::<Vec<_>>();
         let behind = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
@@ -137,7 +138,7 @@ impl Contents {
 
     // ---- changing ----
 
-    /// Changes what is known of an owner. Its records that differ afterwards are news.
+    /// Modifies an owner's state, and marks the records that differ afterward as changed.
     pub(super) fn change<R>(&mut self, name: &Arc<str>, change: impl FnOnce(&mut Owner) -> R) -> R {
         let owner = self.owners.entry(Arc::clone(name)).or_default();
         let bytes = owner.bytes();
@@ -147,7 +148,7 @@ impl Contents {
         result
     }
 
-    /// Applies a change that gossip has brought, or one of this member.
+    /// Applies a change that was received by gossip or made locally.
     pub(super) fn apply(&mut self, name: &Arc<str>, change: &Change) -> bool {
         let is_news = self.change(name, |owner| owner.apply(change));
         if is_news && *name != self.own_name {
@@ -156,7 +157,7 @@ impl Contents {
         is_news
     }
 
-    /// Merges the state that another replica has of an owner.
+    /// Merges another replica's state for an owner.
     pub(super) fn merge(&mut self, name: &Arc<str>, theirs: &Summary, changes: Vec<Change>) {
         let dots = |owner: &Owner| -> BTreeSet<_> {
             owner.ids().map(|id| (Arc::clone(id), owner.dot(id))).collect()
@@ -169,7 +170,7 @@ impl Contents {
         }
     }
 
-    /// Writes a record of another owner, as nobody should.
+    /// Writes a record on behalf of another owner, which a correct member never does.
     pub(super) fn claim(&mut self, owner: &Arc<str>, id: &Arc<str>, record: Bytes) {
         self.change(owner, |owner| {
             if owner.seen() == Dot::default() {
@@ -182,7 +183,7 @@ impl Contents {
 
     /// Updates the digests of an owner's group.
     fn recount(&mut self, name: &Arc<str>) {
-        // Members do not forget those that failed at the same time, so only live ones are compared.
+        // Members forget failed members at different times, so only live members are compared.
         let is_live = match self.members.get(name) {
             Some(member) => matches!(member.status, Status::Alive | Status::Leaving),
             None => *name == self.own_name,
@@ -200,7 +201,7 @@ impl Contents {
 
     // ---- members ----
 
-    /// A member has joined, or has changed. True if it is new here.
+    /// Adds or updates a member. Returns true if it is new.
     pub(super) fn member_is(&mut self, member: Member) -> bool {
         let name = Arc::clone(&member.name);
         let is_new = self.members.insert(Arc::clone(&name), member).is_none();
@@ -212,7 +213,7 @@ impl Contents {
         is_new
     }
 
-    /// A member has left, or was forgotten. So are its records.
+    /// Removes a member that has left or been forgotten, along with its records.
     pub(super) fn member_gone(&mut self, name: &Arc<str>) {
         self.forget_records(name);
         self.members.remove(name);
@@ -231,7 +232,7 @@ impl Contents {
         self.recount(name);
     }
 
-    /// This member has now what another one has.
+    /// Records that this member has caught up with another member.
     pub(super) fn compared(&mut self) {
         if !std::mem::replace(&mut self.is_compared, true) {
             self.notify_reader();
@@ -243,10 +244,9 @@ impl Contents {
         self.news.member_changed(&self.own_name);
     }
 
-    // ---- news for the reader ----
+    // ---- changes for the reader ----
 
-    /// Everything is news to the next reader.
-    /// Takes the members of another state. Owners that are none are forgotten.
+    /// Adopts the member list of another state, and forgets owners that are not in it.
     pub(super) fn take_members_of(&mut self, other: &Self) {
         let gone: Vec<_> = self.members.keys().filter(|name| !other.is_member(name)).cloned().collect();
         for name in gone {
@@ -268,7 +268,7 @@ impl Contents {
         self.news.wake();
     }
 
-    /// All records of an owner are news.
+    /// Marks all of an owner's records as changed.
     fn all_changed(&mut self, owner: &Arc<str>) {
         let own = self.own.keys().filter(|_| *owner == self.own_name);
         let others = self.owners.get(owner).into_iter().flat_map(Owner::ids);
@@ -301,7 +301,7 @@ impl Contents {
         self.news.wake();
     }
 
-    /// Records of somebody who is no member are left out until it joins.
+    /// Returns the unread changes. Records whose owner is not a member are omitted until it joins.
     pub(super) fn take_news(&mut self) -> Vec<view::Change> {
         if !std::mem::replace(&mut self.news.has_reader, true) {
             let members: Vec<_> = self.members.keys().cloned().collect();

@@ -6,11 +6,11 @@ pub const RECORDS_MAX: usize = 1 << 16;
 pub const RECORD_BYTES_MAX: usize = 64 << 10;
 /// Bytes of all records of a member.
 pub const OWNER_BYTES_MAX: usize = 64 << 20;
-/// Bytes of what a member keeps beside a record, for itself.
+/// Maximum size of the private data that a member stores with a record.
 pub const PRIVATE_BYTES_MAX: usize = 1 << 20;
 /// Bytes of the name of a record.
 pub const ID_BYTES_MAX: usize = 1024;
-/// Bytes of the records of all members. What others write beyond it is left out.
+/// Maximum total size of all members' records. Beyond it, writes from other members are dropped.
 pub const BYTES_MAX: usize = 1 << 30;
 /// Bytes in one message of a session. The names of all records of one member may exceed it.
 pub const TURN_BYTES_MAX: usize = 256 << 10;

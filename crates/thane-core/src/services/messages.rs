@@ -19,7 +19,8 @@ pub(crate) enum Part {
     Offer { hops: u32, owner: Arc<str>, dot: Dot },
     /// Requests a change that was offered.
     Ask { owner: Arc<str>, dot: Dot },
-    /// The sender has seen this change, which does not fit a packet, or a new life of the owner. A session brings it.
+    /// The sender has seen a change that does not fit in a packet, or a new life of the owner. The receiver fetches it in a
+    /// session.
     Notice { hops: u32, owner: Arc<str>, dot: Dot },
     /// The digest of the sender, to be compared.
     Compare(u64),
@@ -27,14 +28,15 @@ pub(crate) enum Part {
     Same,
     /// The digests differ, and this is the sender's.
     Differ(u64),
-    /// What the sender has of the receiver's own records: the last change that it has seen, and their digest.
+    /// The sender's copy of the receiver's records: the last change that it has seen, and the records' digest.
     Known { seen: Dot, digest: u64 },
     // ---- in sessions ----
     /// Hashes of all groups of owners. The reply has a summary of each owner behind this name in groups that differ.
     Groups { after: Arc<str>, sums: Vec<u64> },
     /// Requests the summary of one owner.
     Show(Arc<str>),
-    /// What the sender has of an owner: the last change of those that it has seen without a gap, the digest, and the dots of all records.
+    /// The sender's state for an owner: the last change that it has seen without a gap, the digest, and the dots of all
+    /// records.
     Summary { owner: Arc<str>, seen: Dot, digest: u64, dots: Vec<Dot> },
     /// Summaries of owners behind this name did not fit.
     Later(Arc<str>),

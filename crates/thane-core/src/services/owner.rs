@@ -1,7 +1,8 @@
 //! The records of one owner, as a replica knows them.
 //!
-//! Only the owner makes dots, and it makes them in order. So what a replica has seen is one dot, and the few behind it that gossip has brought
-//! out of order. With that, deletions need no tombstones: a record that another replica lacks, although it has seen its dot, was removed.
+//! Only the owner creates dots, and it creates them in order. A replica's history is therefore one dot, plus a few later
+//! dots that gossip delivered out of order. Deletions need no tombstones: if a replica has seen a record's dot but does not
+//! have the record, the record was removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,15 +14,15 @@ use thane_wire::wire::wire;
 use crate::digest::mix;
 use crate::interval_set::NUMBER_MAX;
 
-/// Dots that are remembered beyond a gap. Without the others, anti-entropy copies a record twice.
+/// Maximum number of dots remembered beyond a gap. Forgetting the rest only makes anti-entropy copy a record twice.
 const AHEAD_MAX: usize = 1024;
 
 /// Identifies a change that an owner has made. Later changes have greater dots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Dot {
-    /// Each process of the owner has a greater one than those before it: the time at which it began, in milliseconds since 1970.
+    /// The start time of the owner's process, in milliseconds since 1970. It increases with each run.
     pub(crate) life: u64,
-    /// The sequence number of the change in this life. 1 is the first change of a life that began without records.
+    /// The sequence number of the change within this life. In a life that began without records, the first change is 1.
     pub(crate) number: u64,
 }
 
@@ -30,11 +31,11 @@ pub(crate) struct Dot {
 pub(crate) struct Change {
     pub(crate) id: Arc<str>,
     pub(crate) dot: Dot,
-    /// `None`: it was removed.
+    /// `None` if the record was removed.
     pub(crate) record: Option<Bytes>,
 }
 
-/// What a replica has of an owner, without the records themselves.
+/// A replica's state for one owner, without the records themselves.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Summary {
     /// All changes up to this one were seen.
@@ -52,7 +53,7 @@ wire! {
 
 impl Dot {
     fn is_possible(&self) -> bool {
-        // Who has only heard of a later change of an owner has seen none without a gap.
+        // The default dot is valid: a replica that has received only a later change has no gap-free prefix yet.
         *self == Self::default() || (1..NUMBER_MAX).contains(&self.life) && self.number < NUMBER_MAX
     }
 
@@ -81,7 +82,7 @@ pub(crate) struct Owner {
     records: BTreeMap<Arc<str>, Record>,
     /// The sum of the hashes of all records.
     sum: u64,
-    /// Bytes of all records.
+    /// The total size of all records.
     bytes: usize,
 }
 
@@ -108,7 +109,7 @@ impl Owner {
         self.records.get(id).map(|record| &record.bytes)
     }
 
-    /// The change that wrote the present record of this name.
+    /// Returns the dot of the change that wrote the current record with this name.
     pub(crate) fn dot(&self, id: &str) -> Option<Dot> {
         self.records.get(id).map(|record| record.dot)
     }
@@ -136,7 +137,7 @@ impl Owner {
         dot <= self.seen || self.ahead.contains_key(&dot)
     }
 
-    /// Whether the owner has used a dot twice: this replica has seen it, and not with this change.
+    /// Whether the owner has reused a dot: this replica has already seen it with a different change.
     pub(crate) fn contradicts(&self, change: &Change) -> bool {
         match self.records.get(&change.id) {
             Some(here) if here.dot == change.dot => Some(&here.bytes) != change.record.as_ref(),
@@ -147,7 +148,7 @@ impl Owner {
 
     // ---- gossip ----
 
-    /// Applies a change that gossip has brought. False if it was seen before.
+    /// Applies a change received by gossip. Returns false if it was seen before.
     pub(crate) fn apply(&mut self, change: &Change) -> bool {
         let Change { id, dot, record } = change;
         if self.has_seen(*dot) {
@@ -177,7 +178,7 @@ impl Owner {
         }
     }
 
-    /// Closes the gap behind `seen`, as far as all is there.
+    /// Advances `seen` over the consecutive changes that have arrived.
     fn advance(&mut self) {
         while let Some((first, _)) = self.ahead.first_key_value() {
             let is_next = *first == self.seen.next()
@@ -206,18 +207,18 @@ impl Owner {
 
     // ---- anti-entropy ----
 
-    /// The records that another replica has, and that this one lacks.
+    /// Returns the dots of the records that another replica has and this replica is missing.
     pub(crate) fn lacks(&self, theirs: &Summary) -> BTreeSet<Dot> {
         let ours: BTreeSet<_> = self.records.values().map(|record| record.dot).collect();
         let is_wanted = |dot: &&Dot| {
-            // A replica that has seen more may still have a record from before: the owner was set back.
+            // A replica that has seen more may still have an older record, if the owner was rolled back.
             let is_news = **dot > self.seen || theirs.seen > self.seen;
             is_news && !ours.contains(dot) && !self.ahead.contains_key(dot)
         };
         theirs.dots.iter().filter(is_wanted).copied().collect()
     }
 
-    /// Merges the state of another replica. `changes`: the records that this one [lacked](Self::lacks).
+    /// Merges the state of another replica. `changes` are the records that this replica [was missing](Self::lacks).
     pub(crate) fn merge(&mut self, theirs: &Summary, changes: Vec<Change>) {
         let has_seen_more = theirs.seen >= self.seen;
         if has_seen_more {
@@ -247,11 +248,11 @@ impl Owner {
 
     // ---- the owner itself ----
 
-    /// Begins a new life, which is greater than all before. The records stay as they are.
+    /// Begins a new life, numbered higher than all previous lives. The records are unchanged.
     pub(crate) fn begin_life(&mut self, now: u64) {
         let latest = self.records.values().map(|record| record.dot).fold(self.seen, Dot::max);
         let life = now.max(latest.life + 1);
-        // Somebody may have claimed the last life that is possible. Then the numbers go on.
+        // A peer may have claimed the highest possible life. In that case, continue its sequence numbers.
         self.seen = if life < NUMBER_MAX {
             Dot { life, number: u64::from(!self.records.is_empty()) }
         } else {
@@ -267,13 +268,13 @@ impl Owner {
         change
     }
 
-    /// Restores a record of an earlier life.
+    /// Restores a record from a previous run.
     pub(crate) fn restore(&mut self, id: &Arc<str>, dot: Dot, bytes: Bytes) {
         self.remove(id);
         self.insert(id, dot, bytes);
     }
 
-    /// Gives all records new dots, in a life beyond `heard`. So they replace whatever others have.
+    /// Gives all records new dots in a life after `heard`, so that they replace the copies on other members.
     pub(crate) fn renew(&mut self, now: u64, heard: Dot) {
         self.seen = self.seen.max(heard);
         self.begin_life(now);

@@ -1,4 +1,4 @@
-//! Limits how often others hear of one record, so that a check that flaps floods nobody.
+//! Limits how often changes of one record are published, so that a flapping check cannot flood the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use super::timer;
 use crate::layer::LayerContext;
 use crate::time::Time;
 
-/// Changes of one record that are published at once.
+/// Maximum number of consecutive changes of one record that are published without delay.
 const BURST: u32 = 8;
 /// After them, time between two changes.
 const GAP: Duration = Duration::from_secs(1);

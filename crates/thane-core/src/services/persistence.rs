@@ -15,7 +15,7 @@ use crate::replication::{Commits, Journal, Notices, VERSION_ROW};
 
 const NOTICES: Notices =
     Notices { what: "services", failed: "services_disk", recovered: "services_disk_again" };
-/// What the key of a record's row begins with, before its name.
+/// The prefix of a record's row key, which is followed by the record's name.
 const RECORD: u8 = b'r';
 
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Replication of the directory by gossip, and the refutation of what others claim about this member.
+//! Replicates the service directory by gossip, and refutes false claims about this member's records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,20 +20,20 @@ use crate::replication::{Encoded, Judge, PATIENCE, Rumor, Rumors};
 use crate::stop::{self, Turn};
 use crate::time::Time;
 
-/// Changes up to this size are gossiped whole. Longer ones are announced, and fetched.
+/// Maximum size of a change that is gossiped in full. Larger changes are announced and then fetched.
 const WHOLE_MAX: usize = 1200;
-/// Bytes that a packet has beside a change: its sender.
+/// The overhead of a packet in addition to its change: the sender's name.
 const BESIDE: usize = 8 + crate::config::NAME_BYTES_MAX;
-/// Least time between two refutations, so that two processes with one name do not flood the cluster with theirs.
+/// Minimum time between refutations, so that two processes with the same name cannot flood the cluster.
 const REFUTE_GAP: Duration = Duration::from_secs(1);
-/// Owners that gossip has named before they were known as members.
+/// Maximum number of remembered owners that gossip mentioned before they were known as members.
 const EXPECTED_MAX: usize = 1024;
 
 /// A change that is being gossiped.
 #[derive(Debug)]
 pub(super) struct News {
     id: (Arc<str>, Dot),
-    /// `None`: it is too long for gossip, or a new life.
+    /// `None` if the change is too long for gossip, or is the start of a new life.
     change: Option<Change>,
     size: usize,
 }
@@ -61,12 +61,12 @@ pub(super) struct Replica {
     pub(super) judge: Judge,
     pub(super) persistence: Persistence,
     pub(super) pacing: Pacing,
-    /// Owners that gossip has named before they were known as members, and who did.
+    /// Owners that gossip mentioned before they were known as members, each with the sender.
     expected: BTreeMap<Arc<str>, Arc<str>>,
     /// The latest change that others ascribe to this member, if it has to refute that.
     refutes: Option<Dot>,
     refuted: Option<Time>,
-    /// A planted bug for tests: it believes whatever others say about it.
+    /// A planted bug for tests: this member believes every claim about its own records.
     pub(super) is_credulous: bool,
 }
 
@@ -85,7 +85,7 @@ impl Replica {
         self.epoch.saturating_add(u64::try_from(now.since_start().as_millis()).unwrap_or(u64::MAX)).max(1)
     }
 
-    /// Begins the life of this process as an owner, once its records of an earlier one are restored.
+    /// Begins this process's life as an owner, once the records of the previous run are restored.
     pub(super) fn begin_life(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         if std::mem::replace(&mut self.is_alive, true) {
             return;
@@ -102,7 +102,7 @@ impl Replica {
         }
     }
 
-    /// Tells others what this member's record is now, unless it has changed too often lately.
+    /// Publishes the current version of one of this member's records, unless it has changed too often recently.
     pub(super) fn publish(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, id: &Arc<str>) {
         let own = contents.own.get(id).map(|own| own.record.clone());
         let published = contents.published();
@@ -128,14 +128,14 @@ impl Replica {
         }
     }
 
-    /// Announces what this member has seen of its own records, for those who have missed it.
+    /// Announces the latest dot of this member's own records, for members that missed it.
     pub(super) fn announce(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         let Some(seen) = contents.published().map(super::owner::Owner::seen) else { return };
         self.spread_notice(cx, &cx.own_name(), seen, None, 0);
         self.anti_entropy.has_news(cx);
     }
 
-    /// Another member has told what it has of this member's records.
+    /// Checks another member's report of its copy of this member's records.
     pub(super) fn check_own(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -150,13 +150,13 @@ impl Replica {
         if seen >= own.seen() {
             self.refute(cx, seen);
         } else {
-            // It may have records of an earlier process, which nothing else would remove.
+            // The peer may have records from a previous run, which nothing else would remove.
             self.anti_entropy.announce_soon(cx);
         }
     }
 
-    /// Others have a change of this member's records that it has not made. It was set back to an earlier state, a copy of it runs elsewhere,
-    /// or somebody is wrong.
+    /// Refutes a change to this member's records that it did not make. Either this member was rolled back, a copy of it is
+    /// running elsewhere, or a peer is faulty.
     fn refute(&mut self, cx: &mut LayerContext<'_>, heard: Dot) {
         if self.is_credulous {
             return;
@@ -342,7 +342,7 @@ impl Replica {
         if let Some(known) = known.filter(|known| known.has_seen(change.dot)) {
             self.rumors.heard_again(&id, Some(by));
             if hops == 1 && **owner == *by && known.contradicts(change) {
-                // The owner was set back, and has used a dot again. Once it knows, it writes its records anew.
+                // The owner was rolled back and has reused a dot. Once it learns that, it rewrites its records.
                 send_part(cx, by, &Part::Known { seen: known.seen(), digest: known.digest() });
             }
             return;
@@ -358,7 +358,7 @@ impl Replica {
         self.spread_change(cx, owner, change, Some(by), announced.unwrap_or(hops));
     }
 
-    /// Whether records of others fit into memory.
+    /// Whether there is enough memory for other members' records.
     pub(super) fn has_room(cx: &mut LayerContext<'_>, contents: &Contents) -> bool {
         let has_room = contents.bytes() <= BYTES_MAX;
         if !has_room {
@@ -372,7 +372,7 @@ impl Replica {
 
     // ---- members ----
 
-    /// Gossip about records is sometimes faster than that about their owner.
+    /// Gossip about records can arrive before their owner is known as a member.
     fn expect(&mut self, owner: &Arc<str>, by: &str) {
         if self.expected.len() < EXPECTED_MAX {
             self.expected.insert(Arc::clone(owner), by.into());
@@ -389,7 +389,7 @@ impl Replica {
         }
     }
 
-    /// Drops what was on its way: it belongs to a state from before the machine was set back.
+    /// Discards work in progress, which belongs to the state before the machine was rolled back.
     pub(super) fn break_off(&mut self) {
         self.rumors = Rumors::default();
         self.anti_entropy.break_off();

@@ -72,7 +72,7 @@ impl View {
         self.loads.load(Ordering::Acquire)
     }
 
-    /// The records of this member, with what only it keeps beside them.
+    /// Returns this member's records with their private data.
     pub fn own(&self) -> Vec<OwnRecord> {
         let contents = self.change();
         let own = contents.own.iter().map(|(id, own)| OwnRecord {
@@ -83,7 +83,7 @@ impl View {
         own.collect()
     }
 
-    /// The names of this member's records that begin so.
+    /// Returns the names of this member's records that have this prefix.
     pub fn own_names(&self, prefix: &str) -> Vec<Arc<str>> {
         let contents = self.change();
         let behind = contents.own.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
@@ -97,7 +97,7 @@ impl View {
         owner.ids().filter_map(|id| Some((Arc::clone(id), owner.get(id)?.clone()))).collect()
     }
 
-    /// Whether this member has had, since its start, all that another one has. The reader is woken when that becomes so.
+    /// Whether this member has caught up with a peer since it started. The reader is woken when this becomes true.
     pub fn is_compared(&self) -> bool {
         self.change().is_compared()
     }

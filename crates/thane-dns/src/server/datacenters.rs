@@ -13,7 +13,7 @@ use crate::zone::{Settings, SettingsError, Zone};
 /// Resolvers give up after five seconds.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// The question goes as it came, behind a byte for its transport, which decides how long the answer may be.
+/// Forwards the query unchanged, prefixed by a byte for its transport, which determines the maximum response size.
 pub(super) async fn ask(cells: &Cells, cell: &str, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
     let request = [&[u8::from(transport == Transport::Tcp)], question].concat();
     let answer = cells.call(cell, service::DNS, request, PATIENCE).await;

@@ -1,4 +1,4 @@
-//! Questions to answers, with the help of recursors where there are any.
+//! Turns queries into responses, using recursors if any are configured.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,14 +17,14 @@ use crate::recursors::Recursors;
 use crate::reply::Reply;
 use crate::zone::Zone;
 
-/// Host names that are resolved for one answer.
+/// Maximum number of host names to resolve for one response.
 const HOSTS_MAX: usize = 8;
-/// How long that may take. Most clients wait for 5 s.
+/// Maximum time for resolving those host names. Most clients wait for 5 s.
 const HOSTS_TIME_MAX: Duration = Duration::from_secs(4);
-/// Counters of [`Turns`].
+/// The number of counters in [`Turns`].
 const TURNS: usize = 256;
 
-/// What all sockets share.
+/// The state shared by all sockets.
 #[derive(Debug)]
 pub(super) struct Responder {
     catalog: Catalog,
@@ -35,12 +35,12 @@ pub(super) struct Responder {
     pub(super) counts: RequestCounts,
 }
 
-/// What follows a question.
+/// The next step after receiving a message.
 #[derive(Debug)]
 pub(super) enum Next {
-    /// It was none.
+    /// The message was not a query, so ignore it.
     Nothing,
-    /// The answer.
+    /// Send this response.
     Answer(Vec<u8>),
     /// The response has to wait for something.
     Ask(Box<Unfinished>),
@@ -53,9 +53,9 @@ pub(super) enum Unfinished {
     Loading { query: Query, question: Vec<u8> },
     /// The question is for another cell.
     Cell { query: Query, question: Vec<u8>, cells: Cells, cell: String },
-    /// All of it: the question is about another domain.
+    /// The query is for another domain, so a recursor provides the whole response.
     Whole { query: Query, question: Vec<u8> },
-    /// The addresses of host names in it.
+    /// The response needs the addresses of its host names.
     Hosts { query: Query, reply: Reply },
 }
 
@@ -134,7 +134,7 @@ impl Responder {
                         }
                     }
                 };
-                // Clients can look up for themselves what is missing.
+                // Clients can resolve any remaining names themselves.
                 _ = timeout(HOSTS_TIME_MAX, resolving).await;
                 reply.encode(&query, &self.zone)
             }
@@ -147,7 +147,8 @@ impl Responder {
     }
 }
 
-/// Counts how often names were asked for, so that each client in turn gets another address first. Names share a counter now and then.
+/// Counts the queries for each name, so that successive clients get a different address first. Names occasionally share a
+/// counter.
 #[derive(Debug)]
 struct Turns([AtomicUsize; TURNS]);
 

@@ -1,5 +1,5 @@
-//! What Consul has, and Thane never will. Lists are empty where that is true, and all else says what to use
-//! instead.
+//! Consul features that Thane will not support. Lists are empty where that is accurate, and all other requests get an error
+//! that suggests an alternative.
 
 use axum::Router;
 use axum::http::{Method, StatusCode};

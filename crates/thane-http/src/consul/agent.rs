@@ -142,7 +142,7 @@ async fn version(State(api): State<Api>) -> Result<Response, ApiError> {
 }
 
 async fn members(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
-    // Between datacenters there are only servers, and here are none.
+    // The WAN pool contains only Consul servers, and Thane has none.
     let members = if params.has("wan") { Vec::new() } else { api.node().members().await };
     blocking::json(&members.iter().map(|it| member_entry(&api, it)).collect::<Vec<_>>())
 }

@@ -1,4 +1,5 @@
-//! `/v1/kv`, `/v1/session` and `/v1/txn` if the voters decide all keys: with locks, compare-and-set and transactions.
+//! `/v1/kv`, `/v1/session` and `/v1/txn` when keys are replicated with Raft, which enables locks, compare-and-set and
+//! transactions.
 //!
 //! A read sees every acknowledged write or fails, unless it asks for `stale` data, which comes straight from this member's replica.
 
@@ -21,14 +22,14 @@ use super::blocking::{self, Answer};
 use super::payload::{KNOWN_LEADER, LAST_CONTACT, Payload};
 use crate::{Api, ApiError, Params, Parts};
 
-/// The header that says how current an answer is.
+/// The header that reports how current a response is.
 pub(crate) const CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
 
 pub(crate) fn routes() -> Router<Api> {
     Router::new().merge(keys::routes()).merge(sessions::routes()).merge(transactions::routes())
 }
 
-/// Has the sessions of this agent end when one of their checks is critical.
+/// Invalidates this agent's sessions when one of their checks becomes critical.
 pub(crate) async fn watch_checks(api: Weak<Parts>) {
     sessions::watch_checks(api).await;
 }
@@ -37,7 +38,7 @@ async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
     api.node().consistent_kv().await.map_err(undecided)
 }
 
-/// The answer if the voters have not decided. Clients of Consul know its beginning, and try again.
+/// The error for a request that the voters did not decide. Consul clients recognize its prefix and retry.
 #[expect(clippy::needless_pass_by_value, reason = "it is given to `map_err`")]
 fn undecided(error: ConsistentError) -> ApiError {
     match error.refusal() {
@@ -109,7 +110,7 @@ async fn respond(
             kv.catch_up().await.map_err(undecided)?;
         }
         let is_over = changes.is_none() || Instant::now() >= until;
-        // A query that does not block needs no index yet, and finding that of a prefix means visiting every key.
+        // A non-blocking query needs no index yet, and finding the index of a prefix means visiting every key.
         let (is_lost, changed) =
             if known > 0 { kv.read_scope(&scope, |store| store.skips(known)) } else { (false, 0) };
         // After a restore, the current data can be older than the client's. Clients start over when an index falls.
@@ -178,7 +179,7 @@ fn add_freshness(
     headers.insert(LAST_CONTACT, (last_contact.as_millis() as u64).into());
 }
 
-/// Clients that have begun together should not all return at once.
+/// Adds jitter, so that clients that started together do not all return together.
 fn with_spread(wait: Duration) -> Duration {
     wait + wait / 16 * blocking::spread() / 64
 }

@@ -1,5 +1,4 @@
-//! `/v1/coordinate/…`: where members lie in the network's space, in which distance is round trip time.
-//! `consul rtt` asks for it.
+//! `/v1/coordinate/…`: the members' network coordinates, whose distances estimate round-trip times. `consul rtt` uses them.
 
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use super::blocking;
 use crate::params::Name;
 use crate::{Api, ApiError, Params};
 
-/// Coordinates change with each probe. Consul's agents send theirs about so often.
+/// Coordinates change with each probe. Consul agents send updates at about this interval.
 const PERIOD: Duration = Duration::from_secs(5);
 
 pub(crate) fn routes() -> Router<Api> {

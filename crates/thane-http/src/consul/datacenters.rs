@@ -1,4 +1,4 @@
-//! To Consul's clients each cell is a datacenter: a request with `?dc=NAME` is answered by a contact of that cell.
+//! Consul clients see each cell as a datacenter: a request with `?dc=NAME` is served by a contact in that cell.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{Api, ApiError, Params};
 
 /// Longer than any blocking query. A cell that goes silent is noticed within seconds.
 const PATIENCE: Duration = Duration::from_secs(660);
-/// The paths that concern a whole datacenter. Consul ignores `dc` for those of one agent.
+/// The paths that apply to a whole datacenter. Consul ignores `dc` on agent-local paths.
 const FORWARDED: [&str; 9] = [
     "/v1/catalog/",
     "/v1/coordinate/node",
@@ -42,7 +42,7 @@ struct ResponseHead {
     headers: Vec<(String, String)>,
 }
 
-/// A line of JSON, and then the body as it is.
+/// Encodes a line of JSON, followed by the unmodified body.
 fn encode(head: &impl Serialize, body: &[u8]) -> Result<Bytes, String> {
     let head = serde_json::to_vec(head).map_err(|error| error.to_string())?;
     Ok([&head[..], b"\n", body].concat().into())
@@ -59,7 +59,7 @@ fn is_forwarded(path: &str) -> bool {
 }
 
 impl Api {
-    /// The own datacenter first, as Consul has the nearest one first.
+    /// Lists the datacenters with the local one first, because Consul lists the nearest first.
     pub(crate) fn datacenters(&self) -> Vec<String> {
         let own = &self.settings().datacenter;
         let others = self.node().cells().list().into_iter().map(|it| it.name).filter(|name| name != own);
@@ -109,7 +109,7 @@ impl Api {
         response.status(status).body(body).map_err(ApiError::internal)
     }
 
-    /// Answers the requests that other cells forward, until the result is dropped.
+    /// Serves the requests that other cells forward, until the returned handle is dropped.
     pub fn answer_cells(&self) -> Serving {
         let routes = self.router();
         self.node().cells().serve(service::HTTP, move |message| {

@@ -1,4 +1,4 @@
-//! Services in the forms of Prometheus and Envoy, which then need no agent of their own.
+//! Service discovery in the native formats of Prometheus and Envoy, which then need no local agent.
 
 mod envoy;
 mod prometheus;

@@ -73,7 +73,7 @@ async fn fire(
     blocking::json(&fired(&sent_name, &sent, ltime))
 }
 
-/// Unlike other indexes, that of an event is fixed by its [ID](id), so this query does not use [`blocking::respond`].
+/// Unlike other indexes, an event's index is fixed by its [ID](id), so this query does not use [`blocking::respond`].
 async fn list(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
     let name = params.get("name").unwrap_or_default();
     let known = params.get("index").filter(|text| !text.is_empty()).map_or(Ok(0), str::parse);

@@ -1,6 +1,6 @@
 //! The language of `filter`: `Service.Meta.v == 1 and not "old" in Service.Tags`.
 //!
-//! A filter is checked against the fields of the answer when it is read. After that nothing can fail.
+//! A filter is validated against the fields of the response when it is parsed, so evaluation cannot fail.
 
 pub(crate) mod fields;
 mod parser;
@@ -13,7 +13,7 @@ use thane::Pattern;
 use self::fields::Kind;
 use crate::{ApiError, Params};
 
-/// Which elements of an answer a client wants. The default keeps all.
+/// Selects the elements of a response that a client wants. The default keeps all elements.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Filter(Option<Expression>);
 
@@ -32,7 +32,7 @@ enum Expression {
 struct Match {
     path: Vec<Step>,
     test: Test,
-    /// It has one of the operators `!=`, `not in`, `is not empty` and so on.
+    /// Whether the operator is negated: `!=`, `not in`, `is not empty` and so on.
     is_negated: bool,
 }
 
@@ -43,7 +43,7 @@ enum Step {
     Field(&'static str),
     /// An entry that may be missing.
     Entry(String),
-    /// Into a list: it is enough that one element fits.
+    /// Any element of a list. One matching element is enough.
     Element,
 }
 
@@ -52,7 +52,7 @@ enum Test {
     IsText(String),
     IsNumber(i64),
     IsFlag(bool),
-    /// A part of a text, an element of a list, or a key of an object.
+    /// A substring, a list element, or an object key.
     Contains(String),
     IsEmpty,
     Matches(Pattern),
@@ -62,7 +62,7 @@ impl Filter {
     /// Reads the parameter `filter` of a request, for objects with these fields.
     ///
     /// # Errors
-    /// With a sentence that says where the filter is wrong, and why.
+    /// A message that explains where and why the filter is invalid.
     pub(crate) fn read(params: &Params, fields: &'static Kind) -> Result<Self, ApiError> {
         match params.get("filter").filter(|it| !it.trim().is_empty()) {
             Some(text) => Self::parse(text, fields),
@@ -73,17 +73,17 @@ impl Filter {
     /// Reads a filter for objects with these fields.
     ///
     /// # Errors
-    /// As [`Filter::read`].
+    /// The same as for [`Filter::read`].
     pub(crate) fn parse(text: &str, fields: &'static Kind) -> Result<Self, ApiError> {
         parser::parse(text, fields).map(|it| Self(Some(it)))
     }
 
-    /// Whether an element fits.
+    /// Whether an element matches.
     pub(crate) fn fits(&self, element: &Value) -> bool {
         self.0.as_ref().is_none_or(|it| it.fits(element))
     }
 
-    /// Leaves only the elements that fit in an answer, which is a list, or an object that has them by ID.
+    /// Removes the elements that do not match from a response, which is a list or an object keyed by ID.
     pub(crate) fn keep(&self, answer: &mut Value) {
         match answer {
             Value::Array(elements) => elements.retain(|it| self.fits(it)),
@@ -111,7 +111,7 @@ impl Match {
         };
         match step {
             Step::Field(name) => self.fits(rest, value.get(name).unwrap_or(&Value::Null)),
-            // What is not there is empty, and equal to nothing.
+            // A missing entry is empty, and is not equal to any value.
             Step::Entry(name) => match value.get(name) {
                 Some(value) => self.fits(rest, value),
                 None => matches!(self.test, Test::IsEmpty) != self.is_negated,
@@ -132,7 +132,7 @@ impl Test {
                 Value::String(text) => text.contains(part),
                 Value::Array(elements) => elements.iter().any(|it| it.as_str() == Some(part)),
                 Value::Object(entries) => entries.contains_key(part),
-                // A text that was left out contains only the empty one.
+                // An omitted string contains only the empty string.
                 _ => part.is_empty(),
             },
             Self::IsEmpty => match value {

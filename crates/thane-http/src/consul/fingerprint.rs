@@ -1,6 +1,6 @@
-//! Hashes of what an answer says. They are the same on all members, whatever version of Rust has compiled them.
+//! Hashes of response contents. They are the same on all members, regardless of the Rust version.
 
-/// The hash of a sequence of texts and numbers: FNV-1a, with the finalizer of `MurmurHash3`, so that all bits are of use.
+/// The hash of a sequence of strings and numbers: FNV-1a, with the `MurmurHash3` finalizer so that all bits are well mixed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Fingerprint(u64);
 
@@ -20,7 +20,7 @@ impl Fingerprint {
         self.bytes(&number.to_le_bytes())
     }
 
-    /// The end of a text counts, so that `ab`, `c` is another sequence than `a`, `bc`.
+    /// Adds a string and a terminator, so that `ab`, `c` hashes differently from `a`, `bc`.
     pub(crate) fn text(self, text: &str) -> Self {
         self.bytes(text.as_bytes()).bytes(&[0xff])
     }

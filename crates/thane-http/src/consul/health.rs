@@ -58,7 +58,7 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
     read.respond(&api, &[Subject::service(&name)], find).await
 }
 
-/// Checks, each with a hash of what it says. Its output is no part of that: some have the time in it.
+/// Pairs each check with a hash of its contents. The output is excluded, because it may contain a timestamp.
 fn with_digests<'a>(
     entries: impl Iterator<Item = CheckEntry<'a>>,
     checks: &'a [thane::services::Check],

@@ -1,6 +1,6 @@
 //! `/v1/kv/…`: the keys of the store, which is always writable.
 //!
-//! What needs a decision of all members, such as locks, is refused with one sentence. Clients show it.
+//! Operations that need consensus, such as locks, are rejected with a one-sentence error that clients display.
 
 pub(super) mod flags;
 mod indexes;
@@ -33,11 +33,11 @@ use crate::params::{Content, Name};
 use crate::server::size::json;
 use crate::{Api, ApiError, Params};
 
-/// Bytes of a value that clients may write, as in Consul.
+/// Maximum size of a value that clients may write, as in Consul.
 const VALUE_BYTES_MAX: usize = 512 << 10;
-/// Bytes of the keys and values in one answer.
+/// Maximum total size of the keys and values in one response.
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// What clients are told that want locks. Patroni and Vault log it.
+/// The error for clients that request locks. Patroni and Vault log it.
 const NO_LOCKS: &str = "locks need agents with -order-voters and -http-kv=order";
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -55,7 +55,7 @@ fn no_locks() -> ApiError {
     ApiError::new(StatusCode::NOT_IMPLEMENTED, NO_LOCKS)
 }
 
-/// What all requests for keys share.
+/// The state shared by all key requests.
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     indexes: Indexes,
@@ -96,15 +96,15 @@ fn not_written(error: WriteError) -> ApiError {
     }
 }
 
-/// What a read wants to know of the keys.
+/// The form of result that a read requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted<'a> {
     Pair,
-    /// Only the value, as it is.
+    /// Only the raw value.
     Raw,
     /// All pairs with this prefix.
     Tree,
-    /// Their names, up to the first separator behind the prefix.
+    /// The key names, truncated at the first separator after the prefix.
     Names {
         separator: &'a str,
     },
@@ -140,7 +140,7 @@ async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result
     }
     let keys = api.keys();
     let store = keys.store(&api).await?;
-    // Before the first look, so that no change is missed.
+    // Subscribe before the first read, so that no change is missed.
     let waiting = if blocking::waits(&params)? { Some(keys.waiting.watch(&store, &key)?) } else { None };
     let known = params.get("index").and_then(|it| it.parse().ok());
     let (request, waits) = (wanted.identify(&key), waiting.is_some());
@@ -153,7 +153,7 @@ async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result
             Some(cached) => cached,
             None => keys.answers.share(&request, version, find(&store, &key, wanted)?),
         };
-        // Some clients wait with the index of the pair instead of that of the answer.
+        // Some clients block on the index of the pair rather than the index of the response.
         if !(wanted.is_one_key() && known == Some(answer.index())) {
             answer.changed = keys.indexes.changed(request.clone(), answer.hash, answer.changed);
         }
@@ -162,7 +162,7 @@ async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result
     .await
 }
 
-/// Builds the response to a read. Its time is that of the latest write that it contains.
+/// Builds the response to a read. Its timestamp is the time of the latest write that it contains.
 fn find(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Answer, ApiError> {
     let Found { body, hash, written } = match wanted {
         Wanted::Pair | Wanted::Raw => one(store, key, wanted)?,
@@ -176,17 +176,17 @@ fn find(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Answer, ApiError> {
     })
 }
 
-/// The contents of an answer.
+/// The contents of a response.
 #[derive(Debug, Default)]
 struct Found {
-    /// `None`: there is nothing.
+    /// `None` if no key matches.
     body: Option<Bytes>,
     hash: u64,
     /// The time of the last write that is still there, in milliseconds since 1970.
     written: u64,
 }
 
-/// A pair, as Consul has it.
+/// A key-value pair in Consul's format.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Pair<'a> {
@@ -198,7 +198,7 @@ struct Pair<'a> {
     modify_index: u64,
 }
 
-/// What a value says to clients of Consul, who know only bytes: types of the store are JSON.
+/// Converts a value to bytes, which are all that Consul clients support. The store's other types become JSON.
 fn shown(value: &Value) -> Result<Bytes, ApiError> {
     let json = match value {
         Value::Register(bytes) => return Ok(bytes.clone()),
@@ -213,7 +213,7 @@ fn shown(value: &Value) -> Result<Bytes, ApiError> {
     json.map(Bytes::from).map_err(ApiError::internal)
 }
 
-/// The same for the same contents, on all members.
+/// Returns a hash of the contents, which is the same on all members.
 fn digest(key: &str, value: &[u8], flags: u64) -> u64 {
     Fingerprint::new().text(key).number(flags).bytes(value).finish()
 }
@@ -225,8 +225,7 @@ fn pair<'a>(entry: &'a Entry, value: &[u8], flags: u64) -> Pair<'a> {
         key: &entry.key,
         flags,
         value: (!value.is_empty()).then(|| STANDARD.encode(value)),
-        // The store does not keep when a key was first written, and clients only expect that this stays the
-        // same.
+        // The store does not record when a key was created, and clients only expect this value to be stable.
         create_index: 1,
         modify_index: blocking::index(entry.time, hash),
     }
@@ -246,7 +245,7 @@ fn one(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Found, ApiError> {
     Ok(Found { body: Some(body), hash, written })
 }
 
-/// Counts what goes into an answer.
+/// Tracks the size of a response.
 #[derive(Debug, Default)]
 struct Size(usize);
 
@@ -265,13 +264,13 @@ pub(crate) fn too_many() -> ApiError {
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
 }
 
-/// The keys with a prefix, which are in order, up to the first separator behind it.
+/// Truncates sorted keys at the first separator after the prefix, and removes duplicates.
 pub(crate) fn names<'a>(keys: impl Iterator<Item = &'a str>, prefix: &str, separator: &str) -> Vec<&'a str> {
     let mut names = Vec::new();
     for key in keys {
         let end = if separator.is_empty() { None } else { key[prefix.len()..].find(separator) };
         let name = end.map_or(key, |at| &key[..prefix.len() + at + separator.len()]);
-        // Names that are the same follow each other.
+        // Duplicate names are adjacent.
         if names.last() != Some(&name) {
             names.push(name);
         }
@@ -279,7 +278,7 @@ pub(crate) fn names<'a>(keys: impl Iterator<Item = &'a str>, prefix: &str, separ
     names
 }
 
-/// The entries with a prefix, in their order, without those that have the flags of others.
+/// Returns the entries with a prefix in order, excluding the keys that store flags.
 fn entries(store: &Kv, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
     store.list(prefix).filter(|it| !flags::is_companion(&it.key))
 }
@@ -321,7 +320,7 @@ fn listed(store: &Kv, prefix: &str, separator: &str) -> Result<Found, ApiError> 
     Ok(Found { body: Some(json(&names)?), hash, written })
 }
 
-/// Refuses what needs a decision of all members.
+/// Rejects requests that need consensus.
 fn refuse_locks(params: &Params) -> Result<(), ApiError> {
     if ["cas", "acquire", "release"].iter().any(|it| params.has(it)) { Err(no_locks()) } else { Ok(()) }
 }
@@ -340,7 +339,7 @@ pub(crate) fn flags_of(params: &Params) -> Result<u64, ApiError> {
     match params.get("flags").filter(|it| !it.is_empty()).map(str::parse) {
         None => Ok(0),
         Some(Ok(flags)) => Ok(flags),
-        // Consul's status, too.
+        // Consul uses this status too.
         Some(Err(_)) => Err(ApiError::internal("flags must be a number from 0 to 18446744073709551615")),
     }
 }

@@ -1,4 +1,4 @@
-//! Nodes, services and checks in the JSON of Consul.
+//! Nodes, services and checks in Consul's JSON format.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,11 +10,11 @@ use thane::services::{Check, Index, Instance, Locality, Service, ServiceAddress,
 
 use super::blocking::index;
 
-/// The ID of a node: a UUID of its name, so that all members tell the same one.
+/// Returns a node's ID: a UUID derived from its name, so that all members report the same ID.
 pub(crate) fn node_id(name: &str) -> String {
     let hash = digest(&SHA256, name.as_bytes());
     let mut id: [u8; 16] = std::array::from_fn(|at| hash.as_ref()[at]);
-    // Version 8 of RFC 9562: made in a way of our own.
+    // Version 8 of RFC 9562: a custom UUID.
     (id[6], id[8]) = (id[6] & 0x0f | 0x80, id[8] & 0x3f | 0x80);
     let hex = format!("{:032x}", u128::from_be_bytes(id));
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
@@ -86,7 +86,7 @@ pub(crate) struct AddressEntry<'a> {
 
 type Addresses<'a> = BTreeMap<&'a str, AddressEntry<'a>>;
 
-/// The addresses by name. Those of its only one come to them.
+/// Returns the tagged addresses, including the LAN and WAN entries derived from the service's main address.
 fn tagged_addresses(service: &Service) -> Addresses<'_> {
     let names = match service.address.parse() {
         Ok(IpAddr::V4(_)) => &["lan_ipv4", "wan_ipv4"][..],
@@ -125,7 +125,7 @@ struct LocalityEntry<'a> {
 #[derive(Debug, Serialize)]
 struct Nothing {}
 
-/// What services without a proxy have.
+/// The proxy fields of a service that has no proxy.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Proxy {
@@ -160,7 +160,7 @@ pub(crate) struct ServiceEntry<'a> {
     listed: Option<Listed>,
 }
 
-/// What a service has in the catalog only.
+/// The fields that a service has only in the catalog.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Listed {
@@ -204,7 +204,7 @@ impl<'a> ServiceEntry<'a> {
     }
 }
 
-/// A check. Those of nodes have no service.
+/// A check. Node checks have no service.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct CheckEntry<'a> {

@@ -9,10 +9,10 @@ use thane::services::{Instance, catalog};
 use super::reads::Read;
 use crate::{Api, Params};
 
-/// Tags and metadata that an answer's elements must have.
+/// The tags and metadata that the elements of a response must have.
 #[derive(Debug)]
 pub(crate) struct Selection {
-    /// In small letters.
+    /// In lowercase.
     tags: Vec<String>,
     node_meta: Vec<(String, String)>,
 }
@@ -41,7 +41,7 @@ impl Selection {
     }
 }
 
-/// The order of an answer: by round trip from a node, or as it is.
+/// The order of a response: by round-trip time from a node, or unchanged.
 #[derive(Debug)]
 pub(crate) struct Near(Option<BTreeMap<Arc<str>, Duration>>);
 

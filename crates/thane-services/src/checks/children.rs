@@ -1,4 +1,4 @@
-//! Child processes whose exit codes are needed: those of script checks, and those of the program around them.
+//! Child processes whose exit codes are needed, whether started by script checks or by the host application.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,8 +8,9 @@ use tokio::process::{Child, Command};
 
 static RUNNING: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
 
-/// The IDs of the processes whose exit codes are awaited. A program that reaps orphans, as process 1 of a container has to, must leave
-/// these alone, and hold the guard while it reaps: otherwise it may take the exit code of a check that has just begun.
+/// Returns the IDs of the processes whose exit codes are awaited. An application that reaps orphans, as PID 1 in a
+/// container must, has to skip these processes and hold the guard while reaping. Otherwise it may consume the exit code of
+/// a check that has just started.
 pub fn running() -> MutexGuard<'static, BTreeSet<u32>> {
     RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -29,9 +30,9 @@ impl Drop for Listed {
 /// Starts a listed process.
 ///
 /// # Errors
-/// Those of the operating system.
+/// If the operating system cannot start the process.
 pub fn spawn(command: &mut Command) -> io::Result<(Child, Listed)> {
-    // Locked before the start, so that a process that ends at once is listed.
+    // Lock before spawning, so that a process that exits immediately is still listed.
     let mut running = running();
     let child = command.spawn()?;
     let id = child.id();

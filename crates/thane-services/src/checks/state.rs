@@ -138,7 +138,7 @@ impl CheckState {
         self.ttl = Ttl::starting(check, now);
     }
 
-    /// Adopts a state that was determined elsewhere, such as that of an aliased service.
+    /// Adopts a state that was determined elsewhere, such as the health of an aliased service.
     pub(super) fn follow(&mut self, health: Health, now: Time) {
         if !self.has_result || self.health != health {
             self.set(health, now);

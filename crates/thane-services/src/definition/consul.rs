@@ -1,4 +1,4 @@
-//! The settings of Consul's agent, which may stand beside services in a definition file.
+//! Consul agent settings, which may appear alongside services in a definition file.
 
 /// Their names, in order.
 pub(super) const SETTINGS: &[&str] = &[

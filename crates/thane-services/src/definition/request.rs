@@ -1,4 +1,4 @@
-//! Definitions in the bodies of requests, as programs send them to Consul's agent.
+//! Definitions in request bodies, in the format that clients send to a Consul agent.
 
 mod catalog;
 
@@ -12,20 +12,20 @@ use super::spec::HAS_OPTIONS;
 use super::{CheckDefinition, CheckSpec, ServiceDefinition, ServiceSpec, service};
 use crate::document::{self, Format, Tree, Value};
 
-/// Why a body is refused, as one sentence for people.
+/// The reason that a request body was rejected, as a human-readable sentence.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// The body is wrong: status 400.
+    /// The body is invalid. The HTTP status is 400.
     #[error("{0}")]
     Invalid(String),
-    /// The body makes sense, but the agent will not do it: status 500, as Consul has it.
+    /// The body is valid, but the agent refuses the request. The HTTP status is 500, as in Consul.
     #[error("{0}")]
     Refused(String),
 }
 
 impl RequestError {
-    /// The status of the answer.
+    /// Returns the HTTP status of the response.
     pub const fn status(&self) -> u16 {
         match self {
             Self::Invalid(_) => 400,
@@ -34,12 +34,12 @@ impl RequestError {
     }
 }
 
-/// What a program says about its check.
+/// A client's status update for a TTL check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Report {
-    /// The state.
+    /// The new status.
     pub health: Health,
-    /// The reason, for people.
+    /// A human-readable explanation.
     pub output: String,
 }
 
@@ -56,7 +56,7 @@ pub struct Report {
 /// ```
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first problem found in the body.
 pub fn service_spec(body: &[u8]) -> Result<ServiceSpec, RequestError> {
     read(body, service::read)
 }
@@ -73,7 +73,7 @@ pub fn service(body: &[u8]) -> Result<ServiceDefinition, RequestError> {
 /// Reads the body of `agent/check/register`.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first problem found in the body.
 pub fn check_spec(body: &[u8]) -> Result<CheckSpec, RequestError> {
     read(body, |from, tree| check::read(from, tree, Owner::Named))
 }
@@ -90,7 +90,7 @@ pub fn check(body: &[u8]) -> Result<CheckDefinition, RequestError> {
 /// Reads the body of `agent/check/update`.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first problem found in the body.
 pub fn report(body: &[u8]) -> Result<Report, RequestError> {
     read(body, |from, tree| {
         let mut draft = (None, String::new());
@@ -104,7 +104,7 @@ pub fn report(body: &[u8]) -> Result<Report, RequestError> {
 
 const REPORT: &[Field<(Option<Health>, String)>] = &[
     field("status", "Status", |it, tree, from| {
-        // An empty text is no state, and says none either.
+        // An empty string counts as a missing status.
         if tree.value != Value::Text(String::new()) {
             health(tree, from, it.0.get_or_insert_default());
         }
@@ -129,7 +129,7 @@ fn read<T>(body: &[u8], read: impl FnOnce(&mut Decoder, &Tree) -> Option<T>) -> 
     for (_, note) in &from.notes {
         tracing::debug!(target: "services", "{note}");
     }
-    // What nobody may ask for is told only if all else is right.
+    // Report a forbidden request only if it is otherwise valid.
     from.faults.sort_by_key(|fault| fault.is_forbidden);
     match (from.faults.into_iter().next(), found) {
         (None, Some(found)) => Ok(found),

@@ -1,4 +1,4 @@
-//! The keys of a service, and what makes one of them.
+//! Decodes and validates service definitions.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,22 +10,22 @@ use super::decoder::{Decoder, Field, Source, field, ignored, shown, underscored}
 use super::{CheckSpec, ServiceSpec};
 use crate::document::{Tree, Value};
 
-/// Most pairs in the metadata of a service.
+/// Maximum number of pairs in a service's metadata.
 const META_MAX: usize = 64;
-/// Longest name in metadata, in bytes.
+/// Maximum length of a metadata key, in bytes.
 const META_NAME_BYTES_MAX: usize = 128;
-/// Longest value in metadata, in bytes.
+/// Maximum length of a metadata value, in bytes.
 const META_VALUE_BYTES_MAX: usize = 512;
-/// Largest weight: an SRV record has 16 bits for it.
+/// Maximum weight. SRV records store it in 16 bits.
 const WEIGHT_MAX: i64 = 65_535;
-/// The ports that there are. Some programs write -1 for none.
+/// The valid ports. Some clients send -1 to mean no port.
 const PORTS: std::ops::RangeInclusive<i64> = -1..=65_535;
 
-/// What was read of a service.
+/// A partly decoded service.
 #[derive(Debug, Default)]
 struct Draft {
     service: Service,
-    /// Those of `check`, which come first.
+    /// The checks under the `check` key, which come first.
     check: Vec<CheckSpec>,
     checks: Vec<CheckSpec>,
 }
@@ -63,7 +63,7 @@ const FIELDS: &[Field<Draft>] = &[
     field("kind", "Kind", |it, tree, from| from.text(tree, &mut it.service.kind)),
     field("check", "Check", |it, tree, from| {
         from.one(tree, |from, tree| {
-            // Programs send an empty one for none.
+            // Clients send an empty value to mean none.
             if !is_empty(tree) {
                 it.check.extend(check::read(from, tree, Owner::Service));
             }
@@ -79,7 +79,7 @@ const FIELDS: &[Field<Draft>] = &[
     field("partition", "Partition", |_, tree, from| only_default(tree, from)),
 ];
 
-/// Further keys of a service in the catalog. It was perhaps read from there.
+/// Additional keys that the catalog returns for a service. A client may send them back.
 const IN_CATALOG: &[Field<Draft>] = &[
     field("service", "Service", |it, tree, from| from.id(tree, &mut it.service.name)),
     ignored("locally_registered_as_sidecar", "LocallyRegisteredAsSidecar"),
@@ -121,7 +121,7 @@ fn no_mesh(tree: &Tree, from: &mut Decoder) {
     from.note(tree.at, "connect and proxy are ignored: Thane has no service mesh");
 }
 
-/// A namespace or partition. There is one of each.
+/// Validates a namespace or partition. Only the default exists.
 pub(super) fn only_default(tree: &Tree, from: &mut Decoder) {
     let mut name = String::new();
     from.text(tree, &mut name);
@@ -130,7 +130,7 @@ pub(super) fn only_default(tree: &Tree, from: &mut Decoder) {
     }
 }
 
-/// Reads a service that an agent is to have.
+/// Decodes a service to register with an agent.
 pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceSpec> {
     let before = from.faults.len();
     let mut draft = Draft::default();
@@ -150,7 +150,7 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceSpec> {
     (from.faults.len() == before).then_some(ServiceSpec { service, checks: check })
 }
 
-/// Reads a service as the catalog has it.
+/// Decodes a service in the catalog's format.
 pub(super) fn read_entry(from: &mut Decoder, tree: &Tree) -> Service {
     let mut draft = Draft::default();
     from.fields(&[FIELDS, IN_CATALOG], tree, &mut draft);
@@ -162,7 +162,7 @@ pub(super) fn read_entry(from: &mut Decoder, tree: &Tree) -> Service {
     draft.service
 }
 
-/// Fills in what follows from the rest, and tells what makes no sense.
+/// Fills in derived defaults, and reports invalid values.
 fn complete(from: &mut Decoder, at: usize, service: &mut Service) {
     if service.name.is_empty() {
         from.fault(at, "the service has no name: add one");

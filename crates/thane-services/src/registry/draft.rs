@@ -25,7 +25,7 @@ pub(crate) struct Draft<'a> {
     unsaved: BTreeSet<RecordId>,
 }
 
-/// What a finished draft asks for.
+/// The writes and changes that result from a finished draft.
 #[derive(Debug)]
 pub(super) struct Changes {
     pub(super) entries: BTreeMap<RecordId, Option<Entry>>,
@@ -111,14 +111,14 @@ impl<'a> Draft<'a> {
         for (check, spec) in ids.into_iter().zip(checks) {
             self.set_check(&record, &name, check, spec, source)?;
         }
-        // A registration that the disk does not have yet is written again: whoever repeats it learns whether it lasts.
+        // Rewrite a registration that has not reached the disk, so that a client that retries learns whether it is durable.
         if self.state.behind.contains(&record) {
             self.rewritten.insert(record);
         }
         Ok(())
     }
 
-    /// Replaces a service, but for its checks.
+    /// Replaces a service, except for its checks.
     fn set_service(&mut self, record: &RecordId, mut service: Service, source: Source) {
         let Some(entry) = self.edit(record) else {
             let entry = Entry::new(About::Service(Arc::new(service)), source);
@@ -268,7 +268,7 @@ impl<'a> Draft<'a> {
         }
         let Some(entry) = self.edit(&home) else { return };
         entry.set_result(check, health, output);
-        // What a program has said is nowhere else. All other checks run again after a restart.
+        // A status reported by a client cannot be recovered. All other checks run again after a restart.
         let defined = entry.defined.get(check);
         if defined.is_some_and(|defined| {
             defined.announced.is_some() && matches!(defined.spec.definition.probe, Probe::Ttl(_))

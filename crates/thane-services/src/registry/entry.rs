@@ -1,4 +1,4 @@
-//! What one record announces, and what this member keeps beside it.
+//! The contents of one record, and the private data that this member stores with it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,15 +8,15 @@ use thane::services::{Check, Health, NodeRecord, Record, Service};
 use super::Source;
 use crate::definition::{CheckSpec, Probe};
 
-/// A service with its checks, or a node with those that concern all its services.
+/// A service with its checks, or a node with its node checks.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     pub(super) about: About,
-    /// Who has registered the service.
+    /// The origin of the service's registration.
     pub(super) source: Source,
-    /// The tags with which it was registered, if others have replaced them.
+    /// The originally registered tags, if they have been overridden.
     pub(super) registered_tags: Option<Vec<String>>,
-    /// How checks find their state, by their IDs. Those of maintenance and of machines without an agent have no definition.
+    /// The check definitions, by ID. Maintenance checks and checks of machines without an agent have no definition.
     pub(super) defined: BTreeMap<String, Defined>,
 }
 
@@ -27,13 +27,13 @@ pub(super) enum About {
     Service(Arc<Service>),
 }
 
-/// A check that finds its state by itself, or has it from a program.
+/// A check that the agent runs, or whose status a client reports.
 #[derive(Debug, Clone)]
 pub(crate) struct Defined {
     /// Its ID, name and service are set.
     pub(crate) spec: Arc<CheckSpec>,
     pub(super) source: Source,
-    /// Whether its state is a result, and not what its definition begins with.
+    /// Whether the status is an actual result rather than the initial status from the definition.
     pub(crate) has_result: bool,
     /// The output that other members have, if there is a newer one.
     pub(super) announced: Option<String>,
@@ -98,14 +98,14 @@ impl Entry {
         self.checks_mut().retain(|it| it.id != id);
     }
 
-    /// Sets the result of a check. Others get its output when it is the first one or the state is another one, and keep the former output until
-    /// then.
+    /// Sets the result of a check. The output is announced only for the first result and when the status changes. Until
+    /// then, other members keep the previous output.
     pub(super) fn set_result(&mut self, id: &str, health: Health, output: String) {
         let Some(before) = self.check(id) else { return };
         let has_other_state = before.health != health;
         let former = (before.output != output).then(|| before.output.clone());
         let Some(defined) = self.defined.get_mut(id) else { return };
-        // Until the first result, nobody knows why a check is critical.
+        // Announce the first output, because other members do not yet know why the check is critical.
         let is_first = !std::mem::replace(&mut defined.has_result, true);
         let has_changed = has_other_state || is_first;
         if has_changed {
@@ -122,7 +122,7 @@ impl Entry {
         }
     }
 
-    /// The record as others have it.
+    /// Returns the record as announced to other members.
     pub(super) fn record(&self) -> Record {
         let mut record = match &self.about {
             About::Service(service) => Record::Service(Service::clone(service)),
@@ -141,7 +141,7 @@ impl Entry {
         record
     }
 
-    /// Whether both announce the same, and follow from the same registration.
+    /// Whether both entries announce the same record and come from the same registration.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         let defined = |entry: &Self| {
             let defined = entry.defined.values();
@@ -154,7 +154,7 @@ impl Entry {
             && self.record() == other.record()
     }
 
-    /// Whether a program has registered anything of it.
+    /// Whether a client has registered any part of this entry.
     pub(super) fn is_by_program(&self) -> bool {
         let is_service = self.service().is_some();
         is_service && self.source == Source::Program

@@ -6,11 +6,11 @@ use super::draft::Draft;
 use super::entry::Entry;
 use super::{Registry, RegistryError, own_node};
 
-/// The kind of these checks, as clients of Consul know it.
+/// The type of these checks, as Consul clients expect it.
 const KIND: &str = "maintenance";
 /// The ID of the node's check.
 const NODE_CHECK: &str = "_node_maintenance";
-/// What the ID of a service's check begins with.
+/// The ID prefix of a service's maintenance check.
 const SERVICE_CHECK: &str = "_service_maintenance:";
 
 /// Whether the check says that something is in maintenance.
@@ -19,7 +19,8 @@ pub(super) fn is_maintenance(check: &Check) -> bool {
 }
 
 impl Registry {
-    /// Takes a service out of all answers for healthy ones, for this reason, or puts it back. An empty reason is replaced by a sentence.
+    /// Enables or disables maintenance mode for a service, which excludes it from queries for healthy instances. An empty
+    /// reason is replaced by a default message.
     ///
     /// # Errors
     /// When there is no such service, or the change could not be written.
@@ -35,7 +36,8 @@ impl Registry {
         .await
     }
 
-    /// Takes all services of this member out of all answers for healthy ones, for this reason, or puts them back.
+    /// Enables or disables maintenance mode for this member, which excludes all its services from queries for healthy
+    /// instances.
     ///
     /// # Errors
     /// When the change could not be written.

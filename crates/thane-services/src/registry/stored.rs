@@ -14,7 +14,7 @@ use super::{RegistryError, Source};
 use crate::checks::prefix;
 use crate::definition::{CheckDefinition, CheckOptions, CheckSpec};
 
-/// The version of what is written here. Whoever changes the meaning of a field raises it, and reads the former ones too.
+/// The version of the stored format. If you change the meaning of a field, increment this and keep reading older versions.
 const VERSION: u8 = 1;
 
 /// Maximum size of what is persisted for the checks of one service or node.

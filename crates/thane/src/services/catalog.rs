@@ -1,6 +1,6 @@
 //! All services of the cluster by name, as this member knows them.
 //!
-//! Reads are local. Each change has a time, which only rises, and wakes those who wait for its subject.
+//! Reads are local. Each change gets a monotonically increasing timestamp, and wakes the watchers of its subject.
 
 mod feed;
 mod index;
@@ -22,10 +22,10 @@ use self::slots::Slots;
 use crate::topics::now;
 use crate::{Error, Freshness, Time, loading};
 
-/// Events that a subscriber can be behind.
+/// Maximum number of events by which a subscriber can fall behind.
 const EVENTS_MAX: usize = 1024;
 
-/// Something in the catalog that can change. Names of services are in small letters.
+/// A part of the catalog that can be watched for changes. Service names are lowercase.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// Anything at all.
@@ -43,7 +43,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// The instances of the service with this name, in whatever case it is written.
+    /// Returns the subject for the instances of a service. The name is case-insensitive.
     pub fn service(name: &str) -> Self {
         Self::Service(name.to_lowercase().into())
     }
@@ -63,10 +63,10 @@ struct Shared {
     index: Slots<Index>,
     /// The value of [`View::loads`] that the index has caught up with.
     loads_applied: AtomicU64,
-    /// The time of the last change of each subject that somebody waits for.
+    /// The time of the last change of each watched subject.
     waited_for: Mutex<BTreeMap<Subject, watch::Sender<u64>>>,
     is_compared: watch::Sender<bool>,
-    /// Only where somebody has subscribed.
+    /// Created on the first subscription.
     events: OnceLock<broadcast::Sender<InstanceEvent>>,
 }
 
@@ -144,14 +144,15 @@ impl Catalog {
         let mut waited_for = self.waited_for();
         let changed = self.read().changed(&subject);
         if !waited_for.contains_key(&subject) && waited_for.len().is_power_of_two() {
-            // Whoever waits for many names, one after the other, must not fill the memory while nothing changes.
+            // A client that watches many names in turn must not exhaust memory while nothing changes.
             waited_for.retain(|_, sender| sender.receiver_count() > 0);
         }
         let sender = waited_for.entry(subject).or_insert_with(|| watch::Sender::new(changed));
         sender.subscribe()
     }
 
-    /// Subscribes to what happens to instances from now on. Whoever does not read for long misses the oldest events, and is told how many.
+    /// Subscribes to future instance events. A subscriber that falls behind misses the oldest events, and receives the
+    /// number that it missed.
     pub fn events(&self) -> broadcast::Receiver<InstanceEvent> {
         self.0.events.get_or_init(|| broadcast::Sender::new(EVENTS_MAX)).subscribe()
     }
@@ -194,11 +195,12 @@ impl Catalog {
         }
     }
 
-    /// Waits for at most `limit` until this member has completed a comparison with another one. Prefer
-    /// [`Services::loaded`](super::Services::loaded), which also knows whether that member was complete, and whether there is one.
+    /// Waits for at most `limit` until this member has completed a comparison with a peer. Prefer
+    /// [`Services::loaded`](super::Services::loaded), which also considers whether that peer's catalog was complete, and
+    /// whether there are any peers.
     pub async fn compared(&self, limit: Duration) {
         let mut is_compared = self.0.is_compared.subscribe();
-        // After that time, nobody else may be there.
+        // A timeout may simply mean that there are no other members.
         _ = tokio::time::timeout(limit, is_compared.wait_for(|it| *it)).await;
     }
 

@@ -1,6 +1,6 @@
 //! Services, checks and nodes, as members announce them.
 //!
-//! A record is a list of parts. Versions that do not know a part pass over it, and fields can be appended to one.
+//! A record is a list of parts. Releases skip parts that they do not know, and new fields can be appended to a part.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,14 +10,14 @@ use bytes::Bytes;
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form, Reader, Unbounded, Writer, wire};
 
-/// How healthy something is. The worst of several is the greatest.
+/// A health status. Worse statuses compare as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Health {
-    /// It works.
+    /// Healthy.
     Passing,
-    /// It works, but needs attention.
+    /// Working, but in need of attention.
     Warning,
-    /// It does not work, or nobody knows yet.
+    /// Failing, or not checked yet.
     #[default]
     Critical,
 }
@@ -52,19 +52,19 @@ impl fmt::Display for Health {
 /// An instance of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Service {
-    /// Identifies the instance among those of its node.
+    /// The ID of the instance, unique on its node.
     pub id: String,
-    /// The name that clients ask for. All instances have the same.
+    /// The name that clients look up. It is shared by all instances of the service.
     pub name: String,
-    /// Its kind; empty for most.
+    /// The kind of service, which is usually empty.
     pub kind: String,
     /// Its tags, in the order in which they were given.
     pub tags: Vec<String>,
     /// Its metadata.
     pub meta: BTreeMap<String, String>,
-    /// An IP address or a host name; empty: that of its node.
+    /// An IP address or a host name. If empty, the node's address is used.
     pub address: String,
-    /// Its port; 0: none.
+    /// The port, or 0 for none.
     pub port: i64,
     /// Additional addresses by name, such as `wan`. The map also holds the socket path and the locality, which
     /// [`Service::named_addresses`] leaves out.
@@ -73,14 +73,14 @@ pub struct Service {
     pub weights: Weights,
     /// Whether other members may change its tags.
     pub enable_tag_override: bool,
-    /// Its checks, without those of its node.
+    /// The service's checks, excluding node checks.
     pub checks: Vec<Check>,
 }
 
 impl Service {
     /// The name and the ID under which an agent announces its own HTTP API.
     pub const AGENT_API: &str = "consul";
-    /// The metadata key that tells such an instance from a service that a user gave the same name.
+    /// The metadata key that distinguishes such an instance from a user's service with the same name.
     pub(super) const SCHEME_KEY: &str = "thane_api_scheme";
 
     /// Whether this is an agent's own HTTP API, rather than a service that was registered with it.
@@ -89,7 +89,7 @@ impl Service {
     }
 }
 
-/// An address of a service, and its port there.
+/// An address and port of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceAddress {
     /// An IP address or a host name.
@@ -101,9 +101,9 @@ pub struct ServiceAddress {
 /// The weight of an instance in SRV records, by its health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Weights {
-    /// While it passes.
+    /// The weight while the instance is passing.
     pub passing: i64,
-    /// While it has a warning.
+    /// The weight while the instance has a warning.
     pub warning: i64,
 }
 
@@ -116,54 +116,54 @@ impl Default for Weights {
 /// A health check and its last result.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Check {
-    /// Identifies it among those of its node.
+    /// The ID of the check, unique on its node.
     pub id: String,
-    /// Its name, for people.
+    /// A human-readable name.
     pub name: String,
-    /// Remarks, for people.
+    /// Human-readable notes.
     pub notes: String,
-    /// How it is done: `http`, `tcp`, `ttl` and so on.
+    /// The type of check: `http`, `tcp`, `ttl` and so on.
     pub kind: String,
-    /// Its state.
+    /// The current status.
     pub health: Health,
-    /// What it has found, for people. It is announced when the state changes.
+    /// Human-readable output of the check. It is announced when the status changes.
     pub output: String,
 }
 
-/// What a member says about a node: itself, or a machine without an agent.
+/// A member's description of a node: either itself, or a machine without an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeRecord {
-    /// The address of a machine without an agent, which has none in the member list.
+    /// The address of a machine without an agent, since such a machine is not in the member list.
     pub address: String,
-    /// The metadata of such a machine. Those of a member are its tags.
+    /// The metadata of a machine without an agent. A member's metadata is its tags.
     pub meta: BTreeMap<String, String>,
-    /// The checks that concern all services of the node.
+    /// The checks that apply to all services on the node.
     pub checks: Vec<Check>,
 }
 
 /// The contents of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
-    /// About a node.
+    /// A node.
     Node(NodeRecord),
-    /// About a service.
+    /// A service.
     Service(Service),
     /// The output of a check that is too long for the record of its service or node.
     Output(String),
 }
 
-/// The name of a record among those of its owner.
+/// The name of a record, unique for its owner.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct RecordId {
-    /// The name of a machine without an agent; empty: the owner itself.
+    /// The name of a machine without an agent, or empty for the owner itself.
     pub node: String,
-    /// The ID of the service; empty: it is about the node.
+    /// The ID of the service, or empty for the node's record.
     pub service: String,
-    /// The ID of the check whose output it has; empty: it is the record itself.
+    /// The ID of the check whose output this record holds, or empty for the main record.
     pub check: String,
 }
 
-/// Separates the parts of a record's name. None of them has control characters.
+/// Separates the parts of a record's name, which cannot contain control characters.
 const SEPARATOR: char = '\0';
 
 impl RecordId {
@@ -183,7 +183,7 @@ impl RecordId {
     }
 }
 
-/// A part of a record. Checks are parts of their own.
+/// A part of a record. Each check is a separate part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Part {
     Service(Service),
@@ -206,7 +206,7 @@ wire! {
     enum Part { 1 Service(service), 2 Node(node), 3 Check(check), 4 Output(text), 5 Placement(entries) }
 }
 
-/// A list that has no place in the part, since each element is a part.
+/// A list that is omitted from its part, because each element is encoded as a separate part.
 struct Elsewhere;
 
 impl<T> Form<Vec<T>> for Elsewhere {

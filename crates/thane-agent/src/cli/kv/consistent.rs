@@ -10,7 +10,7 @@ use crate::client::{
 };
 use crate::goflags::Parsed;
 
-/// Edits in one request, and their bytes: those of one transaction.
+/// Maximum number and total size of the edits in one request. These are the limits of a transaction.
 pub(super) const AT_ONCE: (usize, usize) = (64, 512 << 10);
 
 fn entry(ConsistentKey { key, value, version, .. }: ConsistentKey) -> KeyEntry {

@@ -104,7 +104,7 @@ fn consul_export(
     Ok(keys.into_iter().map(document).collect())
 }
 
-/// What the numbers in error messages count.
+/// The unit of the positions in error messages.
 #[derive(Debug, Clone, Copy)]
 struct Unit {
     one: &'static str,
@@ -115,7 +115,7 @@ const LINE: Unit = Unit { one: "Line", many: "Lines" };
 const ENTRY: Unit = Unit { one: "Entry", many: "Entries" };
 
 impl Unit {
-    /// What was written before the line that failed.
+    /// Describes the entries that were written before the failed line.
     fn before(self, number: u64) -> String {
         match number {
             1 => "Nothing is written.".to_owned(),

@@ -141,8 +141,8 @@ impl Data {
     }
 }
 
-/// Waits while the agent is still joining its cluster. The member list has no freshness of its own, but it is complete by the time that
-/// the catalog or the store has loaded.
+/// Waits while the agent is still joining its cluster. The member list does not report its freshness, but it is complete by
+/// the time that the catalog or the store has loaded.
 fn wait_for_cluster(client: &mut Client) -> Result<(), RpcError> {
     // A Serf agent would close the connection on these commands.
     if !client.is_thane() {

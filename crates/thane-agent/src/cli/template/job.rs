@@ -64,7 +64,7 @@ impl Job {
         let (target, deadline) = (Arc::clone(&self.target), Instant::now() + HEAD_START);
         let (report, result) = mpsc::channel();
         let write = move || {
-            // The receiver is only gone when the program is exiting.
+            // The receiver is only gone when the process is exiting.
             drop(report.send(target.write(&text)));
             if Instant::now() >= deadline {
                 wake();

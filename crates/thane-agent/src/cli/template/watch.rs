@@ -14,7 +14,7 @@ use crate::goflags::Parsed;
 
 /// How long one request waits for a change.
 const WAIT: Duration = Duration::from_secs(30);
-/// Delay before an agent that is gone, or does not know something, is asked again.
+/// Delay before retrying an agent that is unreachable or cannot provide the data.
 const RETRY: Duration = Duration::from_secs(5);
 /// The same if the data is still loading. The agent has already held the request for several seconds.
 const RETRY_WHILE_LOADING: Duration = Duration::from_millis(250);
@@ -23,7 +23,7 @@ const LOOK: Duration = Duration::from_secs(1);
 /// The events that say something about members.
 const MEMBER_EVENTS: &str = "member-join,member-leave,member-failed,member-update,member-reap";
 
-/// Threads that each follow one thing: members, services, keys and the templates themselves. They end with the program.
+/// One thread each for watching members, services, keys and the templates. The threads run until the process exits.
 #[derive(Debug)]
 pub(super) struct Watch {
     changes: Receiver<()>,
@@ -32,7 +32,7 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn start(parsed: &Parsed, templates: Vec<PathBuf>) -> Result<Self, Failure> {
-        // One change that nobody has taken yet stands for all that follow.
+        // A single pending notification covers all later changes.
         let (tell, changes) = sync_channel(1);
         for follow in [follow_members, follow_services, follow_keys] {
             let (parsed, tell) = (parsed.clone(), tell.clone());

@@ -47,7 +47,7 @@ async fn checks(State(api): State<Api>, params: Params) -> Result<Response, ApiE
 async fn register(State(api): State<Api>, Content(body): Content) -> Result<(), ApiError> {
     let registered = api.registry().register_check(request::check_spec(&body)?, Source::Program).await;
     registered.map_err(|error| match error {
-        // The path was right, so this is no 404.
+        // The path is valid, so this is not a 404.
         RegistryError::UnknownService(id) => ApiError::internal(format!("ServiceID {id:?} does not exist")),
         error => error.into(),
     })

@@ -106,7 +106,7 @@ async fn service(State(api): State<Api>, Name(id): Name, params: Params) -> Resu
     }
 }
 
-/// This agent's checks by the ID of their service. Those of the node have no ID.
+/// This agent's checks by service ID. Node checks have an empty service ID.
 #[derive(Debug)]
 struct ChecksByService<'a>(BTreeMap<Option<&'a str>, Vec<&'a OwnCheck>>);
 

@@ -135,7 +135,7 @@ async fn write(
         return Err(kv::too_long(value.len()));
     }
     let flags = kv::flags_of(&params)?;
-    // Memory of its own, since the body may be a part of a larger buffer.
+    // Copy the value, since the body may be a slice of a larger buffer.
     let (key, value) = (key.into(), Bytes::copy_from_slice(&value));
     decide(
         &api,
@@ -166,7 +166,7 @@ async fn delete(State(api): State<Api>, Name(key): Name, params: Params) -> Resu
     decide(&api, if is_tree { Step::DeleteTree(key) } else { Step::Delete { key, expects } }).await
 }
 
-/// Answers `true` if the voters have done it, and `false` if its condition was not met.
+/// Responds with `true` if the voters applied the step, and `false` if its condition was not met.
 async fn decide(api: &Api, step: Step) -> Result<Response, ApiError> {
     let decided = keys_of(api).await?.transact_with(vec![step], IdenticalCas::IsSkipped).await;
     match decided {

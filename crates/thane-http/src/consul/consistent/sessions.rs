@@ -112,7 +112,7 @@ impl Fields {
         }
     }
 
-    /// The IDs in a list of texts, or of objects with an ID. `None` if there is no list.
+    /// Returns the IDs in a list of strings, or of objects with an ID. `None` if the list is missing.
     fn ids(&self, name: &str) -> Result<Option<Vec<String>>, ApiError> {
         let malformed =
             || ApiError::bad_request(format!("Request decode failed: {name} must be a list of checks"));
@@ -127,7 +127,7 @@ impl Fields {
         }
     }
 
-    /// A text such as `15s`, or a number: of seconds if it is small, and of nanoseconds otherwise.
+    /// Parses a string such as `15s`, or a number. A small number is in seconds, and a large number in nanoseconds.
     fn lock_delay(&self) -> Result<Duration, ApiError> {
         let malformed =
             || ApiError::bad_request("Request decode failed: LockDelay must be a duration such as 15s");

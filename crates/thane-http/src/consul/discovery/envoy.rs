@@ -98,7 +98,7 @@ pub(super) async fn endpoints(State(api): State<Api>, Content(body): Content) ->
     let index = services.catalog().read_loaded().map_err(ApiError::internal)?;
     let resources: Vec<_> = request.resource_names.into_iter().map(|name| assignment(&index, name)).collect();
     drop(index);
-    // Envoy takes over an answer only if its version is another one.
+    // Envoy applies a response only if its version has changed.
     let contents = serde_json::to_vec(&resources).map_err(ApiError::internal)?;
     let version_info = format!("{:016x}", Fingerprint::new().bytes(&contents).finish());
     let response = blocking::json(&Answer { version_info, resources, type_url: ASSIGNMENT })?;
@@ -131,7 +131,7 @@ fn address(instance: &Instance) -> Option<SocketAddress> {
     Some(SocketAddress { address: instance.address().parse().ok()?, port_value })
 }
 
-/// The service's own locality, or else that of its member.
+/// Returns the service's locality, falling back to its member's.
 fn locality(instance: &Instance) -> Locality {
     let tag = |name| instance.node.meta.get(name).map_or("", String::as_str);
     let (region, zone) =

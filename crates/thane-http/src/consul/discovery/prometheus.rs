@@ -102,7 +102,7 @@ fn target(index: &Index, instance: &Instance, datacenter: &str) -> Target {
     Target { targets: [target], labels }
 }
 
-/// As Consul's clients sum up checks: maintenance is a state of its own.
+/// Aggregates checks as Consul clients do, with maintenance as a separate status.
 fn health(instance: &Instance) -> &'static str {
     let mut checks = instance.node.checks.iter().chain(&instance.service.checks);
     let is_maintenance = |id: &str| id == "_node_maintenance" || id.starts_with("_service_maintenance:");

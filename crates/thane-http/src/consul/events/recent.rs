@@ -39,7 +39,8 @@ struct Log {
 
 #[derive(Debug)]
 struct Logged {
-    /// The index of the event's ID, unless gossip delivered the event out of order. Then it is just above that of the previous event.
+    /// The index of the event's ID. If gossip delivered the event out of order, it is just above the previous event's index
+    /// instead.
     index: u64,
     event: Fired,
 }

@@ -1,7 +1,7 @@
 //! Events for some members only: those with a name, or with a service.
 //!
-//! Serf's events are for everybody. So one with a target travels under a name of its own, which no handler
-//! knows, with the rest in its payload. Members without this API then do nothing, instead of what was not
+//! Serf delivers events to every member. A targeted event is therefore sent under a special name that no handler knows,
+//! with its details in the payload. Members without this API then ignore it, instead of acting on an event that was not
 //! meant for them.
 
 use base64::Engine as _;
@@ -76,7 +76,7 @@ impl Target {
         Some((target, name.into_owned(), payload.slice(end + 1..)))
     }
 
-    /// Whether this member is meant. A pattern that cannot be read means nobody.
+    /// Whether this member is a target. An invalid pattern matches no member.
     fn has(&self, member: &str, catalog: &Catalog) -> bool {
         let patterns = [&self.node, &self.service, &self.tag].map(|text| Pattern::new(text));
         let [Ok(node), Ok(service), Ok(tag)] = patterns else { return false };
@@ -94,8 +94,8 @@ impl Target {
     }
 }
 
-/// What an event tells the member with this name. For most it is the event itself. One that was fired over
-/// HTTP for some members comes with its own name and payload, or not at all if this member is not meant.
+/// Returns the event as the member with this name should see it. Most events are unchanged. A targeted event that was fired
+/// over HTTP gets its original name and payload back, or is dropped if this member is not a target.
 pub fn event_for(member: &str, catalog: &Catalog, event: UserEvent) -> Option<UserEvent> {
     if &*event.name != ENCLOSED {
         return Some(event);

@@ -1,12 +1,12 @@
-//! The fields that a filter can name, for each kind of answer.
+//! The fields that a filter can refer to, for each kind of response.
 
-/// What a field has.
+/// The type of a field.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Text,
     Number,
     Flag,
-    /// Texts without names.
+    /// A list of strings.
     Texts,
     /// Values with any names.
     Entries(&'static Self),

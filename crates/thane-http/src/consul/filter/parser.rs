@@ -25,7 +25,7 @@ enum Token<'a> {
 
 const SIGNS: [&str; 6] = ["(", ")", "[", "]", "==", "!="];
 
-/// What can stand on either side of an operator.
+/// A value on either side of an operator.
 struct Operand {
     at: usize,
     text: String,

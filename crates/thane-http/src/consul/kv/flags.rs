@@ -1,8 +1,8 @@
-//! The flags of a key: a number that clients of Consul keep beside its value.
+//! The flags of a key: a number that Consul clients store with its value.
 //!
-//! They have a key of their own, so that the value stays plain for everybody else, and members of all
-//! versions replicate them. It also has a hash of the value. If somebody else writes the value, or the two
-//! arrive one after the other, the flags are 0 and never those of another value.
+//! Flags are stored under a separate key, so that the value stays plain for other clients and every release replicates
+//! them. That key also holds a hash of the value. If a different client overwrites the value, or only one of the two keys
+//! has arrived, the flags read as 0. They are never attached to the wrong value.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use crate::consul::fingerprint::Fingerprint;
 /// The prefix of the keys in which the store keeps the flags of other keys.
 pub const FLAGS_PREFIX: &str = ".consul-flags/";
 
-/// The key that has the flags of another.
+/// Returns the key that stores the flags of `key`.
 pub(super) fn companion(key: &str) -> String {
     format!("{FLAGS_PREFIX}{key}")
 }
 
-/// Whether a key only has the flags of another.
+/// Whether a key only stores the flags of another key.
 pub(super) fn is_companion(key: &str) -> bool {
     key.starts_with(FLAGS_PREFIX)
 }
@@ -49,12 +49,12 @@ pub fn stored_flags(entry: &Entry, value: &[u8]) -> u64 {
 pub(super) struct Flags(BTreeMap<Arc<str>, (u64, u64)>);
 
 impl Flags {
-    /// Those of one key.
+    /// Reads the flags of one key.
     pub(super) fn of(store: &Kv, key: &str) -> Self {
         store.get(&companion(key)).into_iter().collect()
     }
 
-    /// Those of all keys with this prefix.
+    /// Reads the flags of all keys with this prefix.
     pub(super) fn below(store: &Kv, prefix: &str) -> Self {
         store.list(&companion(prefix)).collect()
     }
@@ -75,7 +75,7 @@ impl FromIterator<Entry> for Flags {
     }
 }
 
-/// What must be written beside a value that gets these flags.
+/// Returns the additional edit needed to give a value these flags.
 pub(super) fn edit(store: &Kv, key: &str, value: &[u8], flags: u64) -> Result<Option<Edit>, ApiError> {
     if is_companion(key) {
         return Err(ApiError::bad_request(format!(

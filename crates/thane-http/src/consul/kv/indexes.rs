@@ -1,12 +1,12 @@
-//! When an answer has last changed. The store does not keep when something was deleted, so this is what was
-//! answered before.
+//! Tracks when each response last changed. The store does not keep deletion times, so changes are detected by comparing
+//! with the previous response.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use crate::consul::blocking;
 
-/// Answers that are remembered. Beyond it all are forgotten, and clients that wait ask once more.
+/// Maximum number of remembered responses. Beyond it, all are forgotten, and blocked clients repeat their request once.
 const ANSWERS_MAX: usize = 1 << 14;
 
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub(super) struct Indexes(Mutex<Known>);
 
 #[derive(Debug)]
 struct Known {
-    /// The hash of each answer, and when it has changed.
+    /// The hash of each response, and when it last changed.
     answers: BTreeMap<String, (u64, u64)>,
     /// Nothing that is forgotten has changed later.
     forgotten: u64,
@@ -32,9 +32,8 @@ impl Indexes {
         Self(Mutex::new(Known { answers: BTreeMap::new(), forgotten }))
     }
 
-    /// When the answer to this question became the one with this hash, in milliseconds since 1970. `written`:
-    /// the time of the last write that it has. It never falls, also not when the last thing that was written
-    /// is deleted.
+    /// Returns when the response to this request changed to this hash, in milliseconds since 1970. `written` is the time of
+    /// the latest write in the response. The result never decreases, even if that write is deleted.
     pub(super) fn changed(&self, question: String, hash: u64, written: u64) -> u64 {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let changed = match known.answers.get(&question) {

@@ -62,7 +62,7 @@ pub struct External {
     pub meta: BTreeMap<String, String>,
     /// A service on it.
     pub service: Option<Service>,
-    /// Its checks and those of its services.
+    /// The checks of the node and of its services.
     pub checks: Vec<ExternalCheck>,
     /// The service to deregister, if not empty.
     pub service_id: String,

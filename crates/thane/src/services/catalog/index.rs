@@ -16,9 +16,9 @@ use crate::services::external::Part;
 use crate::services::external::records::Records;
 use crate::services::record::{Check, Health, NodeRecord, Record, RecordId, Service};
 
-/// The ID of the check that says whether a member is alive, as clients of Consul know it.
+/// The ID of the check that reports whether a member is alive. Consul clients expect this name.
 pub const MEMBER_CHECK: &str = "serfHealth";
-/// Subjects that are gone, and whose last change is remembered.
+/// Maximum number of removed subjects whose last change is remembered.
 const GONE_MAX: usize = 4096;
 
 /// A node that services run on.
@@ -26,18 +26,18 @@ const GONE_MAX: usize = 4096;
 pub struct Node {
     /// Its name.
     pub name: Arc<str>,
-    /// The member that announces it, which is itself if it is a member. Empty for an [external](crate::services::external) node, which
-    /// belongs to the cluster.
+    /// The member that announces the node. A member announces itself. Empty for an [external](crate::services::external)
+    /// node, which belongs to the cluster.
     pub owner: Arc<str>,
     /// Its address: an IP address, or a host name of a machine without an agent.
     pub address: String,
     /// Its metadata: the tags of a member.
     pub meta: BTreeMap<String, String>,
-    /// Checks that concern all its services. The first one of a member is [`MEMBER_CHECK`].
+    /// The checks that apply to all of the node's services. For a member, the first is [`MEMBER_CHECK`].
     pub checks: Vec<Check>,
-    /// When it came here, in milliseconds since 1970.
+    /// When it was added to the local catalog, in milliseconds since 1970.
     pub created: u64,
-    /// When it last changed here.
+    /// When it last changed in the local catalog.
     pub changed: u64,
     /// A hash of address and metadata, the same on all members.
     pub digest: u64,
@@ -59,9 +59,9 @@ pub struct Instance {
     pub node: Arc<Node>,
     /// The service, with its checks.
     pub service: Arc<Service>,
-    /// When it came here, in milliseconds since 1970.
+    /// When it was added to the local catalog, in milliseconds since 1970.
     pub created: u64,
-    /// When it last changed here, its node included.
+    /// When it or its node last changed in the local catalog.
     pub changed: u64,
     /// A hash of the service without its checks, the same on all members.
     pub digest: u64,
@@ -70,24 +70,24 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// Its health: the worst of its own checks and those of its node.
+    /// Returns the worst status of the instance's checks and its node's checks.
     pub fn health(&self) -> Health {
         Health::worst(self.node.checks.iter().chain(&self.service.checks))
     }
 
-    /// Where clients reach it: its own address, or that of its node.
+    /// Returns the address at which clients reach the instance. Defaults to the node's address.
     pub fn address(&self) -> &str {
         if self.service.address.is_empty() { &self.node.address } else { &self.service.address }
     }
 }
 
-/// Something that has happened to an instance of a service.
+/// A change to an instance of a service.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum InstanceEvent {
     /// It was registered, or its definition has changed.
     Registered(Instance),
-    /// Its own checks together have another state.
+    /// The combined status of the instance's own checks has changed.
     HealthChanged(Instance),
     /// It was deregistered, or its node is gone.
     Deregistered(Instance),
@@ -104,7 +104,7 @@ pub struct Index {
     nodes: BTreeMap<NodeKey, Arc<Node>>,
     /// The instances by node and ID.
     instances: BTreeMap<InstanceKey, Instance>,
-    /// The instances of each service by its name in small letters.
+    /// The instances of each service, by lowercase name.
     names: BTreeMap<Arc<str>, BTreeSet<InstanceKey>>,
     /// Outputs that are too long for the record of their check's service or node.
     outputs: BTreeMap<(NodeKey, Arc<str>, Arc<str>), String>,
@@ -112,7 +112,7 @@ pub struct Index {
     changed: BTreeMap<Subject, u64>,
     /// The last change of all subjects that are no longer remembered.
     forgotten: u64,
-    /// The last change of all.
+    /// The time of the latest change to any subject.
     now: u64,
     /// The last time when only outputs changed.
     outputs_changed: u64,
@@ -123,7 +123,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// An empty catalog. Whoever knows an earlier one must not take it for older than that.
+    /// Creates an empty catalog. It starts at `now`, so that a client of a previous catalog does not see time go backward.
     pub(super) fn new(now: u64) -> Self {
         Self { forgotten: now, now, ..Self::default() }
     }
@@ -149,7 +149,7 @@ impl Index {
         self.nodes.values()
     }
 
-    /// The node with this name. A member comes before a machine without an agent.
+    /// Returns the node with this name. A member takes precedence over a machine without an agent.
     pub fn node(&self, name: &str) -> Option<&Arc<Node>> {
         let name: Arc<str> = name.into();
         let member = self.nodes.get(&(Arc::clone(&name), Arc::clone(&name)));
@@ -178,7 +178,7 @@ impl Index {
             .map(|(_, it)| it)
     }
 
-    /// The names of all services, in small letters and in their order, each with its instances.
+    /// Returns the lowercase names of all services in sorted order, each with its instances.
     pub fn services(&self) -> impl Iterator<Item = (&Arc<str>, impl Iterator<Item = &Instance>)> {
         self.names.iter().map(|(name, keys)| (name, keys.iter().filter_map(|key| self.instances.get(key))))
     }
@@ -194,13 +194,13 @@ impl Index {
         self.instances.values()
     }
 
-    /// The time of the last change of a subject, in milliseconds since 1970 and strictly rising.
+    /// Returns the time of a subject's last change, in milliseconds since 1970. It increases with every change.
     pub fn changed(&self, subject: &Subject) -> u64 {
         self.changed.get(subject).copied().unwrap_or(self.forgotten)
     }
 
-    /// The last time when an output changed without its check. That is no change of any subject, but whoever keeps an answer that has
-    /// outputs needs a new one.
+    /// Returns the last time that an output changed while its check did not. This does not count as a change of any
+    /// subject, but it invalidates cached responses that contain outputs.
     pub fn outputs_changed(&self) -> u64 {
         self.outputs_changed
     }
@@ -283,7 +283,7 @@ impl Index {
         }
     }
 
-    /// Bounds what is remembered of subjects that are gone.
+    /// Limits the memory used for removed subjects.
     fn forget_subjects(&mut self) {
         if self.changed.len() < 2 * (self.names.len() + self.nodes.len()) + GONE_MAX {
             return;
@@ -409,7 +409,7 @@ impl Index {
         check
     }
 
-    /// An output alone is no change: it may have the time in it.
+    /// A new output alone does not count as a change, because outputs may contain timestamps.
     fn set_output(&mut self, key: NodeKey, service: &str, check: &str, output: String) {
         let set = |checks: &mut [Check]| {
             if let Some(check) = checks.iter_mut().find(|it| it.id == check) {
@@ -532,7 +532,7 @@ impl Index {
     }
 }
 
-/// What some changes concern.
+/// The parts of the catalog that a batch of changes affects.
 #[derive(Debug, Default)]
 struct Touched {
     subjects: BTreeSet<Subject>,
@@ -542,7 +542,7 @@ struct Touched {
     needs_upkeep: bool,
 }
 
-/// What has changed in a catalog.
+/// The result of applying changes to a catalog.
 #[derive(Debug)]
 pub(crate) struct Applied {
     /// The subjects, and the time of the change.
@@ -564,7 +564,7 @@ impl Instance {
     }
 }
 
-/// What has happened to an instance. An instance with another name was replaced.
+/// Returns the events between two versions of an instance. A change of name counts as a replacement.
 fn events_between(before: Option<&Instance>, after: Instance, is_other: bool) -> Vec<InstanceEvent> {
     let health = |it: &Instance| Health::worst(&it.service.checks);
     let replaced = before.filter(|it| it.service.name != after.service.name).cloned();

@@ -92,7 +92,7 @@ impl Url {
         }
     }
 
-    /// Whether the host is the same as that of `parent`, or a subdomain of it.
+    /// Whether the host equals the host of `parent`, or is a subdomain of it.
     pub(super) fn is_in_domain_of(&self, parent: &Self) -> bool {
         let domain =
             |url: &Self| url.host_and_port().map(|(host, _)| format!(".{}", host.to_ascii_lowercase()));
