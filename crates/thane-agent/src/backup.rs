@@ -114,7 +114,7 @@ impl Backup {
         self.consistent.as_ref().map_or(0, |keys| keys.position.revision)
     }
 
-    /// Prepares the file. This passes over all data once, so it should not run on an async thread.
+    /// Prepares the file. This reads all of the data once, so it should not run on an async thread.
     pub(crate) fn into_file(self) -> Result<BackupFile, Error> {
         let (index, manifest) = (self.revision(), self.manifest.clone());
         let (header, records) = (records::header(index), records::of(self));

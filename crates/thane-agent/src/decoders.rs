@@ -11,7 +11,7 @@ use crate::goflags::parse_duration;
 use crate::hostport;
 use crate::mdns;
 
-/// Parses a configuration file, as TOML if its extension says so and otherwise as JSON.
+/// Parses a configuration file: as TOML if it has that extension, and otherwise as JSON.
 ///
 /// # Errors
 /// The error, formatted for display.

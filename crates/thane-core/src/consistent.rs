@@ -19,7 +19,7 @@
 //! | `thane` | `consistent` | Runs on any member. Submits commands, renews leases, and keeps a replica that follows a voter. Provides `Lock`, `Election` and `ConsistentKv`. |
 //! | `thane-http` | `consul::consistent` | Translates Consul's `/v1/kv`, `/v1/session` and `/v1/txn` into calls to `ConsistentKv`. |
 //!
-//! The agent's RPC and `thane lock` are clients of `ConsistentKv` too, and add no rules of their own.
+//! The agent's RPC and `thane lock` are clients of `ConsistentKv` too, and add no further rules.
 //!
 //! To acquire a lock, a member opens a session and then submits a [`Step::Acquire`]. Each command travels to the leader as a message on a
 //! reserved topic, so it is numbered and retried like any totally ordered message. Once a majority has persisted the command, every voter

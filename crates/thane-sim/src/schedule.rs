@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use thane_core::Time;
 
-/// One bucket for each bit in which an entry's key may first differ from that of the entry taken last.
+/// One bucket for each bit in which an entry's key may first differ from the last key taken.
 const LISTS: usize = 128;
 
 /// A reference to a scheduled event.

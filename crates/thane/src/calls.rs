@@ -48,7 +48,7 @@ pub const CATALOG_SERVICE: u8 = 9;
 /// The number that earlier releases use instead of [`CATALOG_SERVICE`]. It belongs to the last Raft group.
 pub const FORMER_CATALOG_SERVICE: u8 = 8;
 
-/// Bytes that are told of what another member gives as its reason.
+/// Maximum length of another member's error message that is passed to the caller.
 const REASON_BYTES_MAX: usize = 512;
 
 /// The reason that a call received no response.

@@ -631,8 +631,7 @@ impl Driver {
     fn receive_failed(&mut self, error: &io::Error) {
         self.io.receive_errors += 1;
         tracing::debug!(target: "thane::driver", kind = "receive_error", %error, "a packet could not be received");
-        // Some systems report here that an earlier packet could not be delivered. That is no reason to stop
-        // receiving.
+        // Some systems report here that an earlier packet could not be delivered. Keep receiving anyway.
         if !matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset) {
             self.receive_pause.begin();
         }

@@ -98,7 +98,7 @@ pub enum StartError {
     /// There is no tokio runtime, or its I/O or time driver is disabled.
     #[error("{problem}")]
     Runtime {
-        /// What is missing, and how to fix it.
+        /// A description of the problem and its fix.
         problem: String,
     },
     /// The operating system did not provide random bytes.

@@ -51,7 +51,7 @@ use crate::{Error, Freshness};
 /// Maximum time that a write waits for the disk.
 const DISK_MAX: Duration = Duration::from_secs(10);
 
-/// What the handles of a node share to reach its store.
+/// The state that a node's handles share to access its store.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
     pub(crate) view: View,

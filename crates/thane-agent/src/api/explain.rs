@@ -43,7 +43,7 @@ pub(super) async fn explain(node: &thane::Node, name: &str) -> Result<Explanatio
     known.explain(name)
 }
 
-/// What a node knows at one moment, about all members and about the requested member in particular.
+/// A snapshot of a node's view of all members, with details of the requested member.
 #[derive(Debug)]
 pub(crate) struct Known {
     /// The node's name.

@@ -95,7 +95,8 @@ impl Caller {
     }
 }
 
-/// What a running operation may use. Only [`Caller::call`] creates one, so no entrance can skip the checks.
+/// The resources available to a running operation. Only [`Caller::call`] creates this, so no entry point can skip the
+/// checks.
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(super) backend: &'a Backend,

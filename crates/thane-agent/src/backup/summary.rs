@@ -1,4 +1,4 @@
-//! What a backup contains, in numbers. This is also the JSON output of `thane backup inspect`.
+//! Counts of a backup's contents. This is also the JSON output of `thane backup inspect`.
 
 use std::io::{self, BufRead};
 

@@ -55,7 +55,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let mut members =
         connect(parsed)?.members_filtered(&filter).map_err(|error| failed("retrieving members", &error))?;
-    // Serf's order is that of its internal table, so no script can rely on it.
+    // Serf lists members in the order of its internal table, so no script can rely on the order.
     members.sort_by(|a, b| a.name.cmp(&b.name));
     match Format::of(parsed)? {
         Format::Text if parsed.bool("detailed") => output.table(&detailed_rows(&members), TAGS, colour)?,

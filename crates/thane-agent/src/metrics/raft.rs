@@ -11,7 +11,7 @@ use super::text::Text;
 /// Maximum time that the voter in this process may take to report its status. It normally responds immediately.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What this agent knows about the voters without contacting them.
+/// This agent's local view of the voters, which requires no requests to them.
 #[derive(Debug)]
 pub(super) struct Raft {
     /// The number of voters, or 0 if they have not formed a cluster yet.

@@ -1,4 +1,4 @@
-//! RPC requests between cells: `ask-cells` forwards a client's request, and [`serve`] executes those of other cells.
+//! RPC requests between cells: `ask-cells` forwards a client's request, and [`serve`] executes requests from other cells.
 
 use std::sync::Arc;
 use std::time::Duration;

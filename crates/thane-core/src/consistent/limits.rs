@@ -13,9 +13,10 @@ pub const STEPS_MAX: usize = 64;
 /// Maximum number of steps in a large transaction, as in Consul. Those with more than [`STEPS_MAX`] are refused as invalid while a voter runs
 /// an earlier release.
 pub const LARGE_STEPS_MAX: usize = 128;
-/// Revisions from here on count microseconds since 1970, as in earlier releases. Those of a new cluster stay far below it.
+/// Revisions at or above this value count microseconds since 1970, as in earlier releases. A new cluster's revisions stay
+/// far below it.
 pub const LONG_REVISION_MIN: u64 = 1_000_000_000_000_000;
-/// Sessions at one time.
+/// Maximum number of concurrent sessions.
 pub const SESSIONS_MAX: usize = 1 << 14;
 /// Maximum size in bytes of a session's name, its member's name, and each of its check names.
 pub const NAME_BYTES_MAX: usize = 512;

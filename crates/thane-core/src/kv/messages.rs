@@ -75,7 +75,7 @@ pub(crate) enum Part {
     Fingerprints { writer: u64, prints: Vec<(u64, u64)> },
     /// Fingerprints of a writer's writes, as the sender knows them.
     Known { writer: u64, prints: Vec<(u64, u64)> },
-    /// The sender is loading or stale. Without data of its own, it has only copied from other members.
+    /// The sender is loading or stale. If it has no original data, it has only copied from other members.
     Behind { has_own_data: bool },
     // ---- in sessions ----
     /// Hashes of the parts of the version vector. The reply has the parts that differ.

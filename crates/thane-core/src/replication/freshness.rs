@@ -24,7 +24,7 @@ use crate::time::Time;
 
 /// Maximum number of peers to compare with if all of them are behind.
 const PEERS_MAX: usize = 64;
-/// The number of peers that are asked concurrently. Some may have failed without being detected yet.
+/// The number of peers that are queried concurrently. Some may have failed without being detected yet.
 const PEERS_PER_ROUND: usize = 3;
 /// The interval between rounds of comparisons while this replica is behind.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);

@@ -49,7 +49,7 @@ enum Item {
     Definition(String),
     Member(Arc<str>),
     Log(u64),
-    /// The time is included in every record, but triggers a record of its own only if it `is_due`.
+    /// The time is included in every record, but triggers a separate record only if it `is_due`.
     Clock {
         is_due: bool,
     },

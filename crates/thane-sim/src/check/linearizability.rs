@@ -21,7 +21,7 @@ pub struct Operation {
     pub action: Action,
 }
 
-/// What an operation does, and what it has answered. The state of the register is `None` before the first write.
+/// An operation and its result. The state of the register is `None` before the first write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
     /// Sets the value, or deletes it.
@@ -91,7 +91,7 @@ pub fn is_linearizable(history: Vec<Operation>) -> bool {
 struct State {
     /// All completed operations before this one have taken effect.
     first_open: usize,
-    /// The later ones that have taken effect.
+    /// The later operations that have taken effect.
     applied: BTreeSet<usize>,
     /// How many operations with an unknown outcome have taken effect, by action.
     spent: BTreeMap<Action, usize>,

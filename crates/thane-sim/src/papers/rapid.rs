@@ -104,7 +104,7 @@ impl Scenario {
     }
 }
 
-/// What the healthy members reported in one run.
+/// The healthy members' reports in one run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Removal {
     /// Seconds until every healthy member had removed every faulty member at least once; `None` if that never happened.

@@ -43,7 +43,7 @@ pub struct RestoreBackup {
 /// The state of a restore.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RestoreStatus {
-    /// What the agent is doing, for display.
+    /// The agent's current activity, for display.
     pub activity: String,
     /// The result, once the restore is done.
     pub report: Option<RestoreReport>,

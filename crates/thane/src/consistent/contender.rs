@@ -20,7 +20,7 @@ const STAGGER: Duration = Duration::from_millis(50);
 /// Maximum time that a contender waits past its deadline when the lock is free but it is another waiter's turn.
 pub(super) const OVERTIME: Duration = Duration::from_secs(3);
 
-/// What the driver must do next.
+/// The driver's next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Action {
     /// Submit this transaction, and pass its pairs to [`Contender::committed`].

@@ -63,7 +63,7 @@ pub enum Lane {
     Confirm,
 }
 
-/// What the driver does next.
+/// The driver's next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Action {
     /// Send a request, and pass the result to [`Follower::receive`].

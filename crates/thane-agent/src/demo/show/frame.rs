@@ -23,7 +23,7 @@ pub(super) struct Size {
 }
 
 impl Size {
-    /// Uses the given size, defaulting to that of the smallest common terminal.
+    /// Uses the given size, defaulting to the smallest common terminal size.
     pub(super) fn of_terminal(columns: Option<usize>, rows: Option<usize>) -> Self {
         Self { columns: columns.unwrap_or(80), rows: rows.unwrap_or(24) }
     }

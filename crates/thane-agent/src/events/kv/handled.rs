@@ -205,7 +205,7 @@ impl HandledKeys {
         self.close();
     }
 
-    /// Waits for a save in progress, and prevents further ones.
+    /// Waits for a save in progress, and prevents any more saves.
     pub(super) fn close(&self) {
         *self.is_closed.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
