@@ -41,14 +41,14 @@ use crate::api::{Backend, Caller};
 use crate::events::kv::Store;
 use crate::metrics;
 
-/// Streams of all clients together.
+/// Maximum number of streams across all clients.
 const STREAMS_MAX: usize = 1024;
 
 /// The state shared by all requests.
 #[derive(Debug, Clone)]
 struct Context {
     backend: Arc<Backend>,
-    /// The store that the routes of keys mean.
+    /// The store that the key routes operate on.
     store: Store,
     /// Queries from other members that clients may respond to.
     pending: Arc<PendingQueries>,
@@ -65,7 +65,7 @@ impl FromRequestParts<Context> for Caller {
     }
 }
 
-/// All routes of the agent: `/v1/thane/...`, and `/metrics` if it counts.
+/// Returns all of the agent's routes: `/v1/thane/...`, and `/metrics` if metrics are enabled.
 pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
     let context = Context {
         backend: Arc::clone(backend),

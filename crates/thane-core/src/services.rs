@@ -1,4 +1,4 @@
-//! A directory of records that each member writes about itself: the services that it has, and how healthy they are.
+//! A directory of records that each member writes about itself: its services and their health.
 //!
 //! [`Services`] is a layer of the core. Every member that has it replicates the records of all others, but only the owner of a record can
 //! change it. The core does not read records: the library `thane` gives them their meaning.
@@ -7,9 +7,9 @@
 //!   owner has not made, the owner refutes it, as members do in SWIM: it begins a new life, and rewrites all its records.
 //! * Changes travel by gossip until a [rule](crate::stop) ends it. Long records are fetched (`replica`). Anti-entropy repairs what gossip
 //!   lost (`anti_entropy`).
-//! * With storage, the own records survive restarts (`persistence`). Those of others are copied anew.
+//! * With storage, a member's own records survive restarts (`persistence`). Other members' records are copied again.
 //! * A replica knows whether it is loading, current or stale (`freshness`).
-//! * Each member forgets by itself the records of those that have left, or that failed long ago.
+//! * Each member independently forgets the records of members that have left, or that failed long ago.
 //!
 //! Applications write with [commands](command), and read through a [`View`].
 
@@ -92,7 +92,7 @@ impl Services {
     pub fn set_back(&mut self, Memory(mut contents): Memory) {
         contents.forget_reader();
         let mut present = self.view.change();
-        // The node itself is not set back, and has the members of now.
+        // The node itself is not rolled back, and keeps its current member list.
         contents.take_members_of(&present);
         *present = contents;
         drop(present);
@@ -105,13 +105,13 @@ impl Services {
         self.view.change().claim(&owner.into(), &id.into(), record);
     }
 
-    /// Has this member believe what others say about its records, to prove that a checker finds that.
+    /// Makes this member believe every claim about its records, to prove that a checker detects the bug.
     #[doc(hidden)]
     pub fn believe_others(&mut self) {
         self.replica.is_credulous = true;
     }
 
-    /// Has this member publish each change, to prove that a checker finds the flood.
+    /// Makes this member publish every change without pacing, to prove that a checker detects the flood.
     #[doc(hidden)]
     pub fn publish_everything(&mut self) {
         self.replica.pacing.is_off = true;
@@ -176,7 +176,7 @@ impl Layer for Services {
         self.replica.judge.member_changed(cx, CATALOG, event);
         if !self.replica.is_alive() {
             self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
-            // The records of an earlier process may still be restored. The first life begins with all members.
+            // Records from a previous run may still be restored, so the first life begins only after a short delay.
             _ = cx.set_timer(timer::BEGIN, BEGIN_AFTER);
             return;
         }

@@ -1,4 +1,4 @@
-//! Finds the services of the cluster by DNS, with Consul's names.
+//! DNS-based service discovery, with Consul's naming scheme.
 //!
 //! | name | records |
 //! | --- | --- |
@@ -39,7 +39,7 @@ pub use self::query::Transport;
 pub use self::server::{RequestCount, RequestCounts, Server, StartError, answer_cells};
 pub use self::zone::{Settings, SettingsError, Zone};
 
-/// A domain name with its own bytes.
+/// An owned domain name.
 type Name = domain::base::Name<Vec<u8>>;
 
 /// Returns the encoded response to an encoded DNS query, or `None` if the input should be ignored.

@@ -1,4 +1,4 @@
-//! The names of the DNS interface, and what each asks for.
+//! The names that the DNS interface supports, and their meanings.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,7 +14,7 @@ use crate::zone::Zone;
 pub(crate) enum Asked {
     /// The domain itself.
     Origin,
-    /// The instances of a service; those with a tag, unless it is empty.
+    /// The instances of a service, filtered by the tag unless it is empty.
     Service { name: String, tag: String },
     /// A node.
     Node(String),
@@ -24,11 +24,11 @@ pub(crate) enum Asked {
     Reverse(IpAddr),
     /// A fixed part of the other names, such as `service.consul`. It exists, but has no records.
     Branch,
-    /// Something that cannot be.
+    /// A name that cannot exist.
     Nothing,
-    /// Something of another datacenter.
+    /// A name in a different datacenter.
     OtherDatacenter(String),
-    /// Something of another domain.
+    /// A name in a different domain.
     Elsewhere,
 }
 
@@ -130,7 +130,7 @@ fn reverse(name: &Name) -> Option<IpAddr> {
         }
         _ => return None,
     };
-    // The address has one such name, and this is it.
+    // Accept only the canonical reverse name of the address.
     (domain::base::Name::<Vec<u8>>::reverse_from_addr(ip).ok()?.name_eq(name)).then_some(ip)
 }
 

@@ -1,4 +1,4 @@
-//! Errors as clients show them.
+//! Error responses.
 
 use std::fmt;
 
@@ -7,12 +7,12 @@ use axum::response::{IntoResponse, Response};
 use thane_services::RegistryError;
 use thane_services::definition::request::RequestError;
 
-/// A status, and a sentence of plain text.
+/// An HTTP status with a plain-text message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {
     /// The status.
     pub status: StatusCode,
-    /// The sentence.
+    /// The message.
     pub text: String,
 }
 
@@ -22,12 +22,12 @@ impl ApiError {
         Self { status, text: text.into() }
     }
 
-    /// The client has made a mistake.
+    /// Creates a 400 error, for an invalid request.
     pub fn bad_request(text: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, text)
     }
 
-    /// Something is not there.
+    /// Creates a 404 error.
     pub fn not_found(text: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, text)
     }
@@ -36,7 +36,7 @@ impl ApiError {
         Self::new(StatusCode::REQUEST_TIMEOUT, "The request body took too long")
     }
 
-    /// Something failed that the client cannot help.
+    /// Creates a 500 error, for a failure that is not the client's fault.
     pub fn internal(why: impl fmt::Display) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, why.to_string())
     }

@@ -11,12 +11,12 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 
 use super::ApiError;
 
-/// Bytes of a body. A value of the store may have half of it.
+/// Maximum size of a request body. This is twice the maximum size of a value.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// The time that a client has to send a body.
+/// Maximum time for a client to send a body.
 const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Decoded parameters, in their order. A name may come several times.
+/// Decoded query parameters, in order. A name may appear several times.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Params(Vec<(String, String)>);
 
@@ -31,7 +31,7 @@ impl Params {
         Self(decoded.collect())
     }
 
-    /// Whether a parameter is there, whatever its value.
+    /// Whether a parameter is present, regardless of its value.
     pub fn has(&self, name: &str) -> bool {
         self.0.iter().any(|(it, _)| it == name)
     }
@@ -46,10 +46,10 @@ impl Params {
         self.0.iter().filter(move |(it, _)| it == name).map(|(_, value)| value.as_str())
     }
 
-    /// A parameter that is true or false. Without a value it is true.
+    /// Reads a Boolean parameter. A parameter without a value is true.
     ///
     /// # Errors
-    /// When it has another value.
+    /// If the value is not a Boolean.
     pub fn flag(&self, name: &str) -> Result<Option<bool>, ApiError> {
         match self.get(name) {
             None => Ok(None),
@@ -68,7 +68,7 @@ impl<S: Sync> FromRequestParts<S> for Params {
     }
 }
 
-/// The name, ID or key at the end of a path, decoded. It may have slashes. Empty where the path ends before it.
+/// The decoded name, ID or key at the end of a path. It may contain slashes, and is empty if the path omits it.
 ///
 /// Its route is written twice: `/v1/kv/` and `/v1/kv/{*name}`.
 #[derive(Debug, Clone, PartialEq, Eq)]

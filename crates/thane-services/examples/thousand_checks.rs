@@ -1,6 +1,6 @@
 //! Measures the cost of a thousand HTTP checks in one agent: `cargo run --release -p thane-services --example thousand_checks`.
 //!
-//! The servers are another process, so that only the checks are measured.
+//! The servers run in a separate process, so that only the checks are measured.
 
 use std::io::{BufRead as _, Read as _};
 use std::process::{Command, Stdio};
@@ -48,7 +48,7 @@ async fn main() -> Result<()> {
     let (began, used) = (Instant::now(), processor_time());
     tokio::time::sleep(MEASURED).await;
     report(&format!("to check {CHECKS} services every {INTERVAL:?}; {passing} pass"), began, used);
-    // The server ends with its input.
+    // The server exits when its input is closed.
     drop(server.stdin.take());
     server.wait()?;
     Ok(())

@@ -25,7 +25,7 @@ pub use self::spec::{CheckOptions, CheckSpec, Protocol, ServiceSpec};
 /// A service to register. [`ServiceSpec`] also has the options of its checks.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ServiceDefinition {
-    /// The service. Its list of checks is empty: they follow from `checks`.
+    /// The service. Its list of checks is empty, because they are derived from `checks`.
     pub service: Service,
     /// Its checks, whose IDs may be missing.
     pub checks: Vec<CheckDefinition>,
@@ -34,22 +34,22 @@ pub struct ServiceDefinition {
 /// The basic settings of a check. [`CheckSpec`] has all of them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckDefinition {
-    /// Identifies it on its node; `None`: it follows from the service, or from its name.
+    /// The ID, unique on the node. If `None`, it is derived from the service or from the name.
     pub id: Option<String>,
-    /// Its name; empty: it follows from the service.
+    /// The name. If empty, it is derived from the service.
     pub name: String,
-    /// Remarks for people.
+    /// Human-readable notes.
     pub notes: String,
-    /// The service that it belongs to; `None`: the whole node.
+    /// The service that the check belongs to, or `None` for a node check.
     pub service_id: Option<String>,
-    /// The state until the first result, as text so that later versions may add some.
+    /// The status until the first result. It is serialized as a string, so that later releases can add values.
     #[serde(with = "health")]
     pub initial: Health,
     /// The probe that determines its state.
     pub probe: Probe,
-    /// The time between two probes, at least a second. It means nothing to checks that probe nothing.
+    /// The time between two probes, at least a second. Ignored for checks without a probe.
     pub interval: Duration,
-    /// The time that a probe may take.
+    /// Maximum duration of a probe.
     pub timeout: Duration,
     /// The number of consecutive successes before it passes again; at least 1.
     pub success_before_passing: u32,
@@ -71,7 +71,7 @@ pub enum Probe {
     Http {
         /// The URL.
         url: String,
-        /// The method; empty: GET.
+        /// The method. Empty means GET.
         method: String,
         /// Headers, each with its values.
         header: BTreeMap<String, Vec<String>>,
@@ -104,7 +104,7 @@ pub enum Probe {
 }
 
 impl Probe {
-    /// Its name, as clients know it.
+    /// Returns the name of the check type, as clients know it.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Script { .. } => "script",

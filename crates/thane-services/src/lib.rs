@@ -1,4 +1,4 @@
-//! Services of one member: what is registered with it, and whether that is healthy.
+//! A member's registered services and their health checks.
 //!
 //! * [`definition`] has services and checks as people define them: in files, and in requests.
 //! * [`Registry`] has those of this member. It announces them through [`thane::services`], and finds them again after a restart.

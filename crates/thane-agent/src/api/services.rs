@@ -14,7 +14,7 @@ use thane_wire::rpc::{
 
 use super::{Agent, Context, Operation, View};
 
-/// The longest time for which a client may wait in one request.
+/// Maximum time that a client may wait in one request.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn entry(instance: &Instance) -> ServiceEntry {
@@ -153,7 +153,7 @@ impl Operation for MaintainService {
     }
 }
 
-/// Only the agent of a service can change it, and the catalog knows which one that is.
+/// Only the agent that owns a service can change it, so the error names that agent if the catalog knows it.
 fn explained(agent: &Agent, refused: RegistryError) -> Error {
     let RegistryError::UnknownService(id) = &refused else { return refused.into() };
     let services = agent.node.services();

@@ -51,7 +51,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(output.table(&rows, OUTPUT, |column, cell| if column == 0 { Style::of_health(cell) } else { None })?)
 }
 
-/// The worst state first.
+/// Sorts the worst status first.
 fn rank(health: &str) -> u8 {
     match health {
         "critical" => 0,
@@ -73,7 +73,7 @@ fn row(check: &CheckEntry) -> [String; 5] {
 struct Entry<'a> {
     health: &'a str,
     node: &'a str,
-    /// `null`: it concerns the whole node.
+    /// `null` for a node check.
     service: Option<&'a str>,
     service_id: Option<&'a str>,
     id: &'a str,

@@ -405,7 +405,7 @@ impl Replica {
         if digest == theirs.digest && seen >= theirs.seen {
             return;
         }
-        // An owner that is not ahead of us on its own records, yet has different ones, was rolled back.
+        // An owner was rolled back if it is behind us on its own records, or is level but has different records.
         let is_set_back = *session.with == **owner && seen >= theirs.seen && digest != 0;
         let mut lacking = match known {
             Some(known) => known.lacks(&theirs),

@@ -75,7 +75,7 @@ impl Replica {
     }
 }
 
-/// Whether all these records fit the limits together with those that are there.
+/// Checks that these records, together with the existing records, fit within the limits.
 fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
     for OwnRecord { id, record, private } in records {
         let of = |what: &str, found: usize, most: usize| {

@@ -1,6 +1,7 @@
 //! The wire format of the directory: messages in packets, in state exchanges, and in anti-entropy sessions.
 //!
-//! A message has the name of its sender, and parts. Parts of unknown kinds are skipped, so later versions can add some.
+//! A message consists of its sender's name and a list of parts. Unknown kinds of parts are skipped, so later releases can
+//! add new kinds.
 
 use std::sync::Arc;
 
@@ -38,7 +39,7 @@ pub(crate) enum Part {
     /// The sender's state for an owner: the last change that it has seen without a gap, the digest, and the dots of all
     /// records.
     Summary { owner: Arc<str>, seen: Dot, digest: u64, dots: Vec<Dot> },
-    /// Summaries of owners behind this name did not fit.
+    /// The summaries of owners that sort after this name did not fit.
     Later(Arc<str>),
     /// Requests the records with these dots.
     Want { owner: Arc<str>, dots: Vec<Dot> },

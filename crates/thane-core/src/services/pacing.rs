@@ -10,7 +10,7 @@ use crate::time::Time;
 
 /// Maximum number of consecutive changes of one record that are published without delay.
 const BURST: u32 = 8;
-/// After them, time between two changes.
+/// Minimum time between two changes once the burst is used up.
 const GAP: Duration = Duration::from_secs(1);
 
 /// A token bucket for each record.

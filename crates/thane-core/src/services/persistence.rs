@@ -1,4 +1,4 @@
-//! Persistence of this member's own records: a row for each.
+//! Persists this member's own records, one row per record.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub(super) struct Persistence {
 /// The value of a record's row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Row {
-    /// The change by which others have this record; `None` if they do not have it yet.
+    /// The dot under which this record was published, or `None` if it has not been published yet.
     dot: Option<Dot>,
     record: Bytes,
     private: Bytes,

@@ -22,12 +22,12 @@ pub struct View {
     loads: Arc<AtomicU64>,
 }
 
-/// Something that differs from what [`View::take_changes`] returned before.
+/// A change since the previous call to [`View::take_changes`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
     /// A member has joined, or its address, tags or status have changed.
     Member(Member),
-    /// A member has left, or was forgotten. So were its records.
+    /// A member has left or was forgotten, and its records are removed.
     MemberGone(Arc<str>),
     /// A record was written.
     Written {
@@ -90,7 +90,7 @@ impl View {
         behind.map(|(id, _)| id).take_while(|id| id.starts_with(prefix)).cloned().collect()
     }
 
-    /// The records that this replica has of a member, by their names. Of this member: those that it has published.
+    /// Returns this replica's records of a member, by name. For the local member, these are the published records.
     pub fn of(&self, owner: &str) -> Vec<(Arc<str>, Bytes)> {
         let contents = self.change();
         let Some(owner) = contents.owner(owner) else { return Vec::new() };
@@ -102,12 +102,12 @@ impl View {
         self.change().is_compared()
     }
 
-    /// All changes since the last call: the first one returns everything. They are meant for one reader.
+    /// Returns all changes since the last call. The first call returns everything. Intended for a single reader.
     pub fn take_changes(&self) -> Vec<Change> {
         self.change().take_news()
     }
 
-    /// Waits for changes. `None`: the node has stopped.
+    /// Waits for changes. Returns `None` once the node has stopped.
     pub fn poll_changed(&self, context: &mut Context<'_>) -> Poll<Option<()>> {
         let mut contents = self.change();
         if contents.has_news() {

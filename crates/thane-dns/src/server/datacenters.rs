@@ -1,4 +1,4 @@
-//! Each cell is a datacenter: a question for `web.service.NAME.consul` is answered by a contact of that cell.
+//! Each cell is a datacenter: a query for `web.service.NAME.consul` is served by a contact in that cell.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +22,10 @@ pub(super) async fn ask(cells: &Cells, cell: &str, question: &[u8], transport: T
     answer.ok().map(Vec::from)
 }
 
-/// Answers the questions that other cells forward, until the result is dropped. It needs no socket.
+/// Serves the queries that other cells forward, until the returned handle is dropped. No socket is needed.
 ///
 /// # Errors
-/// If the settings make no zone.
+/// If the settings are invalid.
 pub fn answer_cells(node: &Node, settings: Settings) -> Result<Serving, SettingsError> {
     let responder = Arc::new(Responder::new(node.services().catalog().clone(), Zone::new(settings)?, None));
     Ok(node.cells().serve(service::DNS, move |request| {

@@ -15,7 +15,7 @@ const NO_QUERIES: &str = "there are no prepared queries: use health/service with
 const NO_ENTRIES: &str = "there are no configuration entries, which only a service mesh needs";
 const NO_LOG: &str = "the log is not served over HTTP: see thane monitor";
 
-/// Parts of Consul's API, each with the reason why it is not there.
+/// The unsupported parts of Consul's API, each with an explanation.
 const ABSENT: [(&str, &str); 5] = [
     ("connect", NO_MESH),
     ("agent/connect", NO_MESH),
@@ -47,7 +47,7 @@ async fn empty() -> Result<Response, ApiError> {
     blocking::json(&[(); 0])
 }
 
-/// There are none of any kind.
+/// Thane has no configuration entries of any kind.
 async fn entries(method: Method, Name(name): Name) -> Response {
     let is_list = method == Method::GET && !name.contains('/');
     if is_list { empty().await.into_response() } else { absent(NO_ENTRIES).into_response() }

@@ -35,13 +35,13 @@ pub(crate) fn routes() -> Router<Api> {
         .merge(checks::routes())
 }
 
-/// Whether a client prefers one word to JSON.
+/// Whether the client wants plain text instead of JSON.
 fn wants_text(params: &Params, headers: &HeaderMap) -> bool {
     let accepts_text = || headers.get(header::ACCEPT).is_some_and(|it| it.as_bytes() == b"text/plain");
     params.get("format").map_or_else(accepts_text, |it| it == "text")
 }
 
-/// A member as Consul shows it: some tags say what is a property of the cluster here.
+/// Returns a member in Consul's format, where some tags carry what are cluster-wide settings in Thane.
 fn member_entry(api: &Api, member: &Member) -> serde_json::Value {
     let settings = api.settings();
     let mut tags = member.tags();
@@ -188,7 +188,7 @@ async fn peers(State(api): State<Api>) -> Result<Response, ApiError> {
     }
 }
 
-/// Keeps the elements of an object by ID that fit the filter of a request.
+/// Builds an object, keyed by ID, of the elements that match the request's filter.
 fn by_id(
     entries: &BTreeMap<&str, impl serde::Serialize>,
     filter: Option<&super::filter::Filter>,

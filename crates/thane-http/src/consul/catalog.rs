@@ -1,4 +1,4 @@
-//! Reads of `/v1/catalog/…`: services and nodes, whether they are healthy or not.
+//! Reads of `/v1/catalog/…`: services and nodes, regardless of their health.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/catalog/node/{*name}", node(Form::ById))
         .route("/v1/catalog/node-services/", node(Form::List))
         .route("/v1/catalog/node-services/{*name}", node(Form::List))
-        // There are no proxies and gateways.
+        // Thane has no proxies or gateways.
         .route("/v1/catalog/connect/{*name}", get(reads::nothing))
         .route("/v1/catalog/gateway-services/{*name}", get(reads::nothing))
 }
@@ -43,12 +43,12 @@ async fn datacenters(State(api): State<Api>) -> Result<Response, ApiError> {
     blocking::json(&api.datacenters())
 }
 
-/// A hash of what `catalog/nodes` says of a node.
+/// Hashes the fields of a node that `catalog/nodes` returns.
 fn digest_of_node(node: &catalog::Node) -> Fingerprint {
     Fingerprint::new().text(&node.name).number(node.digest)
 }
 
-/// A hash of what `catalog/service` says of an instance.
+/// Hashes the fields of an instance that `catalog/service` returns.
 fn digest(instance: &Instance) -> u64 {
     digest_of_node(&instance.node).number(instance.digest).finish()
 }

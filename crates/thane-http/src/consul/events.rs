@@ -37,7 +37,7 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/event/list", get(list))
 }
 
-/// An event, as Consul has it.
+/// An event in Consul's format.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Fired {

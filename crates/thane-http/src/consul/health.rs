@@ -24,12 +24,12 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/health/state/{*name}", get(state))
         .route("/v1/health/node/", get(node))
         .route("/v1/health/node/{*name}", get(node))
-        // There are no proxies and gateways.
+        // Thane has no proxies or gateways.
         .route("/v1/health/connect/{*name}", get(reads::nothing))
         .route("/v1/health/ingress/{*name}", get(reads::nothing))
 }
 
-/// A hash of what `health/service` says of an instance.
+/// Hashes the fields of an instance that `health/service` returns.
 pub(crate) fn digest(instance: &Instance) -> u64 {
     let Instance { node, digest, health_digest, .. } = instance;
     let of_node = Fingerprint::new().text(&node.name).number(node.digest).number(node.health_digest);

@@ -227,7 +227,7 @@ pub(crate) struct CheckEntry<'a> {
 }
 
 impl<'a> CheckEntry<'a> {
-    /// A check of this node, and of this service if it does not concern the whole node. `changed`: when, in milliseconds since 1970.
+    /// Builds the entry for a node check, or for a check of this service. `changed` is in milliseconds since 1970.
     pub(crate) fn new(
         check: &'a Check,
         node: &'a str,
@@ -271,7 +271,7 @@ impl<'a> CheckEntry<'a> {
     }
 }
 
-/// An instance, as `health/service` has it.
+/// An instance in the format of `health/service`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct HealthEntry<'a> {
@@ -292,7 +292,7 @@ impl<'a> HealthEntry<'a> {
     }
 }
 
-/// An instance, as `catalog/service` has it.
+/// An instance in the format of `catalog/service`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct CatalogEntry<'a> {

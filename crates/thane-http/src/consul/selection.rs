@@ -53,7 +53,7 @@ impl Near {
         Self(Some(api.node().round_trips(&from).await))
     }
 
-    /// The nearest first. Nodes at an unknown distance come last, in their order.
+    /// Sorts the nearest nodes first. Nodes at an unknown distance come last, in their original order.
     pub(crate) fn sort<T>(&self, found: &mut [T], node: impl Fn(&T) -> &catalog::Node) {
         if let Some(round_trips) = &self.0 {
             found.sort_by_key(|it| round_trips.get(&node(it).name).copied().unwrap_or(Duration::MAX));

@@ -30,11 +30,11 @@ const LATE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
     checks: BTreeMap<String, Scheduled>,
-    /// The next moment of each check at which something is due.
+    /// The next deadline of each check.
     due: BTreeSet<(Time, String)>,
     /// How many checks have a TTL.
     with_ttl: usize,
-    /// When the next turn was to be.
+    /// The scheduled time of the next turn.
     next_turn: Option<Time>,
     /// The number of the last definition.
     generation: u64,
@@ -66,7 +66,7 @@ pub(super) struct Start {
 /// The events of a turn, other than the probes that it starts.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
-    /// Checks with a TTL that has ended.
+    /// Checks whose TTL has expired.
     pub(super) expired: Vec<String>,
     /// Services that were critical for too long.
     pub(super) deregistered: Vec<String>,
@@ -125,7 +125,7 @@ impl Schedule {
         }
     }
 
-    /// Whether the TTL of a check has ended, and no report has come since.
+    /// Whether a check's TTL has expired with no report since.
     pub(super) fn is_expired(&self, id: &str) -> bool {
         self.checks.get(id).is_some_and(|check| check.state.is_expired())
     }
@@ -173,7 +173,7 @@ impl Schedule {
             }
             if let Some(at) = check.probe_at.filter(|at| *at <= now) {
                 let interval = check.spec.definition.interval.max(INTERVAL_MIN);
-                // Checks keep their distance from each other, unless this one is late.
+                // Keep the checks spread out, unless this check is late.
                 let next = check.second_at.take().unwrap_or(at + interval);
                 check.probe_at = Some(if next > now { next } else { now + interval });
                 if check.probing.as_ref().is_none_or(AbortHandle::is_finished) {
@@ -203,7 +203,7 @@ impl Schedule {
         }
     }
 
-    /// Brings the place of a check in `due` up to date.
+    /// Updates a check's position in `due`.
     fn plan(&mut self, id: &str) {
         let Some(check) = self.checks.get_mut(id) else { return };
         let due_at = check.probe_at.into_iter().chain(check.state.deadline(&check.spec.definition)).min();

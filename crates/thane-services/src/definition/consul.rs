@@ -1,6 +1,6 @@
 //! Consul agent settings, which may appear alongside services in a definition file.
 
-/// Their names, in order.
+/// The names of the settings, sorted.
 pub(super) const SETTINGS: &[&str] = &[
     "acl",
     "acl_agent_master_token",

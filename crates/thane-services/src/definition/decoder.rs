@@ -9,10 +9,10 @@ use crate::document::{Entry, Format, Tree, Value, nearest};
 /// Maximum number of faults reported for one document.
 const FAULTS_MAX: usize = 50;
 
-/// Longest part of a name or value that is shown, in characters.
+/// Maximum number of characters of a name or value to show in a message.
 const SHOWN_CHARS_MAX: usize = 60;
 
-/// Largest whole number of which a JSON number still has each digit.
+/// The largest integer that a JSON number represents exactly.
 const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// The origin of a definition, which determines how keys and durations are spelled.
@@ -35,7 +35,7 @@ enum Spelling {
     Any,
 }
 
-/// A key and what its value is for.
+/// A key, and how to decode its value.
 pub(super) struct Field<T> {
     in_files: &'static str,
     in_requests: &'static str,
@@ -43,7 +43,7 @@ pub(super) struct Field<T> {
     read: fn(&mut T, &Tree, &mut Decoder),
 }
 
-/// A key as files and as requests have it.
+/// Defines a key with its spellings for files and for requests.
 pub(super) const fn field<T>(
     in_files: &'static str,
     in_requests: &'static str,
@@ -52,25 +52,25 @@ pub(super) const fn field<T>(
     Field { in_files, in_requests, spelling: Spelling::Own, read }
 }
 
-/// A key that says nothing here.
+/// Defines a key that is accepted and ignored.
 pub(super) const fn ignored<T>(in_files: &'static str, in_requests: &'static str) -> Field<T> {
     field(in_files, in_requests, |_, _, _| {})
 }
 
-/// The same key, which requests may write with underscores too.
+/// Lets requests also spell the key with underscores.
 pub(super) const fn underscored<T>(mut field: Field<T>) -> Field<T> {
     field.spelling = Spelling::RequestsToo;
     field
 }
 
-/// The same key, which files and requests may write as the other does.
+/// Lets files and requests use either spelling of the key.
 pub(super) const fn either<T>(mut field: Field<T>) -> Field<T> {
     field.spelling = Spelling::Any;
     field
 }
 
 impl<T> Field<T> {
-    /// Whether this source means this key.
+    /// Whether `name` is a spelling of this key in this source.
     pub(super) fn is_called(&self, name: &str, source: Source) -> bool {
         let (own, other, takes_other) = match source {
             Source::File(_) => (self.in_files, self.in_requests, self.spelling == Spelling::Any),
@@ -80,22 +80,22 @@ impl<T> Field<T> {
     }
 }
 
-/// Something that is wrong in a document.
+/// An error in a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Fault {
-    /// The byte at which it is.
+    /// The byte offset of the error.
     pub(super) at: usize,
     /// The key, such as `service.checks[1].ttl`, and what is wrong.
     pub(super) text: String,
-    /// It makes sense, but this source may not have it.
+    /// Whether the value is valid, but not allowed from this source.
     pub(super) is_forbidden: bool,
 }
 
-/// Reads the values of a tree, and collects what is wrong with them.
+/// Decodes the values of a tree, and collects the errors.
 #[derive(Debug)]
 pub(super) struct Decoder {
     pub(super) source: Source,
-    /// The keys that lead to the present value.
+    /// The path to the current value.
     path: String,
     pub(super) faults: Vec<Fault>,
     /// Warnings about values that are valid, but may not be intended.
@@ -107,12 +107,12 @@ impl Decoder {
         Self { source, path: String::new(), faults: Vec::new(), notes: Vec::new() }
     }
 
-    /// Adds a fault of the present value.
+    /// Records an error in the current value.
     pub(super) fn fault(&mut self, at: usize, problem: impl AsRef<str>) {
         self.add(at, problem.as_ref(), false);
     }
 
-    /// Adds a fault of a value that only another source may have.
+    /// Records an error for a value that is allowed only from a different source.
     pub(super) fn forbidden(&mut self, at: usize, problem: impl AsRef<str>) {
         self.add(at, problem.as_ref(), true);
     }
@@ -318,7 +318,7 @@ impl Decoder {
         }
     }
 
-    /// One map.
+    /// Decodes a single map.
     pub(super) fn one(&mut self, tree: &Tree, mut read: impl FnMut(&mut Self, &Tree)) {
         match (&tree.value, self.source) {
             (Value::Map(_), _) => read(self, tree),

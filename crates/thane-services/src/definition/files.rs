@@ -16,12 +16,12 @@ use super::{CheckSpec, ServiceSpec, service};
 use crate::Registry;
 use crate::document::{self, Format, Tree, Value, folder, place};
 
-/// A definition and where it stands.
+/// A definition and its location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Located<T> {
     /// The definition.
     pub definition: T,
-    /// `FILE:LINE:COLUMN`, for people.
+    /// The location, as `FILE:LINE:COLUMN`.
     pub place: String,
 }
 
@@ -42,14 +42,14 @@ pub struct Specs {
     pub notes: Vec<Problem>,
 }
 
-/// Something that is wrong in a definition file, or may be.
+/// An error or warning in a definition file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// `FILE:LINE:COLUMN`, or only the file.
     pub place: String,
     /// The key, what is wrong with it, and what to do.
     pub text: String,
-    /// Whether an agent refuses the file. If not, it says this in its log.
+    /// Whether an agent rejects the file. If not, the agent only logs the problem.
     pub is_error: bool,
 }
 
@@ -59,7 +59,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The services and checks of a file, with the bytes at which they begin.
+/// The services and checks of a file, with their byte offsets.
 #[derive(Debug, Default)]
 struct Found {
     services: Vec<(usize, ServiceSpec)>,
@@ -84,7 +84,8 @@ const TOP: &[Field<Found>] = &[
     field("checks", "Checks", |it, tree, from| from.several(tree, |from, tree| it.check(from, tree))),
 ];
 
-/// Whether a document defines services or checks. Otherwise JSON and TOML have settings of the agent, and HCL never does.
+/// Whether a document defines services or checks. If not, a JSON or TOML file contains agent settings. An HCL file never
+/// does.
 pub fn has_definitions(tree: &Tree, format: Format) -> bool {
     let is_definition = |name| TOP.iter().any(|field| field.is_called(name, Source::File(format)));
     match &tree.value {
@@ -98,7 +99,7 @@ pub fn has_definitions(tree: &Tree, format: Format) -> bool {
 /// Reads a definition file of this name. `tree` is its `text`.
 ///
 /// # Errors
-/// All that is wrong, in the order of the file.
+/// All problems, in file order.
 pub fn read_specs(shown_file: &str, text: &str, tree: &Tree, format: Format) -> Result<Specs, Vec<Problem>> {
     let mut from = Decoder::new(Source::File(format));
     let mut found = Found::default();
@@ -162,7 +163,7 @@ impl Places<'_> {
 }
 
 impl Specs {
-    /// All definitions of several files. Of two services with the same ID the last one counts, as in Consul.
+    /// Merges the definitions of several files. If two services have the same ID, the last wins, as in Consul.
     pub fn merged(files: impl IntoIterator<Item = Self>) -> Self {
         let mut all = Self::default();
         for file in files {
@@ -191,7 +192,7 @@ impl Specs {
         all
     }
 
-    /// IDs of checks are unique on an agent, also if they belong to different services.
+    /// Check IDs must be unique on an agent, even across different services.
     fn note_same_checks(&mut self) {
         let of_services = self.services.iter().flat_map(|service| {
             service
@@ -272,10 +273,10 @@ fn examine(file: &Path) -> Result<Option<Specs>, Vec<Problem>> {
     }
 }
 
-/// Reads the definitions in the contents of a file; `None` if there are none. The name says how the file is written.
+/// Reads the definitions in a file's contents, or returns `None` if there are none. The file name determines the format.
 ///
 /// # Errors
-/// All that is wrong, in the order of the file.
+/// All problems, in file order.
 pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs>, Vec<Problem>> {
     let problem = |place: String, text: String| vec![Problem { place, text, is_error: true }];
     let whole = |text: String| problem(shown_file.to_owned(), text);
@@ -292,7 +293,7 @@ pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs
     if has_definitions(&tree, format) {
         return read_specs(shown_file, text, &tree, format).map(Some);
     }
-    // No setting of the agent is called so.
+    // No agent setting has this name.
     let Value::Map(entries) = &tree.value else { return Ok(None) };
     match entries.iter().find(|entry| entry.name.eq_ignore_ascii_case("name")) {
         Some(name) => {

@@ -1,4 +1,4 @@
-//! A change before it is written: copies of the entries that differ, over those that are registered.
+//! A pending change: copies of the modified entries, layered over the registered entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(crate) struct Draft<'a> {
     pub(super) entries: BTreeMap<RecordId, Option<Entry>>,
     /// The service of each check that was added, moved or removed.
     checks: BTreeMap<String, Option<String>>,
-    /// Entries to write even if they announce nothing else.
+    /// Entries to write even if their announced contents are unchanged.
     rewritten: BTreeSet<RecordId>,
     /// Entries with a newer report than the disk has.
     unsaved: BTreeSet<RecordId>,
@@ -52,7 +52,7 @@ impl<'a> Draft<'a> {
         self.entries.entry(id.clone()).or_insert_with(before).as_mut()
     }
 
-    /// The record that has a check of this node.
+    /// Returns the record that contains a check of this node.
     pub(super) fn home(&self, check: &str) -> Option<RecordId> {
         let service = match self.checks.get(check) {
             Some(changed) => changed.as_ref(),
@@ -178,8 +178,8 @@ impl<'a> Draft<'a> {
         self.set_check(&record, &name, id, spec, source)
     }
 
-    /// Sets a check of an entry that is there. It keeps its state as long as it is of the same kind, so that a healthy service does not
-    /// vanish because of a new interval.
+    /// Sets a check of an existing entry. The check keeps its status unless its type changes, so that a healthy service
+    /// does not vanish because of a new interval.
     fn set_check(
         &mut self,
         record: &RecordId,
@@ -246,7 +246,7 @@ impl<'a> Draft<'a> {
         self.checks.insert(id.to_owned(), None);
     }
 
-    /// Sets the result of a check that is there.
+    /// Sets the result of an existing check.
     pub(crate) fn set_result(&mut self, check: &str, health: Health, output: String) {
         let Some(home) = self.home(check) else { return };
         let before = self.entry(&home).and_then(|entry| entry.check(check));
@@ -277,7 +277,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Writes all entries that the disk does not have as they are.
+    /// Writes all entries that are out of date on disk.
     pub(super) fn write_behind(&mut self) {
         self.rewritten.extend(self.state.behind.iter().cloned());
     }

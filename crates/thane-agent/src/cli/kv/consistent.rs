@@ -1,4 +1,4 @@
-//! `thane kv -consistent`: keys that the voters decide.
+//! `thane kv -consistent`: keys that are replicated with Raft.
 
 use super::{ask, connect};
 use crate::api::store::KeyDocument;
@@ -17,7 +17,7 @@ fn entry(ConsistentKey { key, value, version, .. }: ConsistentKey) -> KeyEntry {
     KeyEntry { key, value: KeyValue::Value(value), version, ..KeyEntry::default() }
 }
 
-/// Reads keys of the store, or with `-consistent` those that the voters decide.
+/// Reads keys from the store, or consistent keys with `-consistent`.
 pub(super) fn read(parsed: &Parsed, client: &mut Client, read: ReadKeys) -> Result<Vec<KeyEntry>, RpcError> {
     if !parsed.bool("consistent") {
         return ask(parsed, client, read);

@@ -70,7 +70,7 @@ fn is_unsupported(parsed: &Parsed, error: &RpcError) -> bool {
     error.code() == Some(ErrorCode::UnsupportedCommand) || is_invalid && cell(parsed).is_some()
 }
 
-/// The warning for an export of another key space than the one that Consul clients use.
+/// The warning for exporting a different key space from the one that Consul clients use.
 fn omission(space: &str, page: &ExportPage) -> Option<&'static str> {
     match (space, page.consul_space.as_str()) {
         ("store", "consistent") => Some(

@@ -75,7 +75,7 @@ async fn maintain_node(State(api): State<Api>, params: Params) -> Result<(), Api
     Ok(api.registry().maintain_node(maintenance(&params)?).await?)
 }
 
-/// A service with a hash of it, for which clients can wait.
+/// A service with its content hash, on which clients can block.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Hashed<'a> {

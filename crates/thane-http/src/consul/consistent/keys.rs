@@ -1,4 +1,4 @@
-//! `/v1/kv`: keys that can be locks.
+//! `/v1/kv` backed by consistent keys, which support locks.
 
 use axum::Router;
 use axum::extract::State;
@@ -22,7 +22,7 @@ pub(super) fn routes() -> Router<Api> {
     Router::new().route("/v1/kv/", keys()).route("/v1/kv/{*key}", keys())
 }
 
-/// A pair, as Consul has it.
+/// A key-value pair in Consul's format.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct PairDocument<'a> {

@@ -1,4 +1,4 @@
-//! `/v1/session`: leases that hold locks, and end with the health of their member.
+//! `/v1/session`: leases that hold locks, and are invalidated when their member becomes unhealthy.
 
 mod checks;
 
@@ -20,11 +20,11 @@ use crate::consul::blocking::{self, parse_duration};
 use crate::params::{Content, Name};
 use crate::{Api, ApiError, Params};
 
-/// The check that stands for the health of the member.
+/// The check that represents the member's health.
 const MEMBER_CHECK: &str = "serfHealth";
 /// Consul gives a session twice its TTL, and clients count on that.
 const LEASE: u64 = 2;
-/// The shortest and the longest TTL.
+/// The minimum and maximum TTL.
 const TTLS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(24 * 3600)];
 const LOCK_DELAY: Duration = Duration::from_secs(15);
 
@@ -38,7 +38,7 @@ pub(super) fn routes() -> Router<Api> {
         .route("/v1/session/node/{*name}", get(of_node))
 }
 
-/// A session, as Consul has it.
+/// A session in Consul's format.
 #[derive(Debug, Serialize)]
 struct SessionDocument<'a> {
     #[serde(rename = "ID")]
@@ -89,7 +89,7 @@ fn go_duration(millis: u64) -> String {
     }
 }
 
-/// The fields of a request, whose names may be written in any way.
+/// The fields of a request. Their names are case-insensitive.
 struct Fields(Map<String, Value>);
 
 impl Fields {

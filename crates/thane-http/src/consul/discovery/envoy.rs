@@ -15,14 +15,13 @@ use crate::params::Content;
 use crate::{Api, ApiError};
 
 const ASSIGNMENT: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
-/// Clusters in one request.
+/// Maximum number of clusters in one request.
 const CLUSTERS_MAX: usize = 4096;
-/// The tags of members that say where they are.
+/// The member tags that give a member's location.
 const REGION: &str = "region";
 const ZONE: &str = "zone";
 
-/// A `DiscoveryRequest`, of which the rest does not matter here. Protocol Buffers allow both forms of the
-/// names.
+/// The relevant fields of a `DiscoveryRequest`. Protocol Buffers allow both spellings of the names.
 #[derive(Debug, Deserialize)]
 struct Request {
     #[serde(alias = "resourceNames", default)]

@@ -1,5 +1,5 @@
-//! A list for `http_sd_configs`, with the labels of `consul_sd_configs`, so that rules for relabelling stay
-//! as they are.
+//! A target list for `http_sd_configs`. It has the labels of `consul_sd_configs`, so existing relabeling rules keep
+//! working.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -109,7 +109,7 @@ fn health(instance: &Instance) -> &'static str {
     if checks.any(|it| is_maintenance(&it.id)) { "maintenance" } else { instance.health().as_str() }
 }
 
-/// A name as labels may have it.
+/// Converts a name to a valid label name.
 fn label(name: &str) -> String {
     name.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '_' }).collect()
 }

@@ -1,4 +1,4 @@
-//! Events for some members only: those with a name, or with a service.
+//! Events that target only some members, selected by name or by service.
 //!
 //! Serf delivers events to every member. A targeted event is therefore sent under a special name that no handler knows,
 //! with its details in the payload. Members without this API then ignore it, instead of acting on an event that was not
@@ -15,10 +15,10 @@ use super::Fired;
 use super::id::EventId;
 use crate::{ApiError, Params};
 
-/// The name under which events with a target travel.
+/// The name under which targeted events are sent.
 const ENCLOSED: &str = "consul-event-for-some";
 
-/// For whom an event is: patterns for the names of nodes, services and tags. Empty ones mean all.
+/// The target of an event: patterns for node names, services and tags. An empty pattern matches everything.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Target {
@@ -30,7 +30,7 @@ pub(super) struct Target {
     tag: String,
 }
 
-/// The first line of an enclosed payload. The event's own follows.
+/// The first line of a wrapped payload. The original payload follows it.
 #[derive(Debug, Serialize, Deserialize)]
 struct Envelope<'a> {
     #[serde(borrow)]
@@ -54,7 +54,7 @@ impl Target {
         Ok(target)
     }
 
-    /// The name and the payload with which an event travels.
+    /// Returns the name and payload with which an event is sent.
     pub(super) fn enclose(&self, name: &str, payload: Bytes) -> Result<(String, Bytes), ApiError> {
         if *self == Self::default() {
             return Ok((name.to_owned(), payload));
@@ -66,7 +66,7 @@ impl Target {
         Ok((ENCLOSED.to_owned(), enclosed.into()))
     }
 
-    /// Takes an event out of its envelope if it has one. `None`: the envelope is malformed.
+    /// Unwraps an event if it has an envelope. Returns `None` if the envelope is malformed.
     fn open(name: &str, payload: &Bytes) -> Option<(Self, String, Bytes)> {
         if name != ENCLOSED {
             return Some((Self::default(), name.to_owned(), payload.clone()));
@@ -104,7 +104,7 @@ pub fn event_for(member: &str, catalog: &Catalog, event: UserEvent) -> Option<Us
     target.has(member, catalog).then(|| UserEvent { name: name.into(), payload, ..event })
 }
 
-/// An event as clients see it, from what has travelled. `None`: it is malformed.
+/// Converts a received event to the form that clients see. Returns `None` if it is malformed.
 pub(super) fn fired(name: &str, payload: &Bytes, ltime: u64) -> Option<Fired> {
     let id = EventId::new(name, payload, ltime);
     let (target, name, payload) = Target::open(name, payload)?;

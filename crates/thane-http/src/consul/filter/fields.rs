@@ -8,11 +8,11 @@ pub(crate) enum Kind {
     Flag,
     /// A list of strings.
     Texts,
-    /// Values with any names.
+    /// A map with arbitrary keys.
     Entries(&'static Self),
-    /// Fields with these names.
+    /// An object with these fields.
     Object(&'static [(&'static str, Self)]),
-    /// Objects without names.
+    /// A list of objects.
     List(&'static Self),
 }
 

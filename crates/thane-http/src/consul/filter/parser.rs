@@ -1,4 +1,4 @@
-//! Reads a filter, and finds its fields.
+//! Parses a filter and resolves its fields.
 
 use thane::Pattern;
 
@@ -6,9 +6,9 @@ use super::fields::Kind;
 use super::{Expression, Match, Step, Test};
 use crate::ApiError;
 
-/// The longest filter, in bytes.
+/// Maximum length of a filter, in bytes.
 const BYTES_MAX: usize = 8 * 1024;
-/// How deep brackets and `not` may be nested.
+/// Maximum nesting depth of brackets and `not`.
 const DEPTH_MAX: usize = 64;
 /// Maximum number of patterns in a filter.
 const PATTERNS_MAX: usize = 16;
@@ -29,13 +29,13 @@ const SIGNS: [&str; 6] = ["(", ")", "[", "]", "==", "!="];
 struct Operand {
     at: usize,
     text: String,
-    /// As a field; `None` if it was in quotes.
+    /// The operand as a field path, or `None` if it was quoted.
     path: Option<Vec<String>>,
 }
 
 struct Parser<'a> {
     text: &'a str,
-    /// Each with its first byte, in reverse order.
+    /// The tokens with their byte offsets, in reverse order.
     tokens: Vec<(usize, Token<'a>)>,
     fields: &'static Kind,
     depth: usize,
@@ -90,7 +90,7 @@ fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, ApiError> {
 
 const ESCAPES: &str = r#"a backslash must be followed by \, ", n, r, t, or u and four digits; for a literal backslash, use `…`"#;
 
-/// Where a quoted string ends. In double quotes a backslash protects the next character.
+/// Finds the end of a quoted string. In double quotes, a backslash escapes the next character.
 fn end_of_quoted(text: &str) -> Option<usize> {
     let mut characters = text.char_indices();
     let (_, quote) = characters.next()?;
@@ -232,7 +232,7 @@ impl Parser<'_> {
         Ok(Match { path, test: Test::Matches(pattern), is_negated })
     }
 
-    /// The way to a field, and what it has.
+    /// Resolves a field to its path and its type.
     fn find(&self, field: &Operand) -> Result<(Vec<Step>, &'static Kind), ApiError> {
         let Some(names) = &field.path else {
             return Err(self.wrong_at(field.at, "expected an unquoted field name"));
@@ -307,7 +307,7 @@ impl Parser<'_> {
         if self.takes_sign(sign) { Ok(()) } else { Err(self.wrong(&format!("expected {sign}"))) }
     }
 
-    /// The first byte of the next token.
+    /// Returns the byte offset of the next token.
     fn at(&self) -> usize {
         self.tokens.last().map_or(self.text.len(), |(at, _)| *at)
     }

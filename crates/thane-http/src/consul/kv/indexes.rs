@@ -16,12 +16,12 @@ pub(super) struct Indexes(Mutex<Known>);
 struct Known {
     /// The hash of each response, and when it last changed.
     answers: BTreeMap<String, (u64, u64)>,
-    /// Nothing that is forgotten has changed later.
+    /// An upper bound on the last change of every forgotten response.
     forgotten: u64,
 }
 
 impl Default for Indexes {
-    /// Whatever an earlier process has answered, it was before now.
+    /// Starts at the current time, which is later than any response of a previous run.
     fn default() -> Self {
         Self::since(blocking::now())
     }
