@@ -165,7 +165,7 @@ fn a_problem_names_line_key_and_remedy() {
         (
             "a.toml",
             "[[services]]\nname = \"w\"\nport = \"80\"",
-            "a.toml:3:8: services[0].port: a whole number without quotes belongs here, not a text",
+            "a.toml:3:8: services[0].port: a whole number without quotes belongs here, not a string",
         ),
         (
             "a.toml",

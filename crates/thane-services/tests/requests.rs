@@ -43,7 +43,7 @@ fn a_refusal_names_the_field_and_the_remedy() {
     for (body, expected) in [
         (r#"{"Name": "x", "Nonsense": 1}"#, "Nonsense: unknown key"),
         (r#"{"Name": "x", "Prot": 1}"#, "Prot: unknown key; did you mean Port?"),
-        (r#"{"Name": "x", "Port": "80"}"#, "Port: a whole number without quotes belongs here, not a text"),
+        (r#"{"Name": "x", "Port": "80"}"#, "Port: a whole number without quotes belongs here, not a string"),
         (r#"{"Name": "x", "Port": 80.5}"#, "Port: a whole number without quotes belongs here, not a number"),
         (r#"{"Name": "x", "Tags": ["a", 1]}"#, "Tags[1]: a quoted string belongs here, not a number"),
         (

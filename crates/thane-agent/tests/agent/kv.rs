@@ -122,7 +122,7 @@ fn what_is_exported_is_the_same_when_it_is_imported() {
     assert_eq!(kv(&to, &["list"]), done("bytes\nhosts\nlimits\ntext\nvisits\n"));
     fs::write(file.path(), "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\"}\n").unwrap();
     let (code, _, text): (i32, String, String) = kv(&to, &["import", &file.path()]);
-    assert!(code == 1 && text.starts_with("Line 2 is no key: it must have one of"), "{text}");
+    assert!(code == 1 && text.starts_with("Line 2 is not a valid key: it must have one of"), "{text}");
     assert!(text.contains("Line 1 is written."), "{text}");
 }
 

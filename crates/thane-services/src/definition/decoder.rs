@@ -201,7 +201,7 @@ impl Decoder {
             Value::Null => "null",
             Value::Bool(_) => "true or false",
             Value::Float(_) | Value::Integer(_) => "a number",
-            Value::Text(_) => "a text",
+            Value::Text(_) => "a string",
             Value::Date(_) => "a date",
             Value::List(_) => "a list",
             Value::Map(_) => "a map",

@@ -161,9 +161,9 @@ struct Waiting {
 
 impl Import {
     fn add(&mut self, line: u64, document: Result<KeyDocument, Error>) -> Result<(), Failure> {
-        let (edits, flags) = document
-            .and_then(|document| self.edits(document))
-            .map_err(|reason| self.stop(line, &format!("{} {line} is no key: {reason}", self.unit.one)))?;
+        let (edits, flags) = document.and_then(|document| self.edits(document)).map_err(|reason| {
+            self.stop(line, &format!("{} {line} is not a valid key: {reason}", self.unit.one))
+        })?;
         for edit in edits {
             let size = edit.key.len() + edit.name.len() + edit.value.len();
             let (edits, bytes) = if self.is_consistent { consistent::AT_ONCE } else { AT_ONCE };
