@@ -1,4 +1,4 @@
-//! Programs that others wrote for Serf and for Consul, which Thane is tested with.
+//! Third-party Serf and Consul clients that Thane is tested with.
 
 use crate::{
     Outcome,
@@ -14,10 +14,10 @@ use std::{
     time::Instant,
 };
 
-/// Names the clients of others that could not be had, whose tests skip themselves then.
+/// The environment variable that lists the clients that could not be installed. Their tests are skipped.
 pub const WITHOUT_CLIENTS: &str = "THANE_WITHOUT_CLIENTS";
 
-/// A program of ours that uses the crate `serf-rpc`, with a lock file of its own.
+/// Our test binary for the `serf-rpc` crate. It has a separate lock file.
 const SERF_RPC: &str = "crates/thane-agent/tests/clients/serf_rpc/Cargo.toml";
 
 /// A client, and how to get it.
@@ -29,15 +29,15 @@ struct Client {
 }
 
 enum Source {
-    /// Python packages: the client, and all that it needs.
+    /// Python packages: the client and all its dependencies.
     Python(&'static [&'static str]),
-    /// A program of ours that uses a crate.
+    /// One of our test binaries, which uses the client's crate.
     Crate(&'static str),
-    /// A package of conda-forge with a program of the client's name.
+    /// A conda-forge package that contains a binary with the client's name.
     Conda(&'static str),
-    /// A Debian package with this program.
+    /// A Debian package that provides this binary.
     Debian(&'static str),
-    /// A program of the client's name, which is part of this Debian package.
+    /// A binary with the client's name, which is part of this Debian package.
     InDebian(&'static str),
     /// The contents of `/usr` in these Debian packages. They are only unpacked, because installing them would change the host's resolver.
     Unpacked(&'static [&'static str]),
@@ -89,7 +89,7 @@ const CLIENTS: [Client; 13] = [
         source: Source::Conda("prometheus=2.34.0"),
         tests: &["prometheus::prometheus_finds_targets_by_consuls_api_by_http_and_by_dns"],
     },
-    // The package of conda-forge has only the server.
+    // The conda-forge package contains only the server.
     Client {
         name: "promtool",
         source: Source::InDebian("prometheus"),
@@ -107,7 +107,7 @@ const CLIENTS: [Client; 13] = [
     },
     Client { name: "nginx", source: Source::Debian("nginx"), tests: &["nginx::nginx_follows_a_service"] },
     Client { name: "chromium", source: Source::Debian("chromium"), tests: PAGE },
-    // It has axe-core, which looks for barriers in pages.
+    // It includes axe-core, which finds accessibility problems in pages.
     Client {
         name: "axe",
         source: Source::Python(&["axe-playwright-python==0.1.8"]),
@@ -122,7 +122,7 @@ const PAGE: &[&str] = &[
     "page::the_picture_of_the_readme_is_made_of_real_agents",
 ];
 
-/// Those that take longer than they are worth with each change.
+/// Clients that are too slow to test with every change.
 const MORE: [Client; 9] = [
     Client {
         name: "envoy",
@@ -219,7 +219,7 @@ pub fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(Outcome::held_if(passed && without.is_empty()))
 }
 
-/// A program of others that Thane is compared with. `None`: it could not be installed; the reason has been printed.
+/// Returns a third-party binary that Thane is compared with. If it cannot be installed, prints the reason and returns `None`.
 pub fn program(name: &str) -> Result<Option<PathBuf>> {
     let client = CLIENTS.iter().find(|client| client.name == name).context("there is no such client")?;
     let folder = std::path::absolute(client.folder())?;
@@ -256,15 +256,15 @@ impl Client {
 
     fn install(&self, folder: &Path) -> Result<bool> {
         if let Source::Crate(manifest) = self.source {
-            // Cargo knows what of it is still good.
+            // Cargo decides what needs rebuilding.
             return install_crate(manifest, folder);
         }
         if folder.is_dir() {
             return Ok(true);
         }
-        // Complete under its name, or not there at all.
+        // Install under a temporary name, so that the final directory is either complete or absent.
         let partial = folder.with_extension("partial");
-        // Of a run that was interrupted: pip would keep what is in it.
+        // Remove the leftovers of an interrupted run, which pip would keep.
         _ = fs::remove_dir_all(&partial);
         let is_installed = match self.source {
             Source::Python(packages) => install_python(packages, &partial)?,
@@ -298,7 +298,7 @@ fn install_crate(manifest: &str, folder: &Path) -> Result<bool> {
     let is_built = process::succeeds(&mut build)?;
     if !is_built {
         println!("    the program of {manifest} could not be built; it needs crates.io once");
-        // A folder without the program would be taken for one with it.
+        // A directory without the binary would be mistaken for a complete installation.
         _ = fs::remove_dir_all(folder);
     }
     Ok(is_built)
@@ -315,7 +315,7 @@ fn install_conda(package: &str, folder: &Path) -> Result<bool> {
     Ok(is_installed)
 }
 
-/// The tests find the program where those of conda-forge are.
+/// Installs a Debian package, and links its binary to the location that conda-forge packages use, where the tests look.
 fn install_debian(package: &str, program: &str, folder: &Path) -> Result<bool> {
     if find_debian(program).is_none() && serf::install(package)? {
         serf::stop_service(package)?;
@@ -346,7 +346,7 @@ fn unpack_debian(packages: &[&str], folder: &Path) -> Result<bool> {
     Ok(is_unpacked)
 }
 
-/// Finds a program of a Debian package. Some are in folders that are not on everybody's PATH.
+/// Finds a binary from a Debian package. Some are in directories that are not on every user's PATH.
 fn find_debian(program: &str) -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let of_postgresql = versions.map(|version| version.path().join("bin"));

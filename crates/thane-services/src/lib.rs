@@ -1,7 +1,7 @@
 //! A member's registered services and their health checks.
 //!
-//! * [`definition`] has services and checks as people define them: in files, and in requests.
-//! * [`Registry`] has those of this member. It announces them through [`thane::services`], and finds them again after a restart.
+//! * [`definition`] parses service and check definitions from files and requests.
+//! * [`Registry`] holds this member's registrations. It announces them through [`thane::services`], and restores them after a restart.
 //! * [`document`] is re-exported from `thane-config`, which parses the JSON, TOML and HCL that definitions are written in.
 
 mod checks;

@@ -1,4 +1,4 @@
-//! Clusters whose members give messages one order: what the benchmark and the chaos of them have in common.
+//! Cluster setup shared by the benchmark and the chaos test of total order.
 
 pub(crate) mod bench;
 pub(crate) mod chaos;
@@ -26,11 +26,11 @@ use tokio::{
     time::timeout,
 };
 
-/// The topic that all publish to.
+/// The topic that all clients publish to.
 const TOPIC: &str = "ledger";
-/// Members that decide: the first ones of a herd.
+/// The number of voters. They are the first agents of a herd.
 const VOTERS: usize = 3;
-/// How long an agent may take to answer.
+/// Maximum time for an agent to respond.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PORT: u16 = 7373;
 /// The API token of all agents. An agent requires one to serve HTTP on an address other than loopback.
@@ -38,7 +38,7 @@ const TOKEN: &str = "lab";
 /// The configuration file that contains the token.
 const CONFIG: &str = "agent.json";
 
-/// What voters are told beside all else, and where they keep their data. It goes with this value.
+/// The voters' extra configuration and data directories, which are removed when this is dropped.
 #[derive(Debug)]
 struct Folders(PathBuf);
 
@@ -86,12 +86,12 @@ impl Folders {
 
 impl Drop for Folders {
     fn drop(&mut self) {
-        // What is left in the target folder harms nobody.
+        // Leftovers in the target directory are harmless.
         fs::remove_dir_all(&self.0).ok();
     }
 }
 
-/// A connection to an agent's RPC that many of can run at once.
+/// An async connection to an agent's RPC, so that many can run concurrently.
 #[derive(Debug)]
 struct Link {
     stream: TcpStream,
@@ -111,7 +111,7 @@ impl Link {
         Ok(link)
     }
 
-    /// Connects to an agent that may not listen yet.
+    /// Connects to an agent that may not be listening yet.
     async fn wait_for(ip: Ipv4Addr) -> Result<Self> {
         retry(|| Self::to(ip)).await
     }
@@ -130,7 +130,7 @@ impl Link {
         }
     }
 
-    /// Gives a command that only Thane's agent knows.
+    /// Sends a command that only Thane agents support.
     async fn call<C: RpcCommand>(&mut self, request: &C) -> Result<C::Answer> {
         self.seq += 1;
         let mut bytes = Vec::new();
@@ -148,7 +148,7 @@ impl Link {
         }
     }
 
-    /// What the agent says next.
+    /// Reads the agent's next message.
     async fn next(&mut self) -> Result<Incoming> {
         loop {
             if let Some(incoming) = self.decoder.next_incoming()? {
@@ -160,7 +160,7 @@ impl Link {
         }
     }
 
-    /// Publishes messages; the number of the first one.
+    /// Publishes messages, and returns the sequence number of the first.
     async fn publish(&mut self, messages: Vec<Vec<u8>>) -> Result<u64> {
         let publish: Publish = Publish { topic: TOPIC.to_owned(), messages, key: Vec::new() };
         match self.ask(&Request::Publish(publish)).await?.body {
@@ -179,7 +179,7 @@ impl Link {
         }
     }
 
-    /// All that the agent keeps, and has by now.
+    /// Reads all messages that the agent currently retains.
     async fn read_all(&mut self) -> Result<Vec<Message>> {
         let (mut all, mut from): (Vec<Message>, String) = (Vec::new(), "oldest".to_owned());
         loop {
@@ -199,7 +199,7 @@ impl Link {
         }
     }
 
-    /// Waits until all voters take part and have all; gives the number of the one that leads.
+    /// Waits until all voters are active and have caught up, and returns the leader's index.
     async fn leader(&mut self) -> Result<usize> {
         let begun = tokio::time::Instant::now();
         loop {
@@ -238,7 +238,7 @@ async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Res
     }
 }
 
-/// Defines the topic, and waits until the voters take messages and this agent knows the topic.
+/// Creates the topic, and waits until the voters accept messages and this agent knows the topic.
 async fn create(link: &mut Link, settings: &[(&str, &str)]) -> Result<()> {
     let settings = [("order", "total")].iter().chain(settings);
     let settings = settings.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
@@ -247,12 +247,12 @@ async fn create(link: &mut Link, settings: &[(&str, &str)]) -> Result<()> {
     Ok(())
 }
 
-/// A runtime for many clients at once.
+/// Creates a runtime for many concurrent clients.
 fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
-/// The program to run: the release build, or the one that was asked for.
+/// Returns the binary to run: the release build, unless a different binary was given.
 pub(crate) fn program(given: &str) -> Result<PathBuf> {
     if given.is_empty() {
         return crate::swarm::build_release();

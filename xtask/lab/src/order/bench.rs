@@ -29,13 +29,13 @@ use std::{
 use thane_wire::rpc::{Incoming, OrderVoter, Record, Request};
 use tokio::{sync::Semaphore, task::JoinSet, time::Instant};
 
-/// Bytes of a message.
+/// The size of a message.
 const BYTES: usize = 256;
-/// Members that a message is spread to.
+/// The number of members that a message is delivered to.
 const MEMBERS: usize = 50;
-/// Messages that a subscriber is behind.
+/// The number of messages by which a subscriber is behind.
 const BACKLOG: u64 = 1_000_000;
-/// How long a herd may take to come together.
+/// Maximum time for a herd to form a cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const PARTS: [&str; 9] =
@@ -165,7 +165,7 @@ async fn rate(program: &Path, clients: usize, time: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Locks that are taken and released.
+/// Measures the rate of acquiring and releasing locks.
 async fn locks(program: &Path, clients: usize, time: Duration) -> Result<()> {
     println!("==> {VOTERS} voters; a lock is taken and released in a session that exists");
     let folders = Folders::make("locks")?;
@@ -204,7 +204,7 @@ async fn failover(program: &Path, rounds: usize) -> Result<()> {
     let mut pauses: Vec<Duration> = Vec::new();
     for _ in 0..rounds {
         let leader: usize = link.leader().await?;
-        // At any moment between two heartbeats.
+        // Vary the moment within the heartbeat interval.
         let until: Instant = Instant::now() + Duration::from_millis(300 + pauses.len() as u64 * 37 % 400);
         while Instant::now() < until {
             link.publish(vec![b"before".to_vec()]).await?;
@@ -225,7 +225,7 @@ async fn failover(program: &Path, rounds: usize) -> Result<()> {
     Ok(())
 }
 
-/// From the answer to the publisher until the last member has told its subscriber; the same of a user event.
+/// Measures the time from a message's acknowledgment until the last member delivers it, compared with a user event.
 async fn spread(program: &Path, rounds: usize) -> Result<()> {
     println!("==> Delivery of a message to {MEMBERS} members, {rounds} times, compared with a user event");
     let folders: Folders = Folders::make("spread")?;
@@ -243,7 +243,7 @@ async fn spread(program: &Path, rounds: usize) -> Result<()> {
             let mut from: String = loop {
                 match link.read("now", Duration::ZERO, false).await {
                     Ok(part) => break part.cursor,
-                    // The topic is on its way.
+                    // The topic has not reached this member yet.
                     Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
                 }
             };
@@ -307,7 +307,7 @@ async fn spread(program: &Path, rounds: usize) -> Result<()> {
     Ok(())
 }
 
-/// How fast a subscriber gets what it missed.
+/// Measures how fast a subscriber catches up.
 async fn backlog(program: &Path) -> Result<()> {
     println!("==> A subscriber is {BACKLOG} messages behind");
     let folders: Folders = Folders::make("backlog")?;

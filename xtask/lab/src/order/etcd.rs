@@ -1,4 +1,4 @@
-//! Real etcd, with as many voters, asked by its own protocol: gRPC on HTTP/2.
+//! A real etcd cluster with the same number of voters, accessed through its native gRPC protocol.
 
 use super::{http::Http, load::Client, retry};
 use crate::{
@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 
-/// Starts servers at these addresses. They are killed when the value goes.
+/// Starts servers at these addresses. They are killed when the result is dropped.
 pub(super) fn start(folder: &Path, ips: &[Ipv4Addr]) -> Result<Vec<Killed>> {
     ensure!(find("etcd").is_some() || serf::install("etcd-server")?, "install the package `etcd-server`");
     let peers: Vec<String> =
@@ -81,7 +81,7 @@ impl Client for Etcd {
         let stream: TcpStream = TcpStream::connect(SocketAddr::from((to, CLIENT_PORT))).await?;
         stream.set_nodelay(true)?;
         let (requests, connection) = h2::client::handshake(stream).await?;
-        // It ends with the connection.
+        // The task exits when the connection closes.
         tokio::spawn(async move { drop(connection.await) });
         Ok(Self { requests, uri: format!("http://{to}:{CLIENT_PORT}") })
     }
@@ -93,7 +93,7 @@ impl Client for Etcd {
     }
 }
 
-/// A field of bytes in a message of Protocol Buffers.
+/// A bytes field in a Protocol Buffers message.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2][..], &varint(bytes.len() as u64), bytes].concat()
 }

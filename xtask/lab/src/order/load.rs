@@ -1,4 +1,4 @@
-//! Clients that publish one message after the other, many at once.
+//! A load generator: many concurrent clients, each publishing one message at a time.
 
 use super::Link;
 use crate::costs::cpu_time;
@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use std::{future::Future, iter, net::Ipv4Addr, process, time::Duration};
 use tokio::{task::JoinSet, time::Instant};
 
-/// Whoever can be asked to store a message, and answers when it is on the disks of a majority.
+/// A client that stores a message, and returns once a majority has it on disk.
 pub(super) trait Client: Sized + Send + 'static {
     fn connect(to: Ipv4Addr) -> impl Future<Output = Result<Self>> + Send;
     fn put(&mut self, number: u64, message: &[u8]) -> impl Future<Output = Result<()>> + Send;
@@ -22,7 +22,7 @@ impl Client for Link {
     }
 }
 
-/// How fast messages were taken.
+/// The measured throughput and latency.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rate {
     pub(super) each_second: f64,
@@ -32,10 +32,10 @@ pub(super) struct Rate {
     pub(super) client_cores: f64,
 }
 
-/// Before this, nothing is counted.
+/// The initial period that is excluded from the measurement.
 pub(super) const WARM_UP: Duration = Duration::from_secs(2);
 
-/// Has so many clients publish messages of this size for so long, each the next one when it has its answer.
+/// Runs this many clients for this long. Each publishes a message of this size as soon as its previous one is acknowledged.
 pub(super) async fn load<C: Client>(
     to: &[Ipv4Addr],
     clients: usize,

@@ -1,4 +1,4 @@
-//! Clients that take a lock and release it, in a session that exists.
+//! Clients that acquire and release a lock in an existing session.
 
 use super::{
     Link,
@@ -16,13 +16,13 @@ use thane_wire::rpc::{ChangeSession, ConsistentEdit, TakeLock, WriteConsistentKe
 /// Longer than a measurement, so that no session has to be renewed.
 const LEASE: Duration = Duration::from_secs(600);
 
-/// The number of the next client: each has a lock of its own.
+/// Returns a unique name, so that each client has a separate lock.
 fn next() -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     format!("locks/{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// A client of Thane with its session.
+/// A Thane client with its session.
 pub(super) struct Locks {
     link: Link,
     key: String,
@@ -61,7 +61,7 @@ impl Client for Locks {
     }
 }
 
-/// A client of etcd, which locks as etcd's own library does: it creates a key if there is none, and deletes it.
+/// An etcd client that locks as etcd's own library does: it creates a key if it does not exist, and deletes it.
 pub(super) struct EtcdLocks {
     etcd: Etcd,
     key: String,
@@ -78,7 +78,7 @@ impl Client for EtcdLocks {
     }
 }
 
-/// Locks and unlocks a second: of many clients, and of one at the leader.
+/// Measures lock cycles per second, for many clients and for a single client at the leader.
 pub(super) async fn rates<C: Client>(
     ips: &[Ipv4Addr],
     leader: Ipv4Addr,
@@ -88,7 +88,7 @@ pub(super) async fn rates<C: Client>(
     Ok([load::<C>(ips, clients, 0, time).await?, load::<C>(&[leader], 1, 0, time).await?])
 }
 
-/// The time until another client has a lock whose holder has vanished right after it began its lease.
+/// Measures the time until a waiter acquires a lock whose holder vanished right after starting its lease.
 pub(super) async fn handover(ips: &[Ipv4Addr], lease: Duration) -> Result<Duration> {
     let (mut heir, mut holder) = (Locks::connect(ips[0]).await?, Locks::open(ips[1], lease).await?);
     let take = |client: &Locks| TakeLock {

@@ -89,7 +89,7 @@ fn go_duration(millis: u64) -> String {
     }
 }
 
-/// The fields of a request. Their names are case-insensitive.
+/// The fields of a request. Case and underscores in their names are ignored.
 struct Fields(Map<String, Value>);
 
 impl Fields {
