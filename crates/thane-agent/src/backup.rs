@@ -26,6 +26,8 @@ pub(crate) use self::summary::Summary;
 const FORMAT: u64 = 2;
 /// Maximum size of a backup's data before compression. A restore holds all of it in memory.
 pub(crate) const BYTES_MAX: u64 = 4 << 30;
+/// The store has this key while a restore is incomplete.
+pub(crate) const RESTORE_MARKER: &str = ".thane/restore-in-progress";
 /// Added to the format in Consul's `Version` field, so that a Consul server rejects the file instead of loading it.
 const CONSUL_VERSION_OFFSET: u64 = 1000;
 

@@ -69,7 +69,14 @@ pub(crate) fn for_terminal(text: &str) -> Cow<'_, str> {
 
 /// Escapes everything that would end a line or move the cursor, so that text from other members cannot pose as a row or a log line.
 pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
-    let is_unsafe = |c: char| (c.is_control() && c != '\t') || matches!(c, '\u{2028}' | '\u{2029}');
+    escape(text, |c| (c.is_control() && c != '\t') || is_line_break(c))
+}
+
+fn is_line_break(c: char) -> bool {
+    matches!(c, '\n'..='\r' | '\u{85}' | '\u{2028}' | '\u{2029}')
+}
+
+fn escape(text: &str, is_unsafe: fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(is_unsafe) {
         return Cow::Borrowed(text);
     }
@@ -89,7 +96,8 @@ pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
 ///
 /// Differs from Serf: a `|` in a cell is just a character, where Serf would break the cell in two, and line breaks are escaped.
 pub(crate) fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
-    let rows: Vec<_> = rows.iter().map(|row| row.each_ref().map(|cell| one_line(cell.trim()))).collect();
+    let rows: Vec<_> =
+        rows.iter().map(|row| row.each_ref().map(|cell| escape(cell.trim(), is_line_break))).collect();
     let mut widths = [0; COLUMNS];
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {

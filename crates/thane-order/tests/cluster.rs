@@ -345,10 +345,10 @@ async fn wrong_settings_are_refused_with_what_to_do() {
     let refused = |settings: Settings| settings.start(&node).unwrap_err();
     assert_eq!(refused(Order::voters(["a", "b", "c"])), StartError::NoFolder { name: "a".into() });
     for (settings, problem) in [
-        (Order::voters(["a", "b", "b"]), "named twice"),
-        (Order::voters(["b"]).groups(9), "9 groups cannot be"),
+        (Order::voters(["a", "b", "b"]), "appears twice"),
+        (Order::voters(["b"]).groups(9), "invalid number of groups: 9"),
         (Order::voters((0..12).map(|it| it.to_string())), "12 voters are too many"),
-        (Order::voters(["a,b"]), "has a comma"),
+        (Order::voters(["a,b"]), "contains a comma"),
         (Order::voters(["a"]).folder("/proc/nowhere"), "/proc/nowhere"),
     ] {
         let refused = refused(settings).to_string();

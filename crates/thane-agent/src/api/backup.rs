@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::json::RestoreDocument;
 pub(crate) use self::restore::{Restore, Upload};
 pub(crate) use self::save::Download;
-pub(crate) use self::store::MARKER as RESTORE_MARKER;
 use super::{Caller, Consistency, Context, Operation, View};
 
 /// Maximum number of backups that are being downloaded or uploaded.

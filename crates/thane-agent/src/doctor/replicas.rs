@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::finding::{Finding, Severity, some_of};
 use super::view::View;
-use crate::api::backup::RESTORE_MARKER;
+use crate::backup::RESTORE_MARKER;
 use crate::format::span;
 
 /// The usage in percent at which a key space is reported as nearly full, and as full. The alert rules use the same

@@ -491,6 +491,10 @@ impl Host {
 /// Words separated by one space, and tags in one order: Serf shows them in any.
 fn words(text: &str) -> String {
     let sorted = |word: &str| {
+        // A trailing comma is punctuation, not a list.
+        if word.ends_with(',') {
+            return word.to_owned();
+        }
         let mut tags: Vec<&str> = word.split(',').collect();
         tags.sort_unstable();
         tags.join(",")

@@ -15,7 +15,7 @@ const ALPHA_IP: &str = "127.0.84.1";
 const BY_LUCK: [&str; 5] = [
     "this node did not run for",
     "suspecting ",
-    "answering a suspicion by ",
+    "refuting a suspicion by ",
     "Was able to connect to ",
     "Failed fallback ping: ",
 ];

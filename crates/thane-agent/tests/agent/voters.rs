@@ -153,7 +153,7 @@ fn a_majority_that_is_missing_is_named_with_what_to_do() {
     assert!(all.contains("Restart b, c with the same -data-dir"), "{all}");
     let (is_well, all) = said(&a, &["doctor"]);
     assert!(!is_well && all.contains("no quorum (1 of the 2 required voters available)"), "{all}");
-    assert!(!all.contains("thane order remove"), "that needs a majority: {all}");
+    assert!(!all.contains("remove the voter"), "that needs a majority: {all}");
 }
 
 #[test]

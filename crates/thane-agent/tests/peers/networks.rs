@@ -119,8 +119,7 @@ fn sf_256_a_member_that_knows_no_networks_is_served_by_those_that_do() {
                 let accusation = format!("{accuses} {}", member.name());
                 cluster.wait_for("an accusation and its refutation", || {
                     let (log, answers) = (third.log(), member.log());
-                    let is_refuted =
-                        log.contains(&accusation) && answers.contains("memberlist: answering a ");
+                    let is_refuted = log.contains(&accusation) && answers.contains("memberlist: refuting a ");
                     if is_refuted { Ok(()) } else { Err(format!("{log}\n{answers}")) }
                 });
                 let alive = format!("-name={}", member.name());

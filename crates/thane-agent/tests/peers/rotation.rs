@@ -148,7 +148,10 @@ fn sf_579_a_member_returns(kind: Kind) {
         let [old, new] = [KEYS[0], KEYS[1]];
         for flag in ["-install", "-use"] {
             let answer = step(cluster, live[0], Kind::Thane, flag, new);
-            assert!(answer.stderr.contains(&format!("they have failed: {}. ", away.name())), "{answer:#?}");
+            assert!(
+                answer.stderr.contains(&format!("Skipped failed members: {}. ", away.name())),
+                "{answer:#?}"
+            );
         }
         wait_for_keys(cluster, &live, &[new, old]);
         wait_for_keys(cluster, &[away], &[old]);

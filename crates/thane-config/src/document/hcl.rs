@@ -353,7 +353,7 @@ mod tests {
         for (text, expected) in [
             ("a = w", "strings must be in double quotes: \"w\" at Some(4)"),
             ("a = 10s", "10s is not a number; if it is a string, put it in double quotes at Some(4)"),
-            ("a { b = 1", "this { has no end: a } is missing at Some(2)"),
+            ("a { b = 1", "this { is never closed: a } is missing at Some(2)"),
             ("a = [1", "this [ is never closed: a ] is missing at Some(4)"),
             ("a = 1 }", "this } has no matching { at Some(6)"),
             ("a: 1", "expected = or {, found ':' at Some(1)"),

@@ -13,9 +13,8 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::now;
-use crate::backup::StoreKey;
+use crate::backup::{RESTORE_MARKER, StoreKey};
 
-pub(crate) const MARKER: &str = ".thane/restore-in-progress";
 /// How long the deletion of the marker may take to arrive from the agent that ran the restore.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of edits in one write, and their approximate maximum size.
@@ -26,18 +25,18 @@ const KEYS_PER_TURN: usize = 1024;
 
 /// Waits briefly for the marker to disappear, so that a backup right after a restore succeeds on every agent.
 pub(super) async fn wait_for_restore(kv: &Kv) -> Result<(), Error> {
-    let mut changes = kv.watch(MARKER)?;
+    let mut changes = kv.watch(RESTORE_MARKER)?;
     _ = timeout(MARKER_TIMEOUT, async {
-        while kv.get(MARKER).is_some() && changes.next().await.is_some() {}
+        while kv.get(RESTORE_MARKER).is_some() && changes.next().await.is_some() {}
     })
     .await;
     Ok(())
 }
 
 pub(super) fn saved(entries: BTreeMap<Arc<str>, Entry>) -> Result<Vec<StoreKey>, Error> {
-    if entries.contains_key(MARKER) {
+    if entries.contains_key(RESTORE_MARKER) {
         return Err(Error::conflict(format!(
-            "a restore is in progress or was interrupted; let it finish, run it again, or accept the current data with 'thane kv delete {MARKER}'"
+            "a restore is in progress or was interrupted; let it finish, run it again, or accept the current data with 'thane kv delete {RESTORE_MARKER}'"
         )));
     }
     let key = |Entry { key, value, ends, .. }| StoreKey { key, value, expires: ends };
@@ -45,11 +44,11 @@ pub(super) fn saved(entries: BTreeMap<Arc<str>, Entry>) -> Result<Vec<StoreKey>,
 }
 
 pub(super) async fn mark_incomplete(kv: &Kv) -> Result<(), Error> {
-    Ok(kv.put(MARKER, jiff::Timestamp::now().to_string()).await?)
+    Ok(kv.put(RESTORE_MARKER, jiff::Timestamp::now().to_string()).await?)
 }
 
 pub(super) async fn mark_complete(kv: &Kv) -> Result<(), Error> {
-    Ok(kv.delete(MARKER).await?)
+    Ok(kv.delete(RESTORE_MARKER).await?)
 }
 
 /// Makes the keys under `prefix` equal to `keys`, and returns how many of them have not expired. Keys that already match are not
@@ -62,7 +61,7 @@ pub(super) async fn restore(
 ) -> Result<u64, Error> {
     let started = now();
     let keys: Vec<&StoreKey> = keys.iter().filter(|key| key.expires.is_none_or(|at| at > started)).collect();
-    let wanted: BTreeSet<&str> = keys.iter().map(|key| &*key.key).chain([MARKER]).collect();
+    let wanted: BTreeSet<&str> = keys.iter().map(|key| &*key.key).chain([RESTORE_MARKER]).collect();
     let mut batch = Batch { kv, edits: Vec::new(), bytes: 0 };
     // Deleting first makes room in a store that is nearly full.
     for (index, entry) in kv.list(prefix).enumerate() {

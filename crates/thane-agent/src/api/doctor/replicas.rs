@@ -8,7 +8,7 @@ use thane_wire::rpc::Stats;
 
 use super::survey::{self, Survey};
 use crate::api::Agent;
-use crate::api::backup::RESTORE_MARKER;
+use crate::backup::RESTORE_MARKER;
 use crate::replicas::{CONSISTENT, Replicas};
 
 /// The limits are part of the diagnosis, because `thane doctor` may be of a different release than the agent.

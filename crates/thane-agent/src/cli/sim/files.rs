@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn what_is_no_text_is_told_by_its_beginning() {
         for (head, says) in
-            [(&b"\x1f\x8b\x08"[..], "compressed"), (b"PK\x03\x04", "spreadsheet"), (&[0; 64], "no text")]
+            [(&b"\x1f\x8b\x08"[..], "compressed"), (b"PK\x03\x04", "spreadsheet"), (&[0; 64], "binary")]
         {
             assert!(check_head(head).is_err_and(|why| why.contains(says)), "{head:?}");
         }

@@ -197,7 +197,7 @@ fn invalid_requests_for_locks_are_rejected_before_the_voters_are_asked() {
         ("PUT", "sessions/7", "", "\"7\""),
         ("PUT", "locks/job", "", "'session' is required"),
         ("PUT", &format!("locks/job?session={session}&wait=1m"), "", "the maximum is 30s"),
-        ("POST", "consistent", r#"[{"key": "a", "action": "count"}]"#, "no edit \"count\""),
+        ("POST", "consistent", r#"[{"key": "a", "action": "count"}]"#, "unknown action \"count\""),
         (
             "POST",
             "consistent",

@@ -77,7 +77,7 @@ fn a_wrong_filter_says_where_and_what() {
         ("Port is empty", "Port is never empty"),
         ("1 in Port", "Port does not contain strings"),
         ("Tags matches x", "Tags is not a string"),
-        ("ID matches \"(\"", "never closed"),
+        ("ID matches \"(\"", "unclosed group"),
         ("ID matches `(x{1000}){1000}`", "invalid pattern"),
         ("ID = web", "character 4: compare with =="),
         ("ID web", "character 4: expected ==, !=, in"),
