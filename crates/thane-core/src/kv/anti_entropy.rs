@@ -483,9 +483,11 @@ impl Replica {
                         self.accept_deletion(contents, it);
                     }
                 }
-                // The peer has nothing in this range. It will request the remainder later.
+                // The peer has nothing in this range, and can request the remainder later. A replica that is catching
+                // up cannot wait for that: only the reply to a write tells it whether the write was deleted.
                 Part::Copy { from, until } if from <= until => {
-                    let writes = contents.within(from..=until).take(GIVEN_MAX);
+                    let most = if self.judge.is_settled() { GIVEN_MAX } else { usize::MAX };
+                    let writes = contents.within(from..=until).take(most);
                     session.todo.extend(writes.flat_map(|(hash, _, writes)| {
                         writes.iter().map(move |write| Step::Give(WriteRef { hash, dot: write.dot }))
                     }));
@@ -606,14 +608,19 @@ impl Replica {
             }
         }
         write_steps(contents, &mut steps, &mut message, |_| ());
-        // List the writes that did not fit, so that the peer can request them.
-        let mut offered = Vec::new();
+        // List the writes that did not fit, so that the peer can request them. Deletions are never left out, because
+        // the peer would end the session without them.
+        let (mut offered, mut dead) = (Vec::new(), Vec::new());
         for step in steps {
             match step {
                 Step::Look(span) => message.push(&Part::Later(span)),
                 Step::Give(it) | Step::Offer(it) => offered.push(it),
+                Step::Dead(it) => dead.push(it),
                 _ => {}
             }
+        }
+        if !dead.is_empty() {
+            message.push(&Part::Dead(dead));
         }
         if !offered.is_empty() {
             message.push(&Part::Offer(offered));

@@ -172,7 +172,8 @@ impl Judge {
         self.verdict
     }
 
-    fn is_settled(&self) -> bool {
+    /// Whether this replica has caught up, and has not been cut off since.
+    pub(crate) fn is_settled(&self) -> bool {
         self.has_loaded && self.verdict == Verdict::Current
     }
 

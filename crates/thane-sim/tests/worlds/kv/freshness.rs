@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use thane_core::kv::command::{Action, Edit};
 use thane_core::{Config, Freshness, Replay};
+use thane_sim::check::contents;
 use thane_sim::{Crash, HostId, Quality, World};
 
-use super::{Cluster, put};
+use super::{Cluster, edit, put};
 
 const KEYS: usize = 400;
 const MINUTE: Duration = Duration::from_secs(60);
@@ -23,9 +25,13 @@ fn newcomer(world: &mut World, name: &str) -> HostId {
     let config = Config::lan(name, world.next_addr());
     let host = world.add_host(Config { kv: true, ..config });
     world.start(host);
+    expect_join(world, host);
+    host
+}
+
+fn expect_join(world: &mut World, host: HostId) {
     let command = thane_core::kv::expect_join(Duration::from_secs(15));
     world.command(host, |node, now| node.command_layer(now, thane_core::kv::NUMBER, &command).unwrap());
-    host
 }
 
 fn join(world: &mut World, host: HostId, seeds: &[HostId]) {
@@ -70,6 +76,48 @@ fn members_that_join_together_never_serve_a_partial_copy() {
         assert!(has_seen_partial_copy, "seed {seed}: the copy was too fast to observe");
         assert!(newcomers.iter().all(|host| world.store(*host).unwrap().len() == KEYS), "seed {seed}");
     }
+}
+
+/// Changes every key while a member is down, and checks what the member has at the moment when it stops loading.
+fn returns_with_every_change(keys: usize, change: impl Fn(&str) -> Edit) {
+    let keys: Vec<_> = (0..keys).map(|key| format!("key/{key}")).collect();
+    let mut cluster = Cluster::new(0, Quality::good(), &[false, true]);
+    let (stayer, returner) = (cluster.hosts[0], cluster.hosts[1]);
+    for batch in keys.chunks(100) {
+        cluster.write(0, batch.iter().map(|key| put(key, "old")).collect()).unwrap();
+    }
+    cluster.settle(MINUTE);
+    cluster.world.run_for(Duration::from_secs(5));
+    cluster.world.crash(returner, Crash::Process);
+    for batch in keys.chunks(100) {
+        cluster.write(0, batch.iter().map(|key| change(key)).collect()).unwrap();
+    }
+    // Gossip about the changes ends, so only a comparison can deliver them.
+    cluster.world.run_for(2 * MINUTE);
+
+    cluster.world.restart(returner);
+    expect_join(&mut cluster.world, returner);
+    assert_eq!(cluster.view(1).len(), keys.len());
+    join(&mut cluster.world, returner, &[stayer]);
+    let deadline = cluster.world.now() + Duration::from_secs(10);
+    while !freshness(&cluster.world, returner).is_loaded() && cluster.world.now() < deadline {
+        cluster.world.run_for(Duration::from_micros(200));
+    }
+    assert_eq!(freshness(&cluster.world, returner), Freshness::Current);
+    let (expected, actual) = (contents(cluster.view(0)), contents(cluster.view(1)));
+    let outdated = keys.iter().filter(|key| actual.get(*key) != expected.get(*key)).count();
+    assert_eq!(outdated, 0);
+}
+
+#[test]
+fn a_member_that_missed_many_deletions_loads_until_it_has_applied_them() {
+    // More keys than a current replica would send to an empty peer in one comparison.
+    returns_with_every_change(10_000, |key| edit(key, Action::Delete));
+}
+
+#[test]
+fn a_member_that_missed_more_updates_than_fit_in_a_message_keeps_no_old_values() {
+    returns_with_every_change(3000, |key| put(key, &"v".repeat(400)));
 }
 
 #[test]
