@@ -72,7 +72,14 @@ async fn any_agent_changes_an_external_service() {
     let found = ask(b.http, &Request::get("/v1/catalog/service/mail")).await.json();
     assert_eq!((found.as_array().unwrap().len(), &found[0]["ServicePort"]), (1, &json!(26)));
     until(&a, "/v1/catalog/service/mail", |found| found[0]["ServicePort"] == 26).await;
-    assert_eq!(put(&b, "/v1/catalog/deregister", &json!({ "Node": "ext" })).await.0, 200);
+    let mut nested = mail(27);
+    nested["Service"]["Check"] = json!({ "TTL": "1s", "Status": "critical" });
+    assert_eq!(put(&b, "/v1/catalog/register", &nested).await.0, 400);
+    for misplaced in [json!({ "Node": "ext", "ID": "mail" }), mail(26)] {
+        assert_eq!(put(&b, "/v1/catalog/deregister", &misplaced).await.0, 400, "{misplaced}");
+    }
+    let from_go = json!({ "Node": "EXT", "Address": "", "Datacenter": "", "ServiceID": "", "CheckID": "" });
+    assert_eq!(put(&b, "/v1/catalog/deregister", &from_go).await.0, 200);
     until(&b, "/v1/catalog/nodes", |it| it.as_array().unwrap().len() == 2).await;
 }
 

@@ -134,7 +134,8 @@ async fn apply(
         let service = change.registration.service.ok_or_else(|| managed_by_agent(&name))?;
         return Ok(registry.override_tags(&service.id, service.tags).await?);
     }
-    let part = change.part();
+    change.ensure_deregistrable()?;
+    let (name, part) = services.catalog().read().as_registered(&name, &change.part());
     // Consul accepts this, but the member's agent soon registers everything again.
     let is_only_on_live_member = {
         let index = services.catalog().read();

@@ -154,6 +154,12 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceSpec> {
 pub(super) fn read_entry(from: &mut Decoder, tree: &Tree) -> Service {
     let mut draft = Draft::default();
     from.fields(&[FIELDS, IN_CATALOG], tree, &mut draft);
+    if !(draft.check.is_empty() && draft.checks.is_empty()) {
+        from.fault(
+            tree.at,
+            "checks cannot be nested here: put Check or Checks next to Service, with a ServiceID",
+        );
+    }
     if draft.service.weights.passing <= 0 {
         // The Go client sends zeros when the caller sets no weights.
         draft.service.weights = Weights::default();

@@ -22,6 +22,9 @@
 //! Each node, service and check is one key of the [system store](crate::Node::system), so changes need no quorum, and concurrent changes
 //! of different parts merge. Of two concurrent registrations of the same part, the later one wins. A registration wins over a concurrent
 //! deregistration.
+//!
+//! Keys are replicated one by one, so the record of a node or service names its checks. A check that is named but missing counts as
+//! critical: an instance never looks healthier than it was registered.
 
 mod copies;
 pub(super) mod item;
@@ -180,7 +183,8 @@ impl ExternalServices {
         self.change(|plan| plan.register(registration)).await
     }
 
-    /// Removes a part of an external node or of a failed member. The part need not exist, and live members are not affected.
+    /// Removes a part of an external node or of a failed member. The part need not exist, and live members are not affected. If nothing
+    /// has exactly this name, case is ignored.
     ///
     /// A failed member's records reappear if the member does.
     ///

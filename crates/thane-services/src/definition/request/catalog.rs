@@ -36,6 +36,22 @@ impl CatalogChange {
         }
     }
 
+    /// Checks that a deregistration does not remove the whole node because it names a part with the keys of a registration.
+    ///
+    /// # Errors
+    /// If it has `ID`, `Service` or a check, but neither `ServiceID` nor `CheckID`.
+    pub fn ensure_deregistrable(&self) -> Result<(), RequestError> {
+        let Registration { node, service, checks, .. } = &self.registration;
+        let keys =
+            [("ID", !node.id.is_empty()), ("Service", service.is_some()), ("Check", !checks.is_empty())];
+        match keys.into_iter().find(|(_, is_set)| *is_set) {
+            Some((key, _)) if self.part() == Part::Node => Err(RequestError::Invalid(format!(
+                "{key}: a deregistration has no such key; use ServiceID or CheckID, or only Node to remove the whole node"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks what only a registration requires.
     ///
     /// # Errors
@@ -91,7 +107,8 @@ impl External {
     }
 }
 
-/// Reads the body of `catalog/register` or `catalog/deregister`. For the former, also call [`CatalogChange::ensure_registrable`].
+/// Reads the body of `catalog/register` or `catalog/deregister`. Also call [`CatalogChange::ensure_registrable`] or
+/// [`CatalogChange::ensure_deregistrable`].
 ///
 /// # Errors
 /// The first problem in the body.

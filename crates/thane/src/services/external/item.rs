@@ -2,15 +2,16 @@
 //!
 //! | key | value |
 //! | --- | --- |
-//! | `catalog/NODE/node`, `catalog/NODE/service/ID`, `catalog/NODE/check/ID` | an external node, service or check |
+//! | `catalog/NODE/node`, `catalog/NODE/service/ID`, `catalog/NODE/check/ID` | an external node, service or check, or the tombstone of a check |
 //! | `removed/MEMBER/NODE/...` | a deregistration of something that a failed member announces |
 //! | `imported/MEMBER` | a receipt, while a member moves its external services into the store |
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
 use thane_wire::gossip::digest;
-use thane_wire::wire::{self, wire};
+use thane_wire::wire::{self, Last, wire};
 
 use super::{ExternalCheck, ExternalNode, PREFIX, Part};
 use crate::kv::{Action, Edit, Entry};
@@ -36,6 +37,12 @@ pub(crate) enum Item {
         check: ExternalCheck,
     },
     Removal(Removal),
+    /// Takes the place of a deregistered check while a node or service still names it. Rewriting that record instead would undo its
+    /// concurrent deregistration.
+    Tombstone {
+        node: String,
+        check: String,
+    },
 }
 
 /// Hides a part of a node for as long as the member that announces it is failed.
@@ -53,6 +60,8 @@ pub(crate) struct Removal {
 pub(crate) struct Stamped {
     pub(crate) stamp: u64,
     pub(crate) item: Item,
+    /// For a node or service, the IDs of the checks that it had when it was written.
+    pub(crate) checks: Vec<String>,
 }
 
 wire! {
@@ -60,8 +69,10 @@ wire! {
     struct ExternalCheck { service_id, check, definition }
     enum Part { 1 Node, 2 Service(id), 3 Check(id) }
     struct Removal { owner, node, part }
-    enum Item { 1 Node(node), 2 Service { node, service }, 3 Check { node, check }, 4 Removal(removal) }
-    struct Stamped { stamp, item }
+    enum Item {
+        1 Node(node), 2 Service { node, service }, 3 Check { node, check }, 4 Removal(removal), 5 Tombstone { node, check }
+    }
+    struct Stamped { stamp, item, checks: Last }
     struct Versioned { version, stamped } => is_known
 }
 
@@ -83,19 +94,53 @@ impl Item {
             Self::Service { node, service } => key(node, &Part::Service(service.id.clone())),
             Self::Check { node, check } => key(node, &Part::Check(check.check.id.clone())),
             Self::Removal(Removal { owner, node, part }) => removal_key(owner, node, part),
+            Self::Tombstone { node, check } => key(node, &Part::Check(check.clone())),
+        }
+    }
+
+    /// For the items that have checks: the node, and the ID of the service, which is empty for the node itself.
+    pub(crate) fn as_parent(&self) -> Option<(&str, &str)> {
+        match self {
+            Self::Node(node) => Some((&node.name, "")),
+            Self::Service { node, service } => Some((node, &service.id)),
+            Self::Check { .. } | Self::Removal(_) | Self::Tombstone { .. } => None,
+        }
+    }
+
+    /// For a check or its tombstone: the node, and the ID of the check.
+    pub(crate) fn as_check(&self) -> Option<(&str, &str)> {
+        match self {
+            Self::Check { node, check } => Some((node, &check.check.id)),
+            Self::Tombstone { node, check } => Some((node, check)),
+            Self::Node(_) | Self::Service { .. } | Self::Removal(_) => None,
         }
     }
 }
 
 impl Stamped {
-    /// The stamp of an item that was imported from an earlier release. Any registration is newer.
-    pub(crate) const IMPORTED: u64 = 0;
+    /// The stamp of a node that was created only because a service or check needed one. Any other value wins.
+    pub(crate) const PROVISIONAL: u64 = 0;
+    /// The stamp of an item that was taken over from a failed member of an earlier release, and of the removal that hides the original.
+    /// That member may have a newer value.
+    pub(crate) const ADOPTED: u64 = 1;
+    /// The stamp of an item that a member has imported from its earlier release. Any registration is newer.
+    pub(crate) const IMPORTED: u64 = 2;
 
-    /// Returns the winner among the readable values of an entry.
+    /// An item that names no checks.
+    pub(crate) fn new(stamp: u64, item: Item) -> Self {
+        Self { stamp, item, checks: Vec::new() }
+    }
+
+    /// Returns the winner among the readable values of an entry. It names the checks of all of them.
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
         let values = entry.others.iter().rev().chain([&entry.value]);
         let readable = values.filter_map(|value| Self::decode(value.bytes()?));
-        readable.filter(|stamped| *stamped.item.key() == *entry.key).max_by_key(|stamped| stamped.stamp)
+        let mut checks = BTreeSet::new();
+        let winner = readable
+            .filter(|stamped| *stamped.item.key() == *entry.key)
+            .inspect(|stamped| checks.extend(stamped.checks.iter().cloned()))
+            .max_by_key(|stamped| stamped.stamp)?;
+        Some(Self { checks: checks.into_iter().collect(), ..winner })
     }
 
     pub(crate) fn decode(value: &Bytes) -> Option<Self> {
@@ -133,6 +178,11 @@ pub(crate) fn removals_prefix(owner: &str) -> String {
 
 pub(crate) fn receipt_key(member: &str) -> String {
     format!("imported/{}", segment(member))
+}
+
+/// The service with this ID, or the node if the ID is empty.
+pub(crate) fn parent(service: &str) -> Part {
+    if service.is_empty() { Part::Node } else { Part::Service(service.to_owned()) }
 }
 
 fn suffix(part: &Part) -> String {

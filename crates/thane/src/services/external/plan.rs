@@ -1,8 +1,9 @@
 //! Decides which edits of the system store a request needs. Nothing here has side effects.
 //!
 //! Other replicas may apply edits one by one, and usually do so in order. So checks are written before their service and deleted after
-//! it: an instance should not look healthy merely because its check is missing.
+//! it. In any other order, the instance is critical until all edits have arrived.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::item::{self, Item, Removal, Stamped};
@@ -11,6 +12,9 @@ use super::{ExternalCheck, ExternalError, ExternalNode, Part, Registration};
 use crate::kv::{Action, Edit};
 use crate::services::catalog::Node;
 use crate::services::{Check, Index, MEMBER_CHECK, Service};
+
+/// While there are this many removals, no more are written for names that this member does not know.
+const REMOVALS_MAX: usize = 4096;
 
 /// The edits of one request.
 #[derive(Debug)]
@@ -61,41 +65,63 @@ impl<'a> Plan<'a> {
         {
             self.delete_checks(&name, &service.id);
         }
-        match kept {
-            // Repeating the node keeps it alive for the new service. The old stamp lets a concurrent change of the node win.
-            Some(kept) if service.is_some() => self.edits.push(kept.clone().put()),
-            Some(_) => {}
-            None => {
-                // As in Consul, a known ID under a new name replaces the old node.
-                for former in records.names_with_id(&node.id).filter(|former| *former != name) {
-                    self.delete(former, &Part::Node);
-                }
-                self.put(&name, &Part::Node, Item::Node(node));
+        let mut parents = Vec::new();
+        // A service that gets a new check is repeated in order to name it. The old stamp lets a concurrent change of the service win.
+        let is_new = |new: &&ExternalCheck| {
+            records.parents_naming(&name, &new.check.id).all(|parent| parent != new.service_id)
+        };
+        let extended: BTreeSet<_> = checks.iter().filter(is_new).map(|new| new.service_id.as_str()).collect();
+        let is_replaced = |id: &str| service.as_ref().is_some_and(|service| service.id == id);
+        let repeated = extended.iter().filter(|id| !id.is_empty() && !is_replaced(id));
+        parents.extend(repeated.filter_map(|id| records.get(&name, &item::parent(id)).cloned()));
+        parents.extend(service.map(|service| self.stamped(Item::Service { node: name.clone(), service })));
+
+        if let Some(kept) = kept {
+            // Likewise, repeating the node keeps it alive for its new parts.
+            if !parents.is_empty() || !extended.is_empty() {
+                self.put_parent(kept.clone(), &checks);
             }
+        } else {
+            // As in Consul, a known ID under a new name replaces the old node.
+            for former in records.names_with_id(&node.id).filter(|former| *former != name) {
+                self.delete(former, &Part::Node);
+            }
+            // The node may have been registered through another member a moment ago.
+            let node = Item::Node(node);
+            let node = if keeps_node { Stamped::new(Stamped::PROVISIONAL, node) } else { self.stamped(node) };
+            self.put_parent(node, &checks);
         }
-        for check in checks {
-            self.put(&name, &Part::Check(check.check.id.clone()), Item::Check { node: name.clone(), check });
+        for check in &checks {
+            self.put(Item::Check { node: name.clone(), check: check.clone() });
         }
-        if let Some(service) = service {
-            self.put(
-                &name,
-                &Part::Service(service.id.clone()),
-                Item::Service { node: name.clone(), service },
-            );
+        for parent in parents {
+            self.put_parent(parent, &checks);
         }
         Ok(())
     }
 
     /// Deletes a part of an external node, and hides that part wherever a failed member announces it.
     pub(super) fn deregister(&mut self, name: &str, part: &Part) {
+        let (index, records) = (self.index, self.records);
+        let (name, part) = &index.as_registered(name, part);
         self.delete(name, part);
-        let index = self.index;
-        for node in
-            index.nodes_named(name).filter(|node| index.has_failed(&node.owner) && index.has_part(node, part))
-        {
+        if matches!(part, Part::Service(id) | Part::Check(id) if id.is_empty()) {
+            return;
+        }
+
+        // A member that has started since the failure has none of the failed member's records, and may not even know its name.
+        let is_unknown = index.node(name).is_none() && records.count_removals(REMOVALS_MAX) < REMOVALS_MAX;
+        if is_unknown || index.has_failed(name) {
             // Without this check, the services of a dead machine would pass.
-            let is_liveness = node.is_member() && matches!(part, Part::Check(id) if id == MEMBER_CHECK);
-            self.hide(node, if is_liveness { Part::Node } else { part.clone() });
+            let is_liveness = matches!(part, Part::Check(id) if id == MEMBER_CHECK);
+            self.hide(name, name, if is_liveness { Part::Node } else { part.clone() }, self.now);
+        }
+        for owner in index.failed_members().filter(|owner| owner != name) {
+            let is_announced =
+                index.nodes_named(name).any(|node| *node.owner == *owner && index.has_part(node, part));
+            if is_announced || records.has_removal(owner, name, &Part::Node) {
+                self.hide(owner, name, part.clone(), self.now);
+            }
         }
     }
 
@@ -104,9 +130,24 @@ impl<'a> Plan<'a> {
         let (index, records) = (self.index, self.records);
         for node in index.nodes_named(name).filter(|node| !node.is_member() && index.has_failed(&node.owner))
         {
-            let missing = items_of(index, node).filter(|item| !records.contains(item));
-            self.edits.extend(missing.map(|item| Stamped { stamp: Stamped::IMPORTED + 1, item }.put()));
-            self.hide(node, Part::Node);
+            let items = items_of(index, node, Stamped::ADOPTED);
+            self.edits
+                .extend(items.filter(|stamped| records.at_key_of(&stamped.item).is_none()).map(Stamped::put));
+            self.hide(&node.owner, name, Part::Node, Stamped::ADOPTED);
+        }
+    }
+
+    /// Deletes adopted services whose member is back, unless they have been registered since. That member has the current ones.
+    pub(super) fn hand_back(&mut self) {
+        let (index, records) = (self.index, self.records);
+        let announced = index.nodes().filter(|node| !node.is_member() && !node.is_external());
+        for node in announced.filter(|node| !index.has_failed(&node.owner)) {
+            for service in records.services(&node.name) {
+                let items = stored_items(records, &node.name, &Part::Service(service.id.clone()));
+                if items.iter().all(|stamped| stamped.stamp == Stamped::ADOPTED) {
+                    self.delete_items(&items);
+                }
+            }
         }
     }
 
@@ -115,30 +156,88 @@ impl<'a> Plan<'a> {
     /// That member may have come back upgraded, and imported external services that were deregistered while it was down.
     pub(super) fn settle_removals(&mut self, owner: &str) {
         let records = self.records;
-        for Removal { node, part, .. } in records.removals_of(owner) {
-            let imported =
-                stored_items(records, node, part).filter(|stamped| stamped.stamp == Stamped::IMPORTED);
-            // A service that was registered since then still needs its node.
-            let is_in_use =
-                *part == Part::Node && records.on_node(node).any(|other| other.stamp != Stamped::IMPORTED);
-            for stamped in imported.filter(|stamped| !(is_in_use && matches!(stamped.item, Item::Node(_)))) {
-                self.edits.push(item::edit(stamped.item.key(), Action::Delete));
+        let mut deregistered = Vec::new();
+        for (stamp, Removal { node, part, .. }) in records.removals_of(owner) {
+            if stamp != Stamped::ADOPTED {
+                // A service that was registered since then still needs its node.
+                let is_in_use = *part == Part::Node
+                    && records.on_node(node).any(|other| other.stamp != Stamped::IMPORTED);
+                deregistered.extend(stored_items(records, node, part).into_iter().filter(|stamped| {
+                    stamped.stamp == Stamped::IMPORTED
+                        && !(is_in_use && matches!(stamped.item, Item::Node(_)))
+                }));
             }
+        }
+        self.delete_items(&deregistered);
+        for (_, Removal { node, part, .. }) in records.removals_of(owner) {
             self.edits.push(item::edit(item::removal_key(owner, node, part), Action::Delete));
         }
     }
 
-    fn put(&mut self, node: &str, part: &Part, item: Item) {
-        let stamp = self
-            .records
-            .get(node, part)
-            .map_or(self.now, |present| self.now.max(present.stamp.saturating_add(1)));
-        self.edits.push(Stamped { stamp, item }.put());
+    /// Stamps an item so that it wins over the present one, even if this member's clock is slow.
+    fn stamped(&self, item: Item) -> Stamped {
+        let after_present =
+            self.records.at_key_of(&item).map_or(0, |present| present.stamp.saturating_add(1));
+        Stamped::new(self.now.max(after_present), item)
+    }
+
+    fn put(&mut self, item: Item) {
+        self.edits.push(self.stamped(item).put());
+    }
+
+    /// Writes a node or service with the IDs of the checks that it has once `new` are registered.
+    fn put_parent(&mut self, parent: Stamped, new: &[ExternalCheck]) {
+        let records = self.records;
+        let Some((node, service)) = parent.item.as_parent() else { return };
+        let present = records.at_key_of(&parent.item);
+        let is_new = |id: &str| new.iter().any(|new| new.check.id == id);
+
+        let mut checks = BTreeSet::new();
+        if present.is_some() {
+            let stored = records.checks(node, service).map(|external| &external.check.id);
+            checks.extend(
+                stored.chain(records.missing_checks(node, service)).filter(|id| !is_new(id)).cloned(),
+            );
+        }
+        checks.extend(new.iter().filter(|new| new.service_id == service).map(|new| new.check.id.clone()));
+
+        let obsolete =
+            present.into_iter().flat_map(|present| tombstones_of(records, present)).filter(|tombstone| {
+                tombstone
+                    .item
+                    .as_check()
+                    .is_some_and(|(_, id)| !is_new(id) && records.parents_naming(node, id).count() == 1)
+            });
+        let deletions: Vec<_> =
+            obsolete.map(|tombstone| item::edit(tombstone.item.key(), Action::Delete)).collect();
+        self.edits.push(Stamped { checks: checks.into_iter().collect(), ..parent }.put());
+        self.edits.extend(deletions);
     }
 
     fn delete(&mut self, node: &str, part: &Part) {
-        let keys = stored_items(self.records, node, part).map(|stamped| stamped.item.key());
-        self.edits.extend(keys.map(|key| item::edit(key, Action::Delete)));
+        let items = stored_items(self.records, node, part);
+        if let Part::Check(id) = part
+            && items.is_empty()
+            && self.records.parents_naming(node, id).next().is_some()
+        {
+            self.put(Item::Tombstone { node: node.to_owned(), check: id.clone() });
+        }
+        self.delete_items(&items);
+    }
+
+    /// Leaves a tombstone for each check that a remaining node or service names.
+    fn delete_items(&mut self, items: &[&Stamped]) {
+        let records = self.records;
+        let deleted: BTreeSet<_> = items.iter().filter_map(|stamped| stamped.item.as_parent()).collect();
+        for Stamped { item, .. } in items {
+            let still_named = item.as_check().filter(|&(node, id)| {
+                records.parents_naming(node, id).any(|service| !deleted.contains(&(node, service)))
+            });
+            match still_named {
+                Some((node, id)) => self.put(Item::Tombstone { node: node.to_owned(), check: id.to_owned() }),
+                None => self.edits.push(item::edit(item.key(), Action::Delete)),
+            }
+        }
     }
 
     fn delete_checks(&mut self, node: &str, service: &str) {
@@ -147,54 +246,67 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn hide(&mut self, node: &Node, part: Part) {
-        let item =
-            Item::Removal(Removal { owner: node.owner.to_string(), node: node.name.to_string(), part });
-        self.edits.push(Edit { lasts: Some(self.removal_lease), ..Stamped { stamp: self.now, item }.put() });
+    fn hide(&mut self, owner: &str, node: &str, part: Part, stamp: u64) {
+        let item = Item::Removal(Removal { owner: owner.to_owned(), node: node.to_owned(), part });
+        self.edits.push(Edit { lasts: Some(self.removal_lease), ..Stamped::new(stamp, item).put() });
     }
 }
 
+/// The tombstones of the checks that a node or service names.
+fn tombstones_of<'a>(records: &'a Records, parent: &'a Stamped) -> impl Iterator<Item = &'a Stamped> {
+    let (node, _) = parent.item.as_parent().unwrap_or_default();
+    let named = parent.checks.iter().filter_map(move |id| records.get(node, &Part::Check(id.clone())));
+    named.filter(|stamped| matches!(stamped.item, Item::Tombstone { .. }))
+}
+
 /// The items that make up a part of a node: first services, then checks, and the node last.
-fn stored_items<'a>(
-    records: &'a Records,
-    node: &str,
-    part: &Part,
-) -> impl Iterator<Item = &'a Stamped> + use<'a> {
+fn stored_items<'a>(records: &'a Records, node: &str, part: &Part) -> Vec<&'a Stamped> {
     let mut items: Vec<_> = match part {
         Part::Node => records.on_node(node).collect(),
         Part::Service(id) if !id.is_empty() => {
             let checks = records.checks(node, id).map(|external| Part::Check(external.check.id.clone()));
-            checks.chain([part.clone()]).filter_map(|part| records.get(node, &part)).collect()
+            let tombstones =
+                records.get(node, part).into_iter().flat_map(|service| tombstones_of(records, service));
+            checks
+                .chain([part.clone()])
+                .filter_map(|part| records.get(node, &part))
+                .chain(tombstones)
+                .collect()
         }
         Part::Service(_) | Part::Check(_) => records.get(node, part).into_iter().collect(),
     };
     items.sort_by_key(|stamped| match stamped.item {
         Item::Service { .. } => 0,
-        Item::Check { .. } => 1,
+        Item::Check { .. } | Item::Tombstone { .. } => 1,
         Item::Node(_) | Item::Removal(_) => 2,
     });
-    items.into_iter()
+    items
 }
 
 /// Converts an external node that a member announces itself, as earlier releases do, into items.
-pub(super) fn items_of<'a>(index: &'a Index, node: &'a Node) -> impl Iterator<Item = Item> + 'a {
+pub(super) fn items_of<'a>(
+    index: &'a Index,
+    node: &'a Node,
+    stamp: u64,
+) -> impl Iterator<Item = Stamped> + 'a {
     let checks_of = move |service_id: &'a str, checks: &'a [Check]| {
-        checks.iter().map(move |check| Item::Check {
-            node: node.name.to_string(),
-            check: ExternalCheck {
-                service_id: service_id.to_owned(),
-                check: check.clone(),
-                definition: String::new(),
-            },
+        checks.iter().map(move |check| {
+            let check = ExternalCheck::new(service_id.to_owned(), check.clone());
+            Stamped::new(stamp, Item::Check { node: node.name.to_string(), check })
         })
+    };
+    let parent = move |item, checks: &[Check]| Stamped {
+        stamp,
+        item,
+        checks: checks.iter().map(|check| check.id.clone()).collect(),
     };
     let about = ExternalNode { meta: node.meta.clone(), ..ExternalNode::new(&node.name, &node.address) };
     // The catalog makes up a node without an address for services whose node record is missing.
-    let about = (!node.address.is_empty()).then_some(Item::Node(about));
+    let about = (!node.address.is_empty()).then(|| parent(Item::Node(about), &node.checks));
     let services = index.on_node(node).flat_map(move |instance| {
+        let Service { id, checks, .. } = &*instance.service;
         let service = Service { checks: Vec::new(), ..Service::clone(&instance.service) };
-        let item = Item::Service { node: node.name.to_string(), service };
-        checks_of(&instance.service.id, &instance.service.checks).chain([item])
+        checks_of(id, checks).chain([parent(Item::Service { node: node.name.to_string(), service }, checks)])
     });
     about.into_iter().chain(checks_of("", &node.checks)).chain(services)
 }

@@ -18,6 +18,8 @@ pub(crate) struct Records {
     items: BTreeMap<Arc<str>, Stamped>,
     /// The node, the service ID and the ID of each check.
     checks: BTreeSet<(String, String, String)>,
+    /// The node, the check ID and the service ID for each check that a node or service names.
+    named: BTreeSet<(String, String, String)>,
     /// The ID and the name of each node that has an ID.
     ids: BTreeSet<(String, String)>,
     /// After the watch has overflowed: the keys that it has not repeated yet.
@@ -35,9 +37,9 @@ impl Records {
         self.items.get(item::key(node, part).as_str())
     }
 
-    /// Whether there is an item with the same key.
-    pub(crate) fn contains(&self, item: &Item) -> bool {
-        self.items.contains_key(item.key().as_str())
+    /// The item that has the same key.
+    pub(crate) fn at_key_of(&self, item: &Item) -> Option<&Stamped> {
+        self.items.get(item.key().as_str())
     }
 
     pub(crate) fn node(&self, name: &str) -> Option<&ExternalNode> {
@@ -83,6 +85,28 @@ impl Records {
             .filter_map(|(node, _, id)| self.check(node, id))
     }
 
+    /// The IDs of the checks that a service or node names, but that have neither a record nor a tombstone.
+    pub(crate) fn missing_checks<'a>(
+        &'a self,
+        node: &'a str,
+        service: &str,
+    ) -> impl Iterator<Item = &'a String> + use<'a> {
+        let named = self.get(node, &item::parent(service)).into_iter().flat_map(|parent| &parent.checks);
+        named.filter(move |id| self.get(node, &Part::Check((*id).clone())).is_none())
+    }
+
+    /// The IDs of the services that name a check. An empty ID stands for the node.
+    pub(crate) fn parents_naming<'a>(
+        &'a self,
+        node: &'a str,
+        check: &'a str,
+    ) -> impl Iterator<Item = &'a str> {
+        self.named
+            .range((node.to_owned(), check.to_owned(), String::new())..)
+            .take_while(move |(at_node, id, _)| at_node == node && id == check)
+            .map(|(_, _, service)| service.as_str())
+    }
+
     /// The names of the nodes with this ID. There are several only after concurrent registrations.
     pub(crate) fn names_with_id<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a str> {
         let from_id = self.ids.range((id.to_owned(), String::new())..);
@@ -93,9 +117,15 @@ impl Records {
         self.items.contains_key(item::removal_key(owner, node, part).as_str())
     }
 
-    pub(crate) fn removals_of(&self, owner: &str) -> impl Iterator<Item = &Removal> + use<'_> {
+    /// The number of removals, counted up to `limit`.
+    pub(crate) fn count_removals(&self, limit: usize) -> usize {
+        self.under(REMOVALS.to_owned()).take(limit).count()
+    }
+
+    /// The removals that concern a member, with their stamps.
+    pub(crate) fn removals_of(&self, owner: &str) -> impl Iterator<Item = (u64, &Removal)> + use<'_> {
         self.under(item::removals_prefix(owner)).filter_map(|stamped| match &stamped.item {
-            Item::Removal(removal) => Some(removal),
+            Item::Removal(removal) => Some((stamped.stamp, removal)),
             _ => None,
         })
     }
@@ -130,15 +160,20 @@ impl Records {
 
     fn set(&mut self, key: Arc<str>, stamped: Option<Stamped>) -> Vec<Item> {
         self.unconfirmed.remove(&key);
-        let after = stamped.as_ref().map(|stamped| stamped.item.clone());
-        let before = match stamped {
+        let before = match stamped.clone() {
             Some(stamped) => self.items.insert(key, stamped),
             None => self.items.remove(&key),
         };
-        let before = before.map(|stamped| stamped.item);
-        if before == after {
+        if let (Some(before), Some(after)) = (&before, &stamped)
+            && (&before.item, &before.checks) == (&after.item, &after.checks)
+        {
             return Vec::new();
         }
+        for entry in before.iter().flat_map(named_entries) {
+            self.named.remove(&entry);
+        }
+        self.named.extend(stamped.iter().flat_map(named_entries));
+        let (before, after) = (before.map(|before| before.item), stamped.map(|after| after.item));
         match &before {
             Some(Item::Node(node)) => _ = self.ids.remove(&id_entry(node)),
             Some(Item::Check { node, check }) => _ = self.checks.remove(&check_entry(node, check)),
@@ -187,6 +222,11 @@ impl Records {
 
 fn id_entry(node: &ExternalNode) -> (String, String) {
     (node.id.clone(), node.name.clone())
+}
+
+fn named_entries(parent: &Stamped) -> impl Iterator<Item = (String, String, String)> + '_ {
+    let (node, service) = parent.item.as_parent().unwrap_or_default();
+    parent.checks.iter().map(move |check| (node.to_owned(), check.clone(), service.to_owned()))
 }
 
 fn check_entry(node: &str, external: &ExternalCheck) -> (String, String, String) {

@@ -109,6 +109,16 @@ impl Replica {
         self.index.instances().map(describe).collect()
     }
 
+    fn passing(&self) -> usize {
+        self.index.instances().filter(|instance| instance.health() == Health::Passing).count()
+    }
+
+    /// The edits with which `old` would import a node after its upgrade.
+    fn import_of(&self, name: &str) -> Vec<Edit> {
+        let node = self.index.nodes_named(name).find(|node| &*node.owner == "old").unwrap();
+        plan::items_of(&self.index, node, Stamped::IMPORTED).map(Stamped::put).collect()
+    }
+
     /// Lets `own` update its copies, and returns the IDs of those that it has changed.
     fn review(
         &mut self,
@@ -156,7 +166,7 @@ fn values_of_the_first_version_are_still_read() {
     let tagged_addresses = [("wan".to_owned(), "w".to_owned())].into();
     let item = Item::Node(ExternalNode { tagged_addresses, ..ExternalNode::new("db", "h") });
     assert_eq!(item.key(), "catalog/db/node");
-    assert_eq!(Stamped::decode(&Bytes::from_static(node)), Some(Stamped { stamp: 7, item }));
+    assert_eq!(Stamped::decode(&Bytes::from_static(node)), Some(Stamped::new(7, item)));
     let removal = b"\x01\x07\x04\xa1a\xa1a\x02\xa3w/1";
     assert_eq!(
         Stamped::decode(&Bytes::from_static(removal)).unwrap().item.key(),
@@ -192,6 +202,110 @@ fn the_order_in_which_keys_arrive_does_not_matter() {
             assert!(replica.index.instances().all(|instance| instance.address() == "192.0.2.7"), "{order:?}");
         }
         assert_eq!(replica.shown(), ["db/sql:1 up"], "{order:?}");
+    }
+}
+
+#[test]
+fn an_instance_never_passes_without_its_critical_check() {
+    for parent in ["sql", ""] {
+        let mut critical = check_only("db", parent, "down");
+        critical.checks[0].check.health = Health::Critical;
+        let mut origin = Replica::new();
+        origin.register(registration("db", service("sql", 1), &[]));
+        origin.register(critical);
+        let stored: Vec<_> = origin.index.external().on_node("db").cloned().map(Stamped::put).collect();
+        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            let mut replica = Replica::new();
+            let deletions = order.map(|at| item::edit(stored[at].key.clone(), crate::kv::Action::Delete));
+            for edit in order.map(|at| stored[at].clone()).into_iter().chain(deletions) {
+                replica.write(vec![edit]);
+                assert_eq!(replica.passing(), 0, "{parent:?} {order:?}");
+            }
+        }
+
+        let (_, concurrent) = origin.plan(|plan| plan.register(registration("db", service("sql", 2), &[])));
+        origin.change(|plan| plan.deregister("db", &Part::Node));
+        origin.write(concurrent);
+        origin.register(registration("db", service("sql", 3), &[]));
+        assert_eq!((origin.shown().len(), origin.passing()), (1, 0), "{parent:?}");
+        origin.change(|plan| plan.deregister("db", &Part::Check("down".to_owned())));
+        assert_eq!(origin.passing(), 1, "{parent:?}");
+    }
+}
+
+#[test]
+fn a_deregistered_check_stays_gone_and_leaves_nothing_behind() {
+    let mut replica = Replica::new();
+    let update = || registration("db", service("sql", 2), &[]);
+    replica.register(registration("db", service("sql", 1), &["up"]));
+    let (_, concurrent) = replica.plan(|plan| plan.register(update()));
+    replica.change(|plan| plan.deregister("db", &Part::Check("up".to_owned())));
+    replica.write(concurrent);
+    assert_eq!(replica.shown(), ["db/sql:2"]);
+    replica.register(update());
+    assert_eq!((replica.passing(), replica.index.external().on_node("db").count()), (1, 2));
+}
+
+#[test]
+fn a_node_that_is_created_in_passing_loses_against_any_registration() {
+    let mut replica = Replica::new();
+    replica.register(Registration { keeps_node: true, ..registration("db", service("sql", 1), &[]) });
+    assert_eq!(replica.index.external().get("db", &Part::Node).unwrap().stamp, Stamped::PROVISIONAL);
+}
+
+#[test]
+fn a_deregistration_ignores_case_unless_a_name_matches_exactly() {
+    let mut replica = Replica::new();
+    for id in ["Mail", "SQL", "sql"] {
+        replica.register(registration("DB", service(id, 1), &["Up"]));
+    }
+    replica.change(|plan| plan.deregister("db", &Part::Check("up".to_owned())));
+    assert_eq!(replica.shown(), ["DB/Mail:1", "DB/SQL:1", "DB/sql:1"]);
+    for id in ["mail", "sql"] {
+        replica.change(|plan| plan.deregister("db", &Part::Service(id.to_owned())));
+    }
+    assert_eq!(replica.shown(), ["DB/SQL:1"]);
+}
+
+#[test]
+fn a_member_that_never_knew_a_dead_machine_can_deregister_it() {
+    let mut replica = Replica::new();
+    replica.set_status("a", Status::Alive);
+    replica.announce("a", "", service("web", 1));
+    replica.set_status("a", Status::Failed);
+    replica.write(Replica::new().plan(|plan| plan.deregister("a", &Part::Node)).1);
+    assert!(replica.index.node("a").is_none());
+}
+
+#[test]
+fn an_earlier_release_that_returns_has_the_current_value_of_an_adopted_service() {
+    for is_upgraded in [false, true] {
+        let mut replica = Replica::new();
+        replica.set_status("old", Status::Alive);
+        replica.announce("old", "db", service("mail", 25));
+        replica.announce("old", "db", service("sql", 7));
+        let import = replica.import_of("db");
+        replica.announce("old", "db", service("sql", 1));
+        replica.set_status("old", Status::Failed);
+        replica.register(registration("db", service("web", 80), &[]));
+
+        if is_upgraded {
+            replica.change(|plan| plan.deregister("db", &Part::Service("mail".to_owned())));
+            replica.records.clear();
+            replica.apply(vec![Change::MemberGone("old".into())]);
+            replica.write(import);
+        } else {
+            replica.set_status("old", Status::Alive);
+            replica.set_record("old", &RecordId { node: "db".to_owned(), ..RecordId::service("mail") }, None);
+            replica.announce("old", "db", service("sql", 7));
+        }
+        replica.change(|plan| {
+            plan.settle_removals("old");
+            plan.hand_back();
+        });
+        let mut shown = replica.shown();
+        shown.sort();
+        assert_eq!(shown, ["db/sql:7", "db/web:80"], "upgraded: {is_upgraded}");
     }
 }
 
@@ -280,8 +394,7 @@ fn an_import_does_not_undo_a_deregistration_from_while_its_member_was_down() {
     replica.set_status("old", Status::Alive);
     replica.announce("old", "db", service("mail", 25));
     replica.announce("old", "db", service("sql", 1));
-    let items = plan::items_of(&replica.index, replica.index.node("db").unwrap());
-    let import: Vec<_> = items.map(|item| Stamped { stamp: Stamped::IMPORTED, item }.put()).collect();
+    let import = replica.import_of("db");
     replica.set_status("old", Status::Failed);
     replica.change(|plan| plan.deregister("db", &Part::Service("sql".to_owned())));
 

@@ -30,8 +30,7 @@ impl ExternalServices {
         {
             let index = catalog.read();
             for node in index.nodes().filter(|node| *node.owner == *own && !node.is_member()) {
-                let items = plan::items_of(&index, node);
-                edits.extend(items.map(|item| Stamped { stamp: Stamped::IMPORTED, item }.put()));
+                edits.extend(plan::items_of(&index, node, Stamped::IMPORTED).map(Stamped::put));
                 replacements.extend(copies::difference(&node.name, None, copies::copies_of(&index, node)));
             }
         }
@@ -101,6 +100,9 @@ impl ExternalServices {
         let settled = self.change(|plan| {
             for owner in owners {
                 plan.settle_removals(owner);
+            }
+            if peers.rank == 0 && !peers.earlier.is_empty() {
+                plan.hand_back();
             }
             Ok::<_, WriteError>(())
         });

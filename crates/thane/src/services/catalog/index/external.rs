@@ -12,10 +12,13 @@ use crate::kv::Update;
 use crate::services::external::item::{Item, Removal};
 use crate::services::external::records::Records;
 use crate::services::external::{ExternalNode, Part};
-use crate::services::record::{Check, Record, RecordId, Service};
+use crate::services::record::{Check, Health, Record, RecordId, Service};
 
 /// The owner of external nodes. No member has an empty name.
 const CLUSTER: &str = "";
+/// The output of a check that a node or service names, but whose record is absent.
+const MISSING_OUTPUT: &str = "This check has not arrived yet, or was removed by a concurrent deregistration. \
+                              If this persists, register or deregister the check.";
 
 impl Node {
     /// Whether this node belongs to the cluster, so that every member can change it.
@@ -53,6 +56,34 @@ impl Index {
         }
     }
 
+    /// Returns a node's name and one of its parts as they are spelled in the catalog. Case is ignored, as in Consul, but an exact match
+    /// takes precedence. A name without a match is returned unchanged.
+    pub fn as_registered(&self, name: &str, part: &Part) -> (String, Part) {
+        let node = self.node(name).or_else(|| self.nodes().find(|node| node.name.eq_ignore_ascii_case(name)));
+        let Some(node) = node else { return (name.to_owned(), part.clone()) };
+        let nodes = || self.nodes_named(&node.name);
+        let services = || nodes().flat_map(|node| self.on_node(node)).map(|instance| &*instance.service);
+        if nodes().any(|node| self.has_part(node, part)) {
+            return (node.name.to_string(), part.clone());
+        }
+        let respelled = match part {
+            Part::Node => None,
+            Part::Service(id) => services()
+                .find(|service| service.id.eq_ignore_ascii_case(id))
+                .map(|service| Part::Service(service.id.clone())),
+            Part::Check(id) => nodes()
+                .flat_map(|node| &node.checks)
+                .chain(services().flat_map(|service| &service.checks))
+                .find(|check| check.id.eq_ignore_ascii_case(id))
+                .map(|check| Part::Check(check.id.clone())),
+        };
+        (node.name.to_string(), respelled.unwrap_or_else(|| part.clone()))
+    }
+
+    pub(crate) fn failed_members(&self) -> impl Iterator<Item = &str> {
+        self.failed.keys().map(|name| &**name)
+    }
+
     pub(crate) fn external(&self) -> &Records {
         &self.external
     }
@@ -63,11 +94,16 @@ impl Index {
         for update in updates {
             touched.needs_upkeep = true;
             for item in self.external.apply(update) {
+                if let Some((node, check)) = item.as_check() {
+                    let parents = self.external.parents_naming(node, check);
+                    outdated.extend(parents.map(|service| (node.to_owned(), service.to_owned())));
+                }
                 match item {
                     Item::Node(node) => _ = outdated.insert((node.name, String::new())),
                     Item::Service { node, service } => _ = outdated.insert((node, service.id)),
                     Item::Check { node, check } => _ = outdated.insert((node, check.service_id)),
                     Item::Removal(removal) => self.removal_changed(removal, touched),
+                    Item::Tombstone { .. } => {}
                 }
             }
         }
@@ -102,7 +138,17 @@ impl Index {
     }
 
     fn external_checks(&self, node: &str, service: &str) -> Vec<Check> {
-        self.external.checks(node, service).map(|external| external.check.clone()).collect()
+        let present = self.external.checks(node, service).map(|external| external.check.clone());
+        let missing = self.external.missing_checks(node, service).map(|id| Check {
+            id: id.clone(),
+            name: id.clone(),
+            health: Health::Critical,
+            output: MISSING_OUTPUT.to_owned(),
+            ..Check::default()
+        });
+        let mut checks: Vec<_> = present.chain(missing).collect();
+        checks.sort_by(|one, other| one.id.cmp(&other.id));
+        checks
     }
 
     /// A hash of the fields that only external nodes have. Without them it is 0, so that indexes match earlier releases' indexes.
