@@ -7,6 +7,7 @@ pub(crate) mod driver;
 mod output;
 mod probe;
 mod schedule;
+mod slots;
 mod state;
 
 pub(crate) use self::output::{prefix, shortened};

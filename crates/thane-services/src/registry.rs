@@ -4,6 +4,7 @@ mod aliases;
 mod counters;
 mod draft;
 mod entry;
+mod expiry;
 mod external;
 mod failures;
 mod maintenance;
@@ -13,7 +14,7 @@ mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use thane::kv::WriteError;
 use thane::services::{Check, Health, Record, RecordId, Service, Write};
@@ -163,6 +164,8 @@ pub(crate) struct State {
     aliases: Aliases,
     /// Entries whose last write or latest output has not reached the disk.
     pub(crate) behind: BTreeSet<RecordId>,
+    /// Entries with a TTL check whose new expiry has not been written.
+    pub(crate) renewed: BTreeSet<RecordId>,
     pub(crate) schedule: Schedule,
     failures: Failures,
     pub(crate) probes_not_run: Tally,
@@ -182,8 +185,8 @@ fn is_registered(write: &Write) -> bool {
 
 impl Registry {
     /// Starts a node's registry and restores the registrations of the previous run. Each check resumes with its last
-    /// status, and runs within a second. Call [`Registry::load`] afterward, even if there are no definition files, to
-    /// remove services whose files are gone.
+    /// status, and runs within a second. A TTL continues to run while the process is down. Call [`Registry::load`]
+    /// afterward, even if there are no definition files, to remove services whose files are gone.
     ///
     /// # Errors
     /// If this release cannot read the persisted registrations.
@@ -199,7 +202,11 @@ impl Registry {
         let mut restored = BTreeMap::new();
         for write in node.services().own().into_iter().filter(is_registered) {
             let id = write.id.clone();
-            if let Some(entry) = Entry::restore(write)? {
+            if let Some(mut entry) = Entry::restore(write)? {
+                // Earlier releases did not save expiries.
+                if entry.start_ttls(SystemTime::now()) {
+                    shared.state().renewed.insert(id.clone());
+                }
                 // An earlier release may have accepted it. Refusing to start would take down every other service too.
                 if let Some(Err(invalid)) = entry.service().map(|service| validate_addresses(service)) {
                     tracing::warn!(target: "thane::services", "restored a registration that is no longer valid: {invalid}");
@@ -210,6 +217,7 @@ impl Registry {
         let order = shared.changing.lock().await;
         shared.apply(restored);
         drop(order);
+        shared.expire_overdue().await;
         let external = external::start(node.services().external()).await;
         let driver = tokio::spawn(driver::run(Arc::clone(&shared))).abort_handle();
         Ok(Self(Arc::new(Running { shared, driver, external })))
@@ -356,6 +364,7 @@ impl Registry {
         let now = self.0.shared.now();
         // Reset the TTL first, so that the check does not expire while this change is queued.
         self.0.shared.state().schedule.reported(id, health, now);
+        let mut renewed = None;
         self.change(|draft| {
             let unknown = || RegistryError::UnknownCheck(id.to_owned());
             let definition = draft.definition(id).ok_or_else(unknown)?;
@@ -363,9 +372,16 @@ impl Registry {
                 return Err(RegistryError::NotReported(id.to_owned()));
             }
             draft.set_result(id, health, output);
+            renewed = draft.renew(id, SystemTime::now());
             Ok(())
         })
-        .await
+        .await?;
+        if let Some(record) = renewed {
+            // The driver saves the expiries of many checks together, so that a heartbeat does not wait for the disk.
+            self.0.shared.state().renewed.insert(record);
+            self.0.shared.rescheduled.notify_one();
+        }
+        Ok(())
     }
 
     /// Overrides the tags of a service. The override lasts until the service is registered with tags that differ from its
@@ -513,6 +529,17 @@ impl Shared {
             Ok(())
         })
         .await
+    }
+
+    /// Saves the expiries that reports have renewed. They are private, so nothing is sent to other members.
+    pub(crate) async fn save_expiries(self: &Arc<Self>) {
+        let renewed = std::mem::take(&mut self.state().renewed);
+        let saving = self.change_soon(|draft| {
+            draft.rewrite(renewed);
+            Ok(())
+        });
+        // Entries that do not reach the disk are behind. Catching up retries them, and logs the failure.
+        _ = saving.await;
     }
 
     fn apply(&self, changed: BTreeMap<RecordId, Option<Entry>>) {

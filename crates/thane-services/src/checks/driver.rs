@@ -10,10 +10,15 @@ use tokio::time::sleep;
 
 use super::probe::{Outcome, Probes};
 use super::schedule::Turn;
+use super::slots::Pace;
 use crate::registry::{RegistryError, Shared};
 
 /// The interval between attempts to save services whose latest state is not on disk.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum pause between two writes of renewed expiries.
+const SAVE_PAUSE_MIN: Duration = Duration::from_millis(250);
+/// The pause also lasts this many times as long as the write, so that a slow disk does not hold up checks and reports.
+const SAVE_PAUSE_FACTOR: u32 = 10;
 /// How long the driver sleeps when nothing is scheduled.
 const IDLE: Duration = Duration::from_secs(3600);
 /// The prefix of a check's output once its TTL has expired.
@@ -25,6 +30,7 @@ struct Ended {
     check: String,
     generation: u64,
     outcome: Outcome,
+    pace: Pace,
 }
 
 /// Runs all checks until the node stops.
@@ -32,13 +38,15 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let probes = Probes::new();
     let mut running = JoinSet::new();
     let mut caught_up: Option<Time> = None;
+    let mut save_at = Time::ZERO;
     loop {
         let now = shared.now();
         let Turn { expired, deregistered, next } = shared.state().schedule.turn(now, |start| {
             let probes = probes.clone();
             running.spawn(async move {
-                let outcome = probes.run(&start.spec).await;
-                Ended { check: start.check, generation: start.generation, outcome }
+                let mut pace = start.pace;
+                let outcome = probes.run(&start.spec, &mut pace).await;
+                Ended { check: start.check, generation: start.generation, outcome, pace }
             })
         });
         if !expired.is_empty() {
@@ -48,13 +56,21 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             tracing::info!(target: "thane::services", "deregistered the service {service:?}: it was critical for too long");
             log(shared.change_soon(|draft| draft.remove_service(&service)).await);
         }
+        let has_renewed = || !shared.state().renewed.is_empty();
+        if save_at <= now && has_renewed() {
+            let began = shared.now();
+            shared.save_expiries().await;
+            let ended = shared.now();
+            save_at = ended + (ended.since(began) * SAVE_PAUSE_FACTOR).max(SAVE_PAUSE_MIN);
+        }
+        let next = next.into_iter().chain(has_renewed().then_some(save_at));
         let is_behind = !shared.state().behind.is_empty();
         let catch_up_at = is_behind.then(|| caught_up.map_or(now, |at| at + CATCH_UP_INTERVAL));
         if catch_up_at.is_some_and(|at| at <= now) {
             caught_up = Some(now);
             log(shared.catch_up().await);
         }
-        let next = next.into_iter().chain(catch_up_at.filter(|at| *at > now)).min();
+        let next = next.chain(catch_up_at.filter(|at| *at > now)).min();
         let wait = next.map_or(IDLE, |at| at.since(shared.now()));
         tokio::select! {
             () = shared.stopped() => return,
@@ -84,8 +100,9 @@ impl Shared {
         let mut counting = Vec::new();
         {
             let mut state = self.state();
-            for Ended { check, generation, outcome } in all {
-                if let Outcome::NotRun(reason) = &outcome
+            for Ended { check, generation, outcome, pace } in all {
+                state.schedule.set_pace(&check, generation, pace);
+                if let Some(reason) = outcome.reason_not_run()
                     && let Some(suppressed) = state.probes_not_run.record(now)
                 {
                     tracing::warn!(target: "thane::services", suppressed, "could not run the check {check:?}, which fails if this continues: {reason}");
@@ -102,6 +119,14 @@ impl Shared {
             Ok(())
         })
         .await
+    }
+
+    /// Makes the checks critical whose TTL ran out while no process was running.
+    pub(crate) async fn expire_overdue(self: &Arc<Self>) {
+        let expired = self.state().schedule.expire_overdue(self.now());
+        if !expired.is_empty() {
+            log(self.expire(&expired).await);
+        }
     }
 
     async fn expire(self: &Arc<Self>, checks: &[String]) -> Result<(), RegistryError> {

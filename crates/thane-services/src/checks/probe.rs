@@ -11,20 +11,21 @@ mod tls;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::{Resource, getrlimit};
 use thane::services::Health;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use self::connect::Problem;
 use super::output::shortened;
+use super::slots::{Pace, Slots};
 use crate::definition::{CheckSpec, Probe, Protocol};
 
 /// Maximum number of concurrent network probes. Additional probes wait.
 const CONNECTIONS_MAX: usize = 512;
 /// Maximum number of concurrent scripts.
 const SCRIPTS_MAX: usize = 32;
-/// Maximum time that a probe waits for other probes to finish before it counts as not run.
-const QUEUE_TIME_MAX: Duration = Duration::from_secs(30);
+/// The reason for [`Outcome::Starved`].
+pub(super) const STARVED: &str = "too many other checks are running";
 /// The timeout of a check that does not set one, as in Consul.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The default timeout of a script.
@@ -39,34 +40,53 @@ pub(super) enum Outcome {
     Result(Health, String),
     /// The agent could not run the probe for this reason, which says nothing about the service.
     NotRun(String),
+    /// The probe gave up waiting for others to finish.
+    Starved,
+}
+
+impl Outcome {
+    pub(super) fn reason_not_run(&self) -> Option<&str> {
+        match self {
+            Self::Result(..) => None,
+            Self::NotRun(reason) => Some(reason),
+            Self::Starved => Some(STARVED),
+        }
+    }
+}
+
+/// The numbers of concurrent network probes and scripts that together use at most a quarter of `files` descriptors. The agent's HTTP
+/// server leaves twice as many. A script needs two descriptors.
+fn concurrency(files: usize) -> (usize, usize) {
+    ((files / 16 * 3).min(CONNECTIONS_MAX), (files / 32).min(SCRIPTS_MAX))
 }
 
 /// Runs a bounded number of probes concurrently. Clones are cheap.
 #[derive(Debug, Clone)]
 pub(super) struct Probes {
-    connections: Arc<Semaphore>,
-    scripts: Arc<Semaphore>,
+    connections: Arc<Slots>,
+    scripts: Arc<Slots>,
     tls: Arc<tls::Tls>,
 }
 
 impl Probes {
     pub(super) fn new() -> Self {
-        let (connections, scripts) = (Semaphore::new(CONNECTIONS_MAX), Semaphore::new(SCRIPTS_MAX));
+        let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+        let (connections, scripts) = concurrency(files.unwrap_or(usize::MAX));
+        let (connections, scripts) = (Slots::new(connections), Slots::new(scripts));
         Self { connections: Arc::new(connections), scripts: Arc::new(scripts), tls: Arc::default() }
     }
 
-    /// Runs the probe of a check. Its timeout starts when it leaves the queue.
-    pub(super) async fn run(&self, check: &CheckSpec) -> Outcome {
+    /// Runs the probe of a check, and updates its `pace`. The timeout starts when the probe leaves the queue.
+    pub(super) async fn run(&self, check: &CheckSpec, pace: &mut Pace) -> Outcome {
         let (slots, default_timeout) = match check.definition.probe {
             Probe::Script { .. } => (&self.scripts, SCRIPT_TIMEOUT),
             _ => (&self.connections, TIMEOUT),
         };
-        let Ok(_slot) = timeout(QUEUE_TIME_MAX, slots.acquire()).await else {
-            return Outcome::NotRun("too many other checks are running".to_owned());
-        };
         let limit = Some(check.definition.timeout).filter(|limit| !limit.is_zero());
         // Boxed, so that a probe in the queue does not hold the buffers of a TLS connection.
-        match Box::pin(self.probe(check, limit.unwrap_or(default_timeout))).await {
+        let probe = || Box::pin(self.probe(check, limit.unwrap_or(default_timeout)));
+        let Some(result) = slots.run(pace, probe).await else { return Outcome::Starved };
+        match result {
             Ok((health, output)) => Outcome::Result(health, shortened(output)),
             Err(Problem::Service(output)) => Outcome::Result(Health::Critical, shortened(output)),
             Err(Problem::Agent(reason)) => Outcome::NotRun(reason),

@@ -10,7 +10,8 @@ use thane::services::Health;
 use tokio::task::AbortHandle;
 
 use super::output::shortened;
-use super::probe::Outcome;
+use super::probe::{Outcome, STARVED};
+use super::slots::Pace;
 use super::state::{CheckState, Due, NotRun};
 use crate::definition::{CheckSpec, Probe};
 use crate::registry::Defined;
@@ -51,6 +52,7 @@ struct Scheduled {
     /// When the second probe begins. The time is random, which spreads the probes of all checks over their interval.
     second_at: Option<Time>,
     probing: Option<AbortHandle>,
+    pace: Pace,
     /// Its place in [`Schedule::due`].
     due_at: Option<Time>,
 }
@@ -61,6 +63,7 @@ pub(super) struct Start {
     pub(super) check: String,
     pub(super) generation: u64,
     pub(super) spec: Arc<CheckSpec>,
+    pub(super) pace: Pace,
 }
 
 /// The events of a turn, other than the probes that it starts.
@@ -91,13 +94,18 @@ impl Schedule {
         let is_probed = !matches!(definition.probe, Probe::Ttl(_) | Probe::Alias { .. });
         self.generation += 1;
         self.with_ttl += usize::from(matches!(definition.probe, Probe::Ttl(_)));
+        let mut state = CheckState::new(definition, health, defined.has_result, now);
+        if let Some(remaining) = defined.remaining_ttl() {
+            state.expire_by(now + remaining);
+        }
         let check = Scheduled {
             spec: Arc::clone(&defined.spec),
-            state: CheckState::new(definition, health, defined.has_result, now),
+            state,
             generation: self.generation,
             probe_at: is_probed.then(|| now + random_part(SOON)),
             second_at: Some(now + SOON + random_part(interval)),
             probing: None,
+            pace: Pace::Unknown,
             due_at: None,
         };
         self.checks.insert(id.clone(), check);
@@ -130,6 +138,25 @@ impl Schedule {
         self.checks.get(id).is_some_and(|check| check.state.is_expired())
     }
 
+    /// Expires the TTLs that have run out, without starting any probe. Returns their checks.
+    pub(super) fn expire_overdue(&mut self, now: Time) -> Vec<String> {
+        let expired = self.checks.iter_mut().filter_map(|(id, check)| {
+            (check.state.poll(&check.spec.definition, now) == Some(Due::Expired)).then(|| id.clone())
+        });
+        let expired: Vec<_> = expired.collect();
+        for id in &expired {
+            self.plan(id);
+        }
+        expired
+    }
+
+    /// Records how fast a check's latest probe was.
+    pub(super) fn set_pace(&mut self, id: &str, generation: u64, pace: Pace) {
+        if let Some(check) = self.checks.get_mut(id).filter(|check| check.generation == generation) {
+            check.pace = pace;
+        }
+    }
+
     /// Records the outcome of a probe. Returns the state and the output to publish, if they are to change.
     pub(super) fn probed(
         &mut self,
@@ -139,16 +166,16 @@ impl Schedule {
         now: Time,
     ) -> Option<(Health, String)> {
         let check = self.checks.get_mut(id).filter(|check| check.generation == generation)?;
+        let failure = |reason: &str| shortened(format!("The agent could not run this check: {reason}"));
         let (health, output) = match outcome {
             Outcome::Result(health, output) => (check.state.probed(&check.spec, health, now), output),
+            Outcome::Starved => (check.state.starved(&check.spec, now), failure(STARVED)),
             Outcome::NotRun(reason) => match check.state.not_run(&check.spec, now) {
                 NotRun::Retry => {
                     check.probe_at = check.probe_at.min(Some(now + RETRY_DELAY));
                     (None, reason)
                 }
-                NotRun::Failed(health) => {
-                    (health, shortened(format!("The agent could not run this check: {reason}")))
-                }
+                NotRun::Failed(health) => (health, failure(&reason)),
             },
         };
         self.plan(id);
@@ -178,7 +205,8 @@ impl Schedule {
                 check.probe_at = Some(if next > now { next } else { now + interval });
                 if check.probing.as_ref().is_none_or(AbortHandle::is_finished) {
                     let spec = Arc::clone(&check.spec);
-                    let start = Start { check: id.clone(), generation: check.generation, spec };
+                    let start =
+                        Start { check: id.clone(), generation: check.generation, spec, pace: check.pace };
                     check.probing = Some(begin(start));
                 }
             }

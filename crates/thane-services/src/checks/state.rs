@@ -106,6 +106,12 @@ impl CheckState {
         NotRun::Failed(self.count(check, Health::Critical, now))
     }
 
+    /// Records that a probe gave up waiting for a slot. The state has been unconfirmed for a long time, so this is a failure at once.
+    pub(super) fn starved(&mut self, check: &CheckSpec, now: Time) -> Option<Health> {
+        self.not_run = NOT_RUN_MAX + 1;
+        self.count(check, Health::Critical, now)
+    }
+
     fn count(&mut self, check: &CheckSpec, result: Health, now: Time) -> Option<Health> {
         self.streak = match (self.streak, result) {
             (Streak::Failures(count), Health::Critical) => Streak::Failures(count.saturating_add(1)),
@@ -160,6 +166,13 @@ impl CheckState {
         }
         if let Some(since) = &mut self.critical_since {
             *since = (*since + paused).min(now);
+        }
+    }
+
+    /// Shortens the first TTL to what an earlier process had left of it.
+    pub(super) fn expire_by(&mut self, latest: Time) {
+        if let Ttl::Until(at) = &mut self.ttl {
+            *at = latest.min(*at);
         }
     }
 

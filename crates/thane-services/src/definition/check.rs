@@ -261,7 +261,7 @@ impl Draft {
                 return Err("a check cannot have both interval and ttl: remove one of them".to_owned());
             }
             ("args" | "http" | "tcp" | "udp" | "h2ping" | "grpc", None) => {
-                return Err("the interval is missing: add one, such as \"10s\"".to_owned());
+                return Err("the interval is missing or zero: set one, such as \"10s\"".to_owned());
             }
             _ => {}
         }

@@ -179,6 +179,10 @@ fn complete(from: &mut Decoder, at: usize, service: &mut Service) {
     if !PORTS.contains(&service.port) {
         from.fault(at, format!("invalid port {}: use a number up to 65535", service.port));
     }
+    // Consul accepts it, so it must not keep an agent from starting.
+    if let (-1, Source::File(_)) = (service.port, from.source) {
+        from.note(at, "clients cannot connect to port -1: omit the port if the service has none");
+    }
     let is_dns_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     if let (false, Source::File(_)) = (is_dns_name(&service.name), from.source) {
         let name = shown(&service.name);

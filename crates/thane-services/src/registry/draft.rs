@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::SystemTime;
 
-use thane::services::{Check, Health, RecordId, Service, Write};
+use thane::services::{Check, Health, MEMBER_CHECK, RecordId, Service, Write};
 
 use super::entry::{About, Defined, Entry};
 use super::maintenance::is_maintenance;
@@ -189,6 +190,11 @@ impl<'a> Draft<'a> {
         source: Source,
     ) -> Result<(), RegistryError> {
         check_id("check", &id)?;
+        if id == MEMBER_CHECK {
+            return Err(RegistryError::Invalid(format!(
+                "the check ID {id:?} is reserved for the health of the agent itself: choose another ID"
+            )));
+        }
         let definition = &mut spec.definition;
         if source == Source::Program && matches!(definition.probe, Probe::Script { .. }) {
             return Err(RegistryError::ScriptFromProgram(id));
@@ -209,6 +215,7 @@ impl<'a> Draft<'a> {
         let (definition, kind) = (&spec.definition, spec.kind());
         let is_same = before.as_ref().is_some_and(|(before, _)| *before.spec == spec);
         let before = before.filter(|(before, check)| is_same || check.kind == kind && before.has_result);
+        let expiry = before.as_ref().filter(|_| is_same).and_then(|(before, _)| before.expiry);
         let (health, output, has_result, announced) = match before {
             Some((before, check)) => {
                 (check.health, check.output, before.has_result && is_same, before.announced)
@@ -217,7 +224,11 @@ impl<'a> Draft<'a> {
         };
         let (name, notes) = (definition.name.clone(), definition.notes.clone());
         entry.set_check(Check { id: id.clone(), name, notes, kind: kind.to_owned(), health, output });
-        entry.defined.insert(id.clone(), Defined { spec: Arc::new(spec), source, has_result, announced });
+        let mut defined = Defined { spec: Arc::new(spec), source, has_result, announced, expiry };
+        if !is_same && health != Health::Critical {
+            defined.renew(SystemTime::now());
+        }
+        entry.defined.insert(id.clone(), defined);
         self.checks.insert(id, Some(record.service.clone()));
         Ok(())
     }
@@ -275,6 +286,17 @@ impl<'a> Draft<'a> {
         }) {
             self.unsaved.insert(home);
         }
+    }
+
+    /// Restarts the TTL of a check. Returns the check's record if its expiry has to be saved again.
+    pub(super) fn renew(&mut self, check: &str, now: SystemTime) -> Option<RecordId> {
+        let home = self.home(check)?;
+        self.edit(&home)?.defined.get_mut(check)?.renew(now).then_some(home)
+    }
+
+    /// Writes these entries even if their announced contents are unchanged.
+    pub(super) fn rewrite(&mut self, ids: BTreeSet<RecordId>) {
+        self.rewritten.extend(ids);
     }
 
     /// Writes all entries that are out of date on disk.

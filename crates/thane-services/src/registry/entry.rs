@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use thane::services::{Check, Health, NodeRecord, Record, Service};
 
 use super::Source;
+use super::expiry::Expiry;
 use crate::definition::{CheckSpec, Probe};
 
 /// A service with its checks, or a node with its node checks.
@@ -37,6 +39,8 @@ pub(crate) struct Defined {
     pub(crate) has_result: bool,
     /// The output that other members have, if there is a newer one.
     pub(super) announced: Option<String>,
+    /// The expiry to save, if this is a TTL check that has been healthy or has had a report.
+    pub(super) expiry: Option<Expiry>,
 }
 
 impl Entry {
@@ -122,6 +126,18 @@ impl Entry {
         }
     }
 
+    /// Gives an expiry to each healthy TTL check that has none, and returns whether there was such a check.
+    pub(super) fn start_ttls(&mut self, now: SystemTime) -> bool {
+        let healthy = self.checks().iter().filter(|check| check.health != Health::Critical);
+        let mut has_changed = false;
+        for id in healthy.map(|check| check.id.clone()).collect::<Vec<_>>() {
+            if let Some(defined) = self.defined.get_mut(&id).filter(|defined| defined.expiry.is_none()) {
+                has_changed |= defined.renew(now);
+            }
+        }
+        has_changed
+    }
+
     /// Returns the record as announced to other members.
     pub(super) fn record(&self) -> Record {
         let mut record = match &self.about {
@@ -164,6 +180,21 @@ impl Entry {
 }
 
 impl Defined {
+    /// Restarts the TTL, if the check has one. Returns whether the expiry has to be saved again.
+    pub(super) fn renew(&mut self, now: SystemTime) -> bool {
+        let Probe::Ttl(ttl) = self.spec.definition.probe else { return false };
+        if self.expiry.is_some_and(|expiry| expiry.covers(ttl, now)) {
+            return false;
+        }
+        self.expiry = Some(Expiry::new(ttl, now));
+        true
+    }
+
+    /// The time until the saved expiry.
+    pub(crate) fn remaining_ttl(&self) -> Option<Duration> {
+        self.expiry.map(|expiry| expiry.remaining(SystemTime::now()))
+    }
+
     fn alias_target(&self) -> Option<&str> {
         match &self.spec.definition.probe {
             Probe::Alias { service_id } => Some(service_id),
@@ -173,6 +204,12 @@ impl Defined {
 
     #[cfg(test)]
     pub(crate) fn for_test(spec: impl Into<CheckSpec>) -> Self {
-        Self { spec: Arc::new(spec.into()), source: Source::Program, has_result: false, announced: None }
+        Self {
+            spec: Arc::new(spec.into()),
+            source: Source::Program,
+            has_result: false,
+            announced: None,
+            expiry: None,
+        }
     }
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use thane::services::{Record, RecordId, Write};
 
 use super::entry::{About, Defined, Entry};
+use super::expiry::Expiry;
 use super::{RegistryError, Source};
 use crate::checks::prefix;
 use crate::definition::{CheckDefinition, CheckOptions, CheckSpec};
@@ -42,6 +43,8 @@ struct StoredCheck {
     /// The newest output, if others have an older one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     output: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expiry: Option<Expiry>,
 }
 
 fn source(is_from_file: bool) -> Source {
@@ -74,6 +77,7 @@ impl Entry {
             options: defined.spec.options.clone(),
             is_from_file: defined.source == Source::File,
             has_result: defined.has_result,
+            expiry: defined.expiry,
             output: defined
                 .announced
                 .as_ref()
@@ -103,14 +107,14 @@ impl Entry {
         entry.checks_mut().sort_by(|a, b| a.id.cmp(&b.id));
         entry.registered_tags = stored.registered_tags;
         let mut defined = BTreeMap::new();
-        for StoredCheck { definition, options, is_from_file, has_result, output } in stored.checks {
+        for StoredCheck { definition, options, is_from_file, has_result, output, expiry } in stored.checks {
             let Some(id) = definition.id.clone() else { continue };
             let check = entry.checks_mut().iter_mut().find(|it| it.id == id);
             let announced =
                 check.zip(output).map(|(check, output)| std::mem::replace(&mut check.output, output));
             let source = source(is_from_file);
             let spec = Arc::new(CheckSpec { definition, options });
-            defined.insert(id, Defined { spec, source, has_result, announced });
+            defined.insert(id, Defined { spec, source, has_result, announced, expiry });
         }
         entry.defined = defined;
         Ok(Some(entry))

@@ -789,3 +789,55 @@ proptest::proptest! {
         }
     }
 }
+
+/// Replaces the saved expiry of the only check, as if time had passed, and returns the previous one.
+async fn replace_expiry(node: &thane::Node, expiry: serde_json::Value) -> serde_json::Value {
+    let mut write = node.services().own().remove(0);
+    let mut stored: serde_json::Value = serde_json::from_slice(&write.private[1..]).unwrap();
+    let before = std::mem::replace(&mut stored["checks"][0]["expiry"], expiry);
+    write.private = [&[1], stored.to_string().as_bytes()].concat().into();
+    node.services().write(vec![write]).await.unwrap();
+    before
+}
+
+#[tokio::test]
+async fn a_restart_does_not_renew_a_ttl() {
+    let (node, registry) = registry().await;
+    register(&registry, web("web", 80, vec![ttl(None)])).await;
+    registry.report("service:web", Health::Passing, String::new()).await.unwrap();
+    drop(registry);
+    assert_eq!(health(&Registry::start(&node).await.unwrap(), "service:web"), Health::Passing);
+
+    assert!(replace_expiry(&node, 1000.into()).await.is_u64());
+    let registry = Registry::start(&node).await.unwrap();
+    assert_eq!(states(&registry), [("service:web".to_owned(), Health::Critical, "TTL expired".to_owned())]);
+}
+
+#[tokio::test]
+async fn a_missing_or_outdated_expiry_is_saved_without_a_change_of_state() {
+    let (node, registry) = registry().await;
+    register(&registry, web("web", 80, vec![CheckDefinition { initial: Health::Passing, ..ttl(None) }]))
+        .await;
+    drop(registry);
+    let is_saved = |text: &str| String::from_utf8_lossy(&node.services().own()[0].private).contains(text);
+
+    assert!(replace_expiry(&node, serde_json::Value::Null).await.is_u64());
+    let registry = Registry::start(&node).await.unwrap();
+    until(&registry, |_| !is_saved("\"expiry\":null")).await;
+    assert_eq!(health(&registry, "service:web"), Health::Passing);
+    drop(registry);
+
+    // This is what a clock that has been set back leaves behind.
+    let distant = 99_999_999_999_999_u64;
+    assert!(replace_expiry(&node, distant.into()).await.is_u64());
+    let registry = Registry::start(&node).await.unwrap();
+    registry.report("service:web", Health::Passing, String::new()).await.unwrap();
+    until(&registry, |_| !is_saved(&distant.to_string())).await;
+}
+
+#[tokio::test]
+async fn the_id_of_the_member_check_is_reserved() {
+    let (_node, registry) = registry().await;
+    let refused = registry.register_check(ttl(Some("serfHealth")), Source::Program).await;
+    assert!(refused.unwrap_err().to_string().contains("is reserved"));
+}

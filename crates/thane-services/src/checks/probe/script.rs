@@ -1,6 +1,7 @@
 //! Script checks: commands that inherit the environment and the working directory of this process.
 
 use std::io;
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -40,17 +41,24 @@ pub(super) async fn run(args: &[String], limit: Duration) -> Result<(Health, Str
     let mut command = Command::new(program);
     let run = execute(command.args(args), &mut tail);
     let Ok(ended) = timeout(limit, run).await else {
-        let output = tail.text();
-        let separator = if output.is_empty() { "" } else { ": " };
-        return Err(Problem::Service(format!("Timed out ({limit:?}) running check{separator}{output}")));
+        return Err(failure(&format!("Timed out ({limit:?}) running check"), &tail.text()));
     };
     let status = ended.map_err(|error| Problem::of_io(&format!("fork/exec {program}"), &error))?;
+    if let Some(signal) = status.signal() {
+        return Err(failure(&format!("The command was killed by signal {signal}"), &tail.text()));
+    }
     let health = match status.code() {
         Some(0) => Health::Passing,
         Some(1) => Health::Warning,
         _ => Health::Critical,
     };
     Ok((health, tail.text()))
+}
+
+/// Explains why a script did not exit, followed by its output.
+fn failure(reason: &str, output: &str) -> Problem {
+    let separator = if output.is_empty() { "" } else { ": " };
+    Problem::Service(format!("{reason}{separator}{output}"))
 }
 
 async fn execute(command: &mut Command, tail: &mut Tail) -> io::Result<ExitStatus> {

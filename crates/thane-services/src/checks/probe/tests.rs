@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
 
 use super::*;
 use crate::definition::{CheckDefinition, request};
@@ -47,9 +48,9 @@ fn spec(keys: &str) -> CheckSpec {
 }
 
 async fn result(probes: &Probes, check: &CheckSpec) -> (Health, String) {
-    match probes.run(check).await {
+    match probes.run(check, &mut Pace::Unknown).await {
         Outcome::Result(health, output) => (health, output),
-        Outcome::NotRun(reason) => panic!("the probe could not run: {reason}"),
+        not_run => panic!("the probe could not run: {not_run:?}"),
     }
 }
 
@@ -251,7 +252,8 @@ async fn the_exit_code_of_a_script_is_the_state() {
         ("echo fine", (Health::Passing, "fine\n")),
         ("echo out; echo err >&2; exit 1", (Health::Warning, "out\nerr\n")),
         ("exit 2", (Health::Critical, "")),
-        ("kill -9 $$", (Health::Critical, "")),
+        ("kill -9 $$", (Health::Critical, "The command was killed by signal 9")),
+        ("echo up; kill -9 $$", (Health::Critical, "The command was killed by signal 9: up\n")),
         ("echo up; sleep 600 & exit 0", (Health::Passing, "up\n")),
     ] {
         let (health, output) = run(script(text)).await;
@@ -454,11 +456,9 @@ fn a_refused_connection_outweighs_an_address_family_that_is_missing() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_probe_does_not_wait_forever_for_others() {
-    let probes = Probes::new();
-    let _all = probes.scripts.acquire_many(SCRIPTS_MAX as u32).await.unwrap();
-    assert!(matches!(probes.run(&check(script("true"), LIMIT).into()).await, Outcome::NotRun(_)));
+#[test]
+fn a_low_file_limit_lowers_the_concurrency() {
+    assert_eq!([256, 1024, 16_384, usize::MAX].map(concurrency), [(48, 8), (192, 32), (512, 32), (512, 32)]);
 }
 
 #[tokio::test]

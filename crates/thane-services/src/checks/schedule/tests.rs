@@ -133,3 +133,12 @@ async fn a_probe_that_could_not_run_is_retried_before_its_interval() {
     let output = "The agent could not run this check: too many open files".to_owned();
     assert_eq!(published, [None, None, Some((Health::Critical, output))]);
 }
+
+#[test]
+fn a_probe_that_got_no_slot_fails_at_once() {
+    let mut schedule = Schedule::default();
+    schedule.set(&tcp("a"), Health::Passing, at(0));
+    let output = "The agent could not run this check: too many other checks are running".to_owned();
+    let published = schedule.probed("a", schedule.generation, Outcome::Starved, at(30_000));
+    assert_eq!(published, Some((Health::Critical, output)));
+}
