@@ -77,6 +77,8 @@ fn nginx_follows_a_service() {
         });
     };
 
+    // nginx would reject the whole file because of this name.
+    run(&["services", "register", "-name=web", "-id=named", "-address=nosuch.invalid", "-port=80"]);
     // Nothing listens there, so nginx passes these requests on to the next server.
     run(&["services", "register", "-name=web", "-id=six", "-address=::1", "-port=1"]);
     agent.register_web("web-2", &two);

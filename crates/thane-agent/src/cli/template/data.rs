@@ -76,6 +76,8 @@ struct ServiceData {
     id: String,
     node: String,
     address: String,
+    /// The address if it is an IP address, and empty for a hostname.
+    ip: String,
     /// The address as it is written before a port.
     host: String,
     port: i64,
@@ -95,8 +97,10 @@ impl TryFrom<ServiceEntry> for ServiceData {
         validate_address(&address)
             .map_err(|invalid| format!("omitted the instance {id:?} on {node:?}: {invalid}"))?;
         let host = host(&address);
+        let ip = address.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+        let ip = ip.map(|ip| ip.to_string()).unwrap_or_default();
         let endpoint = format!("{host}:{port}");
-        Ok(Self { name, id, node, address, host, port, endpoint, health, tags, meta })
+        Ok(Self { name, id, node, address, ip, host, port, endpoint, health, tags, meta })
     }
 }
 
@@ -237,6 +241,13 @@ mod tests {
         ] {
             assert_eq!(instance(address).unwrap().endpoint, endpoint);
         }
+    }
+
+    #[test]
+    fn only_an_ip_address_is_an_ip() {
+        let ips = ["10.0.0.1", "[fd00::5]", "db.example.com", "10.0.0.256"]
+            .map(|address| instance(address).unwrap().ip);
+        assert_eq!(ips, ["10.0.0.1", "fd00::5", "", ""]);
     }
 
     #[test]
