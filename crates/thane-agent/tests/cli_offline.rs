@@ -150,7 +150,7 @@ fn definition_files_are_valid_that_an_agent_takes() {
     let skipped = format!("server = false\n{}", service(""));
     for (text, exit_code, says) in [
         (service(""), 0, "All definitions are valid."),
-        (skipped, 0, "An agent would accept these files despite the warnings."),
+        (skipped, 0, "All definitions are valid, but see the warnings above."),
         (service("  prot = 80\n"), 1, "did you mean port?"),
     ] {
         std::fs::write(&file, &text).unwrap();
@@ -158,4 +158,17 @@ fn definition_files_are_valid_that_an_agent_takes() {
         assert!(answer.exit_code == Some(exit_code) && answer.stdout.contains(says), "{text}: {answer:?}");
     }
     std::fs::remove_file(&file).unwrap();
+}
+
+#[test]
+fn an_invalid_registration_is_explained_in_terms_of_its_flags() {
+    for (flag, says) in [
+        ("-port=-1", "-port from 0 to 65535"),
+        ("-check-interval=1s", "-check-http or -check-tcp with"),
+        ("-check-ttl=5", "Invalid -check-ttl: "),
+        ("-check-tcp=db", "Invalid service: db has no port"),
+    ] {
+        let answer = thane(&["services", "register", "-name=web", flag], &BTreeMap::new());
+        assert!(answer.exit_code == Some(1) && format!("{answer:?}").contains(says), "{flag}: {answer:?}");
+    }
 }

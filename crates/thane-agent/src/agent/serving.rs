@@ -105,6 +105,23 @@ impl ServingSettings {
         }
     }
 
+    /// The HTTP address, if it is certain to need a token. A host name is not resolved.
+    pub(super) fn exposed_http_addr(&self) -> Option<&str> {
+        let address = self.http_addr.as_deref()?;
+        let (host, _port) = host_and_port("http-addr", address).ok()?;
+        (host.is_empty() || host.parse().is_ok_and(|ip| !is_loopback(ip))).then_some(address)
+    }
+
+    /// Reads the certificate and the key for HTTPS, if the agent serves it.
+    ///
+    /// # Errors
+    /// A message for the user.
+    pub(super) fn read_tls(&self) -> Result<Option<Tls>, String> {
+        let files = self.tls.as_ref().filter(|_| self.http_addr.is_some());
+        let tls = files.map(|(certificate, key)| Tls::read(certificate, key));
+        tls.transpose().map_err(|reason| format!("Error starting HTTPS: {reason}"))
+    }
+
     /// Whether the flags ask for services.
     pub(super) fn is_on(&self) -> bool {
         self.is_enabled || self.http_addr.is_some() || self.dns_addr.is_some()
@@ -188,8 +205,7 @@ impl Serving {
         let mut api_addr = None;
         if let (Some(address), Some(api)) = (&serving.http_addr, api) {
             let listener = bind("http-addr", address, token).await?;
-            let tls = serving.tls.as_ref().map(|(certificate, key)| Tls::read(certificate, key));
-            let tls = tls.transpose().map_err(|reason| format!("Error starting HTTPS: {reason}"))?;
+            let tls = serving.read_tls()?;
             if let Ok(mut local) = listener.local_addr() {
                 if local.ip().is_unspecified() {
                     local.set_ip(agent.node.advertise_addr().ip());

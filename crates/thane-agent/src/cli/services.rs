@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use thane_services::definition::Problem;
+use thane_services::definition::files::read_spec_contents;
 
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
@@ -205,6 +207,9 @@ fn register_flags() -> FlagSet {
     .example("thane services register web.hcl")
 }
 
+/// The file name under which a definition from flags is sent. Its extension selects the format.
+const FLAGS_FILE: &str = "flags.json";
+
 fn register(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let files = parsed.args();
     let given = described(parsed)?;
@@ -218,7 +223,11 @@ fn register(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         (None, []) => return Err(Failure::Usage("Specify -name or definition files.")),
         (Some(service), []) => {
             let text = service.to_string().into_bytes();
-            requests.push(RegisterServices { file: "the flags.json".to_owned(), text });
+            // The agent would report positions in a file that the user has never seen.
+            if let Err(problems) = read_spec_contents(FLAGS_FILE, &text) {
+                return Err(Failure::told(problems.iter().map(flag_problem).collect::<Vec<_>>().join("\n")));
+            }
+            requests.push(RegisterServices { file: FLAGS_FILE.to_owned(), text });
         }
         (None, files) => {
             for file in files {
@@ -236,10 +245,26 @@ fn register(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Describes a problem in the definition from [`described`] in terms of flags.
+fn flag_problem(problem: &Problem) -> String {
+    let (path, reason) = problem.text.split_once(": ").unwrap_or(("", &problem.text));
+    match path.rsplit_once('.').map(|(_, key)| key) {
+        Some(key @ ("ttl" | "interval")) => format!("Invalid -check-{key}: {reason}"),
+        Some(key @ ("name" | "id" | "address" | "port")) => format!("Invalid -{key}: {reason}"),
+        _ => format!("Invalid service: {reason}"),
+    }
+}
+
 /// The definition that the flags describe; `None` without a name.
 fn described(parsed: &Parsed) -> Result<Option<Value>, Failure> {
     let text = |flag: &str| Some(parsed.string(flag)).filter(|text| !text.is_empty());
     let Some(name) = text("name") else { return Ok(None) };
+    if u16::try_from(parsed.int("port")).is_err() {
+        return Err(Failure::Usage("Specify a -port from 0 to 65535."));
+    }
+    if parsed.is_set("check-interval") && text("check-http").or(text("check-tcp")).is_none() {
+        return Err(Failure::Usage("Specify -check-http or -check-tcp with -check-interval."));
+    }
     let meta = parsed.tags("meta").map_err(|invalid| Failure::mendable(invalid, "Write -meta KEY=VALUE."))?;
     let mut service =
         json!({ "name": name, "port": parsed.int("port"), "tags": parsed.list("tag"), "meta": meta });
@@ -324,7 +349,7 @@ fn validate(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let problems = errors.len();
     match problems {
         0 if warnings.is_empty() => Ok(output.line("All definitions are valid.")?),
-        0 => Ok(output.line("An agent would accept these files despite the warnings.")?),
+        0 => Ok(output.line("All definitions are valid, but see the warnings above.")?),
         1 => Err(Failure::Aside("1 problem: an agent would reject these files.".to_owned())),
         _ => Err(Failure::Aside(format!("{problems} problems: an agent would reject these files."))),
     }

@@ -78,8 +78,9 @@ fn read_path(given: &str) -> Vec<Result<Contents, Rejected>> {
     match list(given) {
         Ok((path, files)) if files.is_empty() => {
             let mut nothing = Layer::default();
-            nothing
-                .warn(format!("Warning: '{path}' contains no *.json or *.toml files, so it has no effect"));
+            nothing.warn(format!(
+                "Warning: '{path}' contains no *.json, *.hcl or *.toml files, so it has no effect"
+            ));
             vec![Ok((nothing, Specs::default()))]
         }
         Ok((_, files)) => files.iter().map(|file| read_file(file)).collect(),

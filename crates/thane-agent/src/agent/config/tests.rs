@@ -195,7 +195,7 @@ fn of_a_directory_capitals_are_read_and_leftovers_are_not() {
     ];
     assert_eq!(layered(&files, &["d"], &[]).unwrap().text("node_name"), Some("capital"));
     let nothing = layered(&[("d/agent.conf", "{}")], &["d"], &[]).unwrap();
-    assert!(nothing.warnings()[0].contains("contains no *.json or *.toml files"), "{nothing:?}");
+    assert!(nothing.warnings()[0].contains("contains no *.json, *.hcl or *.toml files"), "{nothing:?}");
 }
 
 /// Each of these mistakes could otherwise leave the agent running without encryption.
@@ -280,7 +280,7 @@ fn definitions_stand_beside_settings_and_change_none() {
         first.ends_with("d/db.hcl:2:1: ignoring Consul agent settings: retry_join, node_name"),
         "{first}"
     );
-    assert!(second.ends_with("skipped: encrypt"), "{second}");
+    assert!(second.ends_with("ignoring Consul agent settings: encrypt"), "{second}");
 }
 
 #[test]
