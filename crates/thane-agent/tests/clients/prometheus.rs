@@ -77,6 +77,8 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
                 ((*job).to_owned(), instance)
             })
         })
+        // As with Consul, a job without a filter also finds the `consul` service.
+        .chain([("consul".to_owned(), http)])
         .collect();
     wait_for_targets(&address, &wanted);
 }
