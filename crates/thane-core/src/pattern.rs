@@ -128,7 +128,7 @@ impl PatternError {
         Self { character: None, spot: String::new(), what }
     }
 
-    /// Creates an error for the span of `source` between its suffixes `before` and `after`.
+    /// Creates an error for a span of `source`. `before` and `after` are the remaining input at its start and end.
     fn between(source: &str, before: &str, after: &str, what: &'static str) -> Self {
         let start = source.len() - before.len();
         let spot = &source[start..source.len() - after.len()];

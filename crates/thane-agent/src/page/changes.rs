@@ -245,7 +245,7 @@ impl ChangeLog {
 
 fn draw() -> u64 {
     let mut bytes = [0; 8];
-    // Without randomness, a page that reconnects may not notice a restart. It gets the full state within a minute
+    // If `getrandom` fails, a page that reconnects may not notice a restart. It gets the full state within a minute
     // anyway.
     _ = getrandom::fill(&mut bytes);
     u64::from_le_bytes(bytes) >> 16

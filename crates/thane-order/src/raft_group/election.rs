@@ -158,7 +158,7 @@ impl<M: Member> RaftGroup<M> {
 
     /// Whether a candidate whose log ends here may get this vote.
     ///
-    /// A voter that is being removed can be the only one with the entry that removes it, such as a leader that has just
+    /// A departing voter may hold the only copy of the entry that removes it, as happens when a leader has just
     /// removed itself. The others then cannot win an election without its vote. Raft lets it campaign (section 4.2.2 of
     /// Ongaro's dissertation), but openraft does not, so it votes for any candidate whose log has the configuration
     /// before that entry. This is safe, because such a candidate also needs a majority of the remaining voters, which

@@ -1,7 +1,7 @@
 //! Log entries that voters of earlier releases cannot read, and the check that precedes them.
 //!
 //! A voter that is down does not fail the check. If it returns with an earlier release, it rejects those entries and falls behind until it is
-//! upgraded. It cannot apply them differently.
+//! upgraded. Its state therefore cannot diverge.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

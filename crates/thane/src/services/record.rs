@@ -206,7 +206,7 @@ wire! {
     enum Part { 1 Service(service), 2 Node(node), 3 Check(check), 4 Output(text), 5 Placement(entries) }
 }
 
-/// A list that is omitted from its part, because each element is encoded as a separate part.
+/// A list whose elements are encoded as separate parts instead of inline.
 struct Elsewhere;
 
 impl<T> Form<Vec<T>> for Elsewhere {
