@@ -32,7 +32,7 @@ pub(super) fn flags() -> FlagSet {
     .mixed()
     .string("from", "now", "Where to start: now, oldest, or a cursor from the output of -format=json.")
     .string("cursor-file", "", "Save the position in this file, and resume from it on the next run.")
-    .bool("portable", false, "With -format=json: print longer cursors that are also exact on other agents. The previous release cannot read \
+    .bool("portable", false, "With -format=json: print longer cursors that are also exact on other agents. Release 6973862 cannot read \
          them.")
     .int("count", 0, "Exit after this many messages; 0 means no limit.")
     .bool("until-now", false, "Exit after printing all messages that were published before the command started.")
@@ -171,7 +171,7 @@ fn kept(file: &Path) -> Result<Option<String>, Failure> {
     Ok(Some(portable.unwrap_or(cursor)).filter(|text| !text.is_empty()))
 }
 
-/// Stores the cursor. The version vector goes into a separate file, so that the previous release can still read the
+/// Stores the cursor. The version vector goes into a separate file, so that release 6973862 can still read the
 /// cursor.
 fn keep(file: &Path, cursor: &str) -> Result<(), Failure> {
     let replace = |file: &Path, cursor: &str| {

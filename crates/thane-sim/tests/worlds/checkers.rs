@@ -247,19 +247,25 @@ fn views_that_are_wrong_in_the_end_are_caught() {
     let of = |text: String, part: &str| assert!(text.contains(part), "{text:?} does not say {part:?}");
     of(
         believes("n2", |member| member.status = Status::Failed),
-        "n1 about n2, which is running: failed / alive",
+        "n1 is wrong about n2, which is running: failed / alive",
     );
-    of(believes("n2", |member| member.status = Status::Leaving), "n1 about n2, which is running: leaving");
+    of(
+        believes("n2", |member| member.status = Status::Leaving),
+        "n1 is wrong about n2, which is running: leaving",
+    );
     of(
         believes("n2", |member| member.state = State::Suspect),
-        "n1 about n2, which is running: alive / suspect",
+        "n1 is wrong about n2, which is running: alive / suspect",
     );
-    of(believes("n2", |member| member.incarnation += 1), "n1 about n2, which is running: incarnation");
-    of(believes("n0", |member| member.meta = "x".into()), "n1 about n0, which runs: tags");
-    of(believes("n2", |member| member.addr.set_port(1)), "n1 about n2, which is running: at");
-    of(believes("n3", |member| member.status = Status::Alive), "n1 believes n3 alive");
-    of(believes("n3", |member| member.status = Status::Failed), "opinions about n3 differ");
-    of(believes("n3", |member| member.name = "ghost".into()), "n1 lists ghost, which never was");
+    of(
+        believes("n2", |member| member.incarnation += 1),
+        "n1 is wrong about n2, which is running: incarnation",
+    );
+    of(believes("n0", |member| member.meta = "x".into()), "n1 is wrong about n0, which is running: tags");
+    of(believes("n2", |member| member.addr.set_port(1)), "n1 is wrong about n2, which is running: at");
+    of(believes("n3", |member| member.status = Status::Alive), "n1 lists n3 as alive");
+    of(believes("n3", |member| member.status = Status::Failed), "views of n3 differ");
+    of(believes("n3", |member| member.name = "ghost".into()), "n1 lists ghost, which never existed");
     // Report the member as sought, so that the check for abandoned members does not fire first.
     let unknown = broken(|now, process, seen| {
         match seen {
