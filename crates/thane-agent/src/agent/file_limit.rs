@@ -31,7 +31,7 @@ impl FileLimit {
             match setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }) {
                 Ok(()) => soft = wanted,
                 Err(error) => {
-                    warn!(target: "agent", "cannot raise the open file limit from {soft} to {wanted}: {error}")
+                    warn!(target: "agent", "cannot raise the open file limit from {soft} to {wanted}: {error}");
                 }
             }
         }

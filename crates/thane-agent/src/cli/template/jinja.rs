@@ -1,4 +1,4 @@
-//! The template language: MiniJinja, with the filters of Jinja that it does not have.
+//! The template language: `minijinja`, with the filters of Jinja that it does not have.
 
 use std::fmt::Write as _;
 
@@ -60,6 +60,7 @@ impl<'a> Arguments<'a> {
     }
 }
 
+#[expect(clippy::needless_pass_by_value, reason = "filters receive their arguments by value")]
 fn center(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     let arguments = Arguments::new(&arguments)?;
     let width = usize::from(arguments.get::<u16>(0, "width")?.unwrap_or(80));
@@ -67,6 +68,7 @@ fn center(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     Ok(format!("{text:^width$}"))
 }
 
+#[expect(clippy::needless_pass_by_value, reason = "filters receive their arguments by value")]
 fn truncate(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     let arguments = Arguments::new(&arguments)?;
     let length = arguments.get::<usize>(0, "length")?.unwrap_or(255);
@@ -87,6 +89,7 @@ fn wordcount(text: &str) -> usize {
 }
 
 /// Wraps at spaces. Unlike in Jinja, a word that is longer than the line is never split.
+#[expect(clippy::needless_pass_by_value, reason = "filters receive their arguments by value")]
 fn wordwrap(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     let arguments = Arguments::new(&arguments)?;
     let width = arguments.get::<usize>(0, "width")?.unwrap_or(79);
