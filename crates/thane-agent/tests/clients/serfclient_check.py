@@ -59,6 +59,8 @@ same((event["Event"], event["Name"], event["Payload"], event["Coalesce"]), ("use
 
 # A query of one, answered by the other's client.
 question = {"Name": "uptime", "Payload": b"?", "FilterNodes": ["beta"], "RequestAck": True, "Timeout": 6000000000}
+# If the first record arrives in the same read as the response header, serfclient confuses the two. One-byte reads rule that out.
+alpha.connection._socket_recv_size = 1
 records = iter(ok(alpha.connection.call("query", question, stream=True)))
 query = next(events).body
 same((query["Event"], query["Name"], query["Payload"], query["ID"]), ("query", "uptime", b"?", 1))
