@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::cells::{NUMBER, Told};
+use thane_core::cells::{NUMBER, Notification};
 use thane_core::kv::command::Action;
 use thane_core::{Output, Time};
 use thane_sim::fleet::{Fleet, Shape};
@@ -39,7 +39,7 @@ impl Saboteur for Damage {
 
 /// No member may panic or spin. Guarantees are not checked, since a corrupted message may be a valid forgery.
 pub(crate) fn cells(data: &[u8]) {
-    drop(Told::decode(&Bytes::copy_from_slice(data)));
+    drop(Notification::decode(&Bytes::copy_from_slice(data)));
     let mut fleet = Fleet::new(1, Shape { cells: 2, members: 2 }, |config, place| {
         config.compression = false;
         if let Some(cell) = &mut config.cell {

@@ -59,7 +59,7 @@ impl Layer for Obeying {
         LAYER
     }
 
-    fn hear(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
         self.heard += 1;
         self.obey(cx, message);
         match self.heard % 4 {
@@ -70,11 +70,11 @@ impl Layer for Obeying {
         }
     }
 
-    fn has_something_to_say(&self) -> bool {
+    fn wants_piggyback(&self) -> bool {
         self.heard.is_multiple_of(3)
     }
 
-    fn say(&mut self, cx: &mut LayerContext<'_>, _to: &Member, room: usize) -> Option<Vec<u8>> {
+    fn piggyback(&mut self, cx: &mut LayerContext<'_>, _to: &Member, room: usize) -> Option<Vec<u8>> {
         self.heard += 1;
         Some(vec![7; usize::try_from(cx.random()).unwrap_or(0) % (room + 1)])
     }
@@ -93,7 +93,7 @@ impl Layer for Obeying {
         Ok(Bytes::new())
     }
 
-    fn kept(&mut self, cx: &mut LayerContext<'_>, record: u64, _result: Result<(), String>) {
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, _result: Result<(), String>) {
         self.obey(cx, &record.to_le_bytes());
     }
 
@@ -101,7 +101,7 @@ impl Layer for Obeying {
         self.heard += 1;
     }
 
-    fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
         if let Talk::Said(said) = what {
             self.stream = Some(stream);
             self.obey(cx, said);

@@ -48,9 +48,9 @@ impl<L: Layer> Layer for Mishearing<L> {
         self.layer.number()
     }
 
-    fn hear(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
         let heard = self.mishear(message);
-        self.layer.hear(cx, from, &heard)
+        self.layer.on_message(cx, from, &heard)
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
@@ -66,20 +66,20 @@ impl<L: Layer> Layer for Mishearing<L> {
         self.layer.command(cx, command)
     }
 
-    fn kept(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
-        self.layer.kept(cx, record, result);
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
+        self.layer.on_persisted(cx, record, result);
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
         self.layer.member_changed(cx, event);
     }
 
-    fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
         if let Talk::Said(said) = what {
             let heard = self.mishear(said).into();
-            self.layer.talk(cx, stream, Talk::Said(&heard));
+            self.layer.on_stream(cx, stream, Talk::Said(&heard));
         } else {
-            self.layer.talk(cx, stream, what);
+            self.layer.on_stream(cx, stream, what);
         }
     }
 }

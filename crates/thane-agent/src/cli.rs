@@ -8,7 +8,6 @@
 //! error for a value. They parse everything after their name themselves, since much of it may be data too: `-h`
 //! requests help only in a position where a flag is allowed.
 
-mod across;
 mod backup;
 mod cells;
 mod checks;
@@ -18,18 +17,18 @@ mod doctor;
 mod encoding;
 mod event;
 mod explain;
+mod fan_out;
 mod force_leave;
+mod gossip_keys;
 mod help;
 mod info;
 mod interrupt;
 mod join;
 mod keygen;
-mod keys;
 mod kv;
 mod leave;
 mod lock;
 mod man;
-mod member_keys;
 mod members;
 mod monitor;
 mod order;
@@ -42,6 +41,7 @@ mod reachability;
 mod remedy;
 mod rtt;
 mod services;
+mod signing_keys;
 mod sim;
 mod subscribe;
 mod tags;
@@ -201,8 +201,8 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "keys",
         synopsis: "Manage the encryption keys of all members",
-        flags: keys::flags,
-        run: Run::Parsed(keys::run),
+        flags: gossip_keys::flags,
+        run: Run::Parsed(gossip_keys::run),
     },
     Command {
         name: "kv",
@@ -473,7 +473,7 @@ impl Command {
             ));
         }
         let result = match self.run {
-            Run::PerCell(_) => across::each(&parsed, &mut Output::stdout(), run),
+            Run::PerCell(_) => fan_out::each(&parsed, &mut Output::stdout(), run),
             _ => run(&parsed, &mut Output::stdout()),
         };
         if Format::wants_json(&parsed)
@@ -481,11 +481,11 @@ impl Command {
             && let Some(line) = self.failure_as_json(failure)
         {
             print_failure(&line);
-            return if let Failure::Told { exit, .. } = failure { *exit } else { Exit::Failure };
+            return if let Failure::Message { exit, .. } = failure { *exit } else { Exit::Failure };
         }
         match result {
             Ok(()) => Exit::Success,
-            Err(Failure::Told { message, hint, exit }) => {
+            Err(Failure::Message { message, hint, exit }) => {
                 self.fail(&message);
                 if let Some(hint) = hint {
                     complain(&format!("{hint}\n"));
@@ -522,7 +522,7 @@ impl Command {
         let usage = (self.flags)();
         let help = format!("Run 'thane {} -h' for usage.", usage.command());
         match failure {
-            Failure::Told { message, hint, .. } => Some(error_line(message, hint.as_deref())),
+            Failure::Message { message, hint, .. } => Some(error_line(message, hint.as_deref())),
             Failure::Usage(message) => Some(error_line(message, Some(&help))),
             Failure::NothingToDo => Some(error_line("No action was specified.", Some(&help))),
             Failure::Aside(_) | Failure::OutputClosed => None,

@@ -25,7 +25,7 @@ pub(crate) use thane_wire::rpc::{
     RenewMemberKey, Request, ResponseBody, ServiceEntry, SessionEntry, Shared, Stats, TakeLock, Topic,
     TrustMemberKey, WaitForServices, WatchKeys, WriteConsistentKeys, WriteKeys,
 };
-use thane_wire::rpc::{Command, Incoming, Patience, Response, ResponseDecoder, encode_typed_handshake};
+use thane_wire::rpc::{Command, Incoming, Response, ResponseDecoder, TimeoutClass, encode_typed_handshake};
 pub(crate) use thane_wire::rpc::{
     ExportKeys, ExportPage, ExportedKey, ImportConsistentKeys, ImportedKey, RestoreBackup, RestoreReport,
     SaveBackup, UploadBackup,
@@ -155,10 +155,10 @@ impl Client {
         self.seq += 1;
         let mut bytes = Vec::new();
         encode_typed_handshake(self.seq, &mut bytes);
-        let response = self.exchange(Command::Handshake, &bytes, Patience::Short)?;
+        let response = self.exchange(Command::Handshake, &bytes, TimeoutClass::Short)?;
         self.body_of(response)?;
         if !token.is_empty() {
-            self.ask(&Request::Auth { key: token.to_owned() }, Patience::Short)?;
+            self.ask(&Request::Auth { key: token.to_owned() }, TimeoutClass::Short)?;
         }
         Ok(())
     }
@@ -171,18 +171,18 @@ impl Client {
         coalesce: bool,
     ) -> Result<(), RpcError> {
         let payload = payload.map(<[u8]>::to_vec);
-        self.ask(&Request::Event { name: name.to_owned(), payload, coalesce }, Patience::Short).map(drop)
+        self.ask(&Request::Event { name: name.to_owned(), payload, coalesce }, TimeoutClass::Short).map(drop)
     }
 
     /// Marks a failed member as left. With `prune`, the member is also removed from the list.
     pub(crate) fn force_leave(&mut self, node: &str, prune: bool) -> Result<(), RpcError> {
-        self.ask(&Request::ForceLeave { node: node.to_owned(), prune }, Patience::Endless).map(drop)
+        self.ask(&Request::ForceLeave { node: node.to_owned(), prune }, TimeoutClass::Endless).map(drop)
     }
 
     /// Joins through these addresses, and returns how many of them responded.
     pub(crate) fn join(&mut self, addresses: &[String], replay: bool) -> Result<i32, RpcError> {
         let request = Request::Join { existing: Some(addresses.to_vec()), replay };
-        match self.ask(&request, Patience::Endless)? {
+        match self.ask(&request, TimeoutClass::Endless)? {
             Some(ResponseBody::Join { contacted }) => Ok(contacted),
             _ => Err(RpcError::Unexpected),
         }
@@ -200,7 +200,7 @@ impl Client {
     }
 
     fn ask_for_members(&mut self, request: &Request) -> Result<Vec<Member>, RpcError> {
-        match self.ask(request, Patience::Short)? {
+        match self.ask(request, TimeoutClass::Short)? {
             Some(ResponseBody::Members(members)) => Ok(members),
             _ => Err(RpcError::Unexpected),
         }
@@ -208,18 +208,18 @@ impl Client {
 
     /// Makes the agent leave the cluster and stop.
     pub(crate) fn leave(&mut self) -> Result<(), RpcError> {
-        self.ask(&Request::Leave, Patience::Endless).map(drop)
+        self.ask(&Request::Leave, TimeoutClass::Endless).map(drop)
     }
 
     /// Sets and deletes tags of the agent.
     pub(crate) fn tags(&mut self, set: &BTreeMap<String, String>, delete: &[String]) -> Result<(), RpcError> {
         let request = Request::Tags { tags: Some(set.clone()), delete: Some(delete.to_vec()) };
-        self.ask(&request, Patience::Endless).map(drop)
+        self.ask(&request, TimeoutClass::Endless).map(drop)
     }
 
     /// Reads the agent's counters and settings.
     pub(crate) fn stats(&mut self) -> Result<Stats, RpcError> {
-        match self.ask(&Request::Stats, Patience::Short)? {
+        match self.ask(&Request::Stats, TimeoutClass::Short)? {
             Some(ResponseBody::Stats(stats)) => Ok(stats),
             _ => Err(RpcError::Unexpected),
         }
@@ -234,7 +234,7 @@ impl Client {
 
     /// Starts a query. [`Client::next_record`] yields its acknowledgments and responses, followed by a final record.
     pub(crate) fn query(&mut self, query: &Query) -> Result<(), RpcError> {
-        self.ask(&Request::Query(query.clone()), Patience::Short).map(drop)
+        self.ask(&Request::Query(query.clone()), TimeoutClass::Short).map(drop)
     }
 
     /// Sends a command about keys. Returns the members' report, with the agent's error if there is one.
@@ -248,7 +248,7 @@ impl Client {
             KeyAction::Use(key) => Request::UseKey { key: key.to_owned() },
             KeyAction::Remove(key) => Request::RemoveKey { key: key.to_owned() },
         };
-        let response = self.exchange_request(&request, Patience::Endless)?;
+        let response = self.exchange_request(&request, TimeoutClass::Endless)?;
         let error = self.decoder.error_of(&response);
         match (response.body, error) {
             (Some(ResponseBody::Keys(report)), error) => Ok((report, error)),
@@ -260,7 +260,7 @@ impl Client {
 
     /// Reads a member's network coordinate, or `None` if the agent does not know it.
     pub(crate) fn coordinate(&mut self, node: &str) -> Result<Option<Coordinate>, RpcError> {
-        match self.ask(&Request::GetCoordinate { node: node.to_owned() }, Patience::Short)? {
+        match self.ask(&Request::GetCoordinate { node: node.to_owned() }, TimeoutClass::Short)? {
             Some(ResponseBody::Coordinate(coordinate)) => Ok(coordinate),
             _ => Err(RpcError::Unexpected),
         }
@@ -283,18 +283,20 @@ impl Client {
 
     /// Starts a stream of the events that match `filter` (`*` for all). [`Client::next_record`] yields them.
     pub(crate) fn stream(&mut self, filter: &str) -> Result<(), RpcError> {
-        self.ask(&Request::Stream { filter: filter.to_owned(), immediate: false }, Patience::Short).map(drop)
+        self.ask(&Request::Stream { filter: filter.to_owned(), immediate: false }, TimeoutClass::Short)
+            .map(drop)
     }
 
     /// Like [`Client::stream`], but delivers each event as soon as the agent learns of it. Serf's agent does not
     /// support this.
     pub(crate) fn stream_at_once(&mut self, filter: &str) -> Result<(), RpcError> {
-        self.ask(&Request::Stream { filter: filter.to_owned(), immediate: true }, Patience::Short).map(drop)
+        self.ask(&Request::Stream { filter: filter.to_owned(), immediate: true }, TimeoutClass::Short)
+            .map(drop)
     }
 
     /// Starts a stream of the agent's log lines, beginning with its recent history.
     pub(crate) fn monitor(&mut self, log_level: &str) -> Result<(), RpcError> {
-        self.ask(&Request::Monitor { log_level: log_level.to_owned() }, Patience::Short).map(drop)
+        self.ask(&Request::Monitor { log_level: log_level.to_owned() }, TimeoutClass::Short).map(drop)
     }
 
     /// Waits for the next record from any stream. Returns `None` if `deadline` passes first.
@@ -321,8 +323,8 @@ impl Client {
     }
 
     /// Sends a request and returns the body of its response, or the agent's error.
-    fn ask(&mut self, request: &Request, patience: Patience) -> Result<Option<ResponseBody>, RpcError> {
-        let response = self.exchange_request(request, patience)?;
+    fn ask(&mut self, request: &Request, timeout: TimeoutClass) -> Result<Option<ResponseBody>, RpcError> {
+        let response = self.exchange_request(request, timeout)?;
         self.body_of(response)
     }
 
@@ -332,18 +334,18 @@ impl Client {
     }
 
     /// Sends a Serf request and waits for its response.
-    fn exchange_request(&mut self, request: &Request, patience: Patience) -> Result<Response, RpcError> {
+    fn exchange_request(&mut self, request: &Request, timeout: TimeoutClass) -> Result<Response, RpcError> {
         self.seq += 1;
         let mut bytes = Vec::new();
         request.encode(self.seq, &mut bytes);
-        self.exchange(request.command(), &bytes, patience)
+        self.exchange(request.command(), &bytes, timeout)
     }
 
     fn exchange(
         &mut self,
         command: Command,
         request: &[u8],
-        patience: Patience,
+        timeout: TimeoutClass,
     ) -> Result<Response, RpcError> {
         if self.cell.is_some() {
             return self.exchange_with_cell(&command, request);
@@ -352,20 +354,20 @@ impl Client {
         // An agent that rejects a client sends the reason and closes the connection. Prefer that reason to the write
         // error.
         let sent = self.stream.write_all(request);
-        match self.answer(patience) {
+        match self.answer(timeout) {
             Err(RpcError::Closed) => sent.map_err(|error| RpcError::io(&error)).and(Err(RpcError::Closed)),
             answer => answer,
         }
     }
 
     /// Waits for the response to the last request, buffering any records that arrive first.
-    fn answer(&mut self, patience: Patience) -> Result<Response, RpcError> {
-        let patience = match patience {
-            Patience::Short => Some(self.answer_timeout),
-            Patience::Long => Some(self.answer_timeout * LONG_ANSWER),
-            Patience::Endless => None,
+    fn answer(&mut self, timeout: TimeoutClass) -> Result<Response, RpcError> {
+        let timeout = match timeout {
+            TimeoutClass::Short => Some(self.answer_timeout),
+            TimeoutClass::Long => Some(self.answer_timeout * LONG_ANSWER),
+            TimeoutClass::Endless => None,
         };
-        let deadline = patience.map(|patience| Instant::now() + patience);
+        let deadline = timeout.map(|timeout| Instant::now() + timeout);
         loop {
             match self.decoder.next_incoming()? {
                 Some(Incoming::Response(response)) if response.seq == self.seq => return Ok(response),
@@ -378,7 +380,7 @@ impl Client {
                 Some(_) => {}
                 None => {
                     if self.receive(deadline)? == Received::Nothing {
-                        return Err(RpcError::Silent(patience.unwrap_or_default()));
+                        return Err(RpcError::Silent(timeout.unwrap_or_default()));
                     }
                 }
             }

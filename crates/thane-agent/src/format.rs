@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use serde::Serialize;
-pub(crate) use thane::words::span;
+pub(crate) use thane::describe::span;
 
 /// Quotes `text` like Go's `%q` verb: double quotes, `
 /// `-style escapes, and `\x`, `\u` or `\U` for the rest.

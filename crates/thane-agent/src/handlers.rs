@@ -28,7 +28,7 @@ use crate::api::Agent;
 use crate::events::event::AgentEvent;
 use crate::events::filter::EventFilter;
 use crate::events::hub::{News, Subscriber};
-use crate::troubles;
+use crate::faults;
 pub(crate) use children::reap_orphans;
 use invoke::Payload;
 use lane::{Lane, Mark};
@@ -151,7 +151,7 @@ impl Handlers {
         tasks: &mut JoinSet<()>,
     ) -> Self {
         self.limit.send_replace(limit);
-        troubles::keep_scripts(|script| specs.iter().any(|spec| &*spec.script == script));
+        faults::keep_scripts(|script| specs.iter().any(|spec| &*spec.script == script));
         let (shared, alone): (Vec<_>, Vec<_>) = specs.iter().cloned().partition(HandlerSpec::shares_lane);
         let mut marks: Vec<Mark> = self.marks.iter().filter(|mark| mark.is_at_work()).cloned().collect();
         let earlier = marks.clone();

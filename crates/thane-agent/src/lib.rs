@@ -10,6 +10,7 @@ mod base64_key;
 mod browser;
 mod cli;
 mod client;
+mod connection_limiter;
 pub mod decoders;
 mod demo;
 #[cfg(all(test, target_os = "linux"))]
@@ -17,8 +18,10 @@ mod demo;
 #[allow(dead_code, clippy::unwrap_used, reason = "shared with the library's tests, which use more of it")]
 mod dns_server;
 mod doctor;
+mod drop_counters;
 mod events;
 mod exit;
+mod faults;
 mod format;
 mod goflags;
 mod handlers;
@@ -28,7 +31,6 @@ mod interface;
 mod listen;
 mod local_time;
 mod logging;
-mod losses;
 mod mdns;
 mod metrics;
 mod output;
@@ -40,9 +42,7 @@ mod page;
 mod places;
 mod replicas;
 mod rpc_server;
-mod seats;
 mod terminal;
-mod troubles;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -30,10 +30,10 @@ use tracing::{error, info, warn};
 
 use crate::api::Backend;
 use crate::api::access::AuthKey;
+use crate::connection_limiter::{Activity, ConnectionLimiter};
+use crate::drop_counters::NoticeLimit;
 use crate::hostport;
 use crate::listen::listen;
-use crate::losses::NoticeLimit;
-use crate::seats::{Seats, Spoken};
 
 /// Maximum number of connected clients. A new client evicts the one that has been silent longest. If all clients have
 /// sent a request, the new connection is closed immediately.
@@ -86,7 +86,7 @@ impl RpcServer {
         let shared = Arc::new(Shared { backend: Arc::clone(&backend), auth: self.auth });
         let _for_cells = cells::serve(&backend);
         let mut clients = JoinSet::new();
-        let mut seats = Seats::new(CLIENTS_MAX);
+        let mut limiter = ConnectionLimiter::new(CLIENTS_MAX);
         let mut notices = NoticeLimit::default();
         let mut maintenance = pin!(backend.maintain());
         loop {
@@ -96,14 +96,14 @@ impl RpcServer {
                 Some(_ended) = clients.join_next() => continue,
             };
             match accepted {
-                Ok((stream, peer)) if seats.make_room() => {
+                Ok((stream, peer)) if limiter.make_room() => {
                     info!(target: "agent.ipc", "Accepted client: {peer}");
                     if let Some(metrics) = backend.metrics() {
                         metrics.ipc_accepted();
                     }
-                    let spoken = Spoken::default();
-                    let serving = serve(stream, peer, Arc::clone(&shared), spoken.clone());
-                    seats.take(clients.spawn(serving), spoken);
+                    let activity = Activity::default();
+                    let serving = serve(stream, peer, Arc::clone(&shared), activity.clone());
+                    limiter.take(clients.spawn(serving), activity);
                 }
                 Ok((_refused, peer)) => {
                     if notices.is_due(Instant::now()) {
@@ -121,10 +121,10 @@ impl RpcServer {
     }
 }
 
-async fn serve(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, spoken: Spoken) {
+async fn serve(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, activity: Activity) {
     // Responses are small, and the client waits for each one.
     _ = stream.set_nodelay(true);
-    client::serve(stream, peer, shared, &spoken).await;
+    client::serve(stream, peer, shared, &activity).await;
 }
 
 /// Explains why a socket could not be bound, using Go's message and a suggested fix.

@@ -65,7 +65,7 @@ impl Layer for Colours {
     }
 
     /// Handles an incoming vote. If the vote is new, the node forwards it.
-    fn hear(&mut self, _cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(&mut self, _cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
         str::from_utf8(message).map_or(Heard::Malformed, |vote| self.take(vote))
     }
 

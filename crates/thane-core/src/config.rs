@@ -9,12 +9,12 @@ use thane_wire::limits;
 use thane_wire::tags::{self, Tags};
 use thiserror::Error;
 
-use crate::capabilities::Capabilities;
-use crate::cell::{self, Cell};
-use crate::delegate::Delegate;
-use crate::detector::Detector;
-use crate::interner::Interner;
-use crate::networks::{NETWORKS_MAX, Network, announced_tags, is_reachable};
+use crate::api::delegate::Delegate;
+use crate::membership::capabilities::Capabilities;
+use crate::membership::cell::{self, Cell};
+use crate::membership::detector_rules::Detector;
+use crate::membership::interner::Interner;
+use crate::membership::networks::{NETWORKS_MAX, Network, announced_tags, is_reachable};
 
 /// The settings of a [`crate::Node`]. Start from a preset ([`Config::lan`], [`Config::wan`], [`Config::local`]) and
 /// override what you need. [`crate::Node::new`] validates the settings and reports all problems together.

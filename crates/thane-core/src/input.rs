@@ -4,6 +4,8 @@
 //! that affects its decisions. A driver that uses nothing else can be recorded completely, and a replay makes the same
 //! decisions. ([`Node::take_measurements`] has no input, since measurements affect no decisions.)
 
+mod dispatch;
+
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -11,15 +13,15 @@ use thane_wire::tags::Tags;
 
 #[cfg(doc)]
 use crate::Node;
-use crate::kv::command::{KvAnswer, KvCommand};
+use crate::api::output::{CommandError, OpId, StreamId};
+use crate::api::query::{KeyCommand, QueryId, QueryParams, QueryToken, RespondError};
+use crate::gossip::nonces::Entropy;
+use crate::layers::kv::command::{KvAnswer, KvCommand};
+use crate::layers::services::command::{ServicesAnswer, ServicesCommand};
+use crate::layers::topics::command::{TopicAnswer, TopicCommand};
+use crate::layers::{calls, kv, services, topics};
 use crate::node::{Prune, Replay, StreamFailure};
-use crate::output::{CommandError, OpId, StreamId};
-use crate::query::{KeyCommand, QueryId, QueryParams, QueryToken, RespondError};
-use crate::sealing::Entropy;
-use crate::services::command::{ServicesAnswer, ServicesCommand};
 use crate::snapshot::Restored;
-use crate::topics::command::{TopicAnswer, TopicCommand};
-use crate::{calls, kv, services, topics};
 
 /// An external event or an application command. Each variant corresponds to the method it links to.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -27,7 +27,7 @@
 //!         40
 //!     }
 //!
-//!     fn hear(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+//!     fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
 //!         self.0 += 1;
 //!         cx.tell(message);
 //!         Heard::ForUsAlone
@@ -50,9 +50,9 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 pub use self::context::{LayerContext, Refused};
-use crate::event::Event;
-use crate::member::Member;
-use crate::output::StreamId;
+use crate::api::event::Event;
+use crate::api::member::Member;
+use crate::api::output::StreamId;
 
 /// The former name of [`LayerContext`].
 #[deprecated(note = "renamed to `LayerContext`")]
@@ -96,19 +96,22 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// Handles an incoming message. `from` is the member that sent this copy, which is not necessarily the author, so a
     /// gossiped message must name its own author. Duplicates are passed in too, since their number shows how far a
     /// message has spread.
-    fn hear(&mut self, _cx: &mut LayerContext<'_>, _from: SocketAddr, _message: &[u8]) -> Heard {
-        Heard::Malformed
+    fn on_message(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
+        #[allow(deprecated)]
+        self.hear(cx, from, message)
     }
 
-    /// Whether the node should call [`Layer::say`]. While this is true, the node gossips in every interval.
-    fn has_something_to_say(&self) -> bool {
-        false
+    /// Whether the node should call [`Layer::piggyback`]. While this is true, the node gossips in every interval.
+    fn wants_piggyback(&self) -> bool {
+        #[allow(deprecated)]
+        self.has_something_to_say()
     }
 
     /// Lets the layer add a message to an outgoing packet that has `room` bytes left. The recipient runs the same
     /// layer.
-    fn say(&mut self, _cx: &mut LayerContext<'_>, _to: &Member, _room: usize) -> Option<Vec<u8>> {
-        None
+    fn piggyback(&mut self, cx: &mut LayerContext<'_>, to: &Member, room: usize) -> Option<Vec<u8>> {
+        #[allow(deprecated)]
+        self.say(cx, to, room)
     }
 
     /// Runs anti-entropy with a member that has the same layer. The initiating side is called with `None`, and returns
@@ -130,13 +133,19 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
 
     /// Handles the result of [`LayerContext::keep`]. If the record was persisted, messages that depend on it can now be
     /// sent.
-    fn kept(&mut self, _cx: &mut LayerContext<'_>, _record: u64, _result: Result<(), String>) {}
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
+        #[allow(deprecated)]
+        self.kept(cx, record, result);
+    }
 
     /// Handles a member that joined, changed, left, failed or was reaped.
     fn member_changed(&mut self, _cx: &mut LayerContext<'_>, _event: &Event) {}
 
     /// Handles an event on a stream to or from another member. See [`LayerContext::open`].
-    fn talk(&mut self, _cx: &mut LayerContext<'_>, _stream: StreamId, _what: Talk<'_>) {}
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+        #[allow(deprecated)]
+        self.talk(cx, stream, what);
+    }
 
     /// Called when a join has led to a member of another cell in the fleet.
     #[doc(hidden)]
@@ -145,4 +154,52 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// Called when the initial search for the cluster starts, makes progress or finishes.
     #[doc(hidden)]
     fn search_changed(&mut self, _cx: &mut LayerContext<'_>) {}
+
+    /// The former name of [`Layer::on_message`].
+    #[deprecated(note = "implement `on_message` instead")]
+    fn hear(&mut self, _cx: &mut LayerContext<'_>, _from: SocketAddr, _message: &[u8]) -> Heard {
+        Heard::Malformed
+    }
+
+    /// The former name of [`Layer::piggyback`].
+    #[deprecated(note = "implement `piggyback` instead")]
+    fn say(&mut self, _cx: &mut LayerContext<'_>, _to: &Member, _room: usize) -> Option<Vec<u8>> {
+        None
+    }
+
+    /// The former name of [`Layer::on_stream`].
+    #[deprecated(note = "implement `on_stream` instead")]
+    fn talk(&mut self, _cx: &mut LayerContext<'_>, _stream: StreamId, _what: Talk<'_>) {}
+
+    /// The former name of [`Layer::on_persisted`].
+    #[deprecated(note = "implement `on_persisted` instead")]
+    fn kept(&mut self, _cx: &mut LayerContext<'_>, _record: u64, _result: Result<(), String>) {}
+
+    /// The former name of [`Layer::wants_piggyback`].
+    #[deprecated(note = "implement `wants_piggyback` instead")]
+    fn has_something_to_say(&self) -> bool {
+        false
+    }
 }
+
+/// Implements deprecated methods by calling their replacements. An application that wraps a built-in layer may still
+/// call them.
+macro_rules! forward_deprecated {
+    (hear) => {
+        fn hear(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
+            self.on_message(cx, from, message)
+        }
+    };
+    (talk) => {
+        fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+            self.on_stream(cx, stream, what);
+        }
+    };
+    (kept) => {
+        fn kept(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
+            self.on_persisted(cx, record, result);
+        }
+    };
+    ($($method:ident),+) => { $($crate::layer::forward_deprecated!($method);)+ };
+}
+pub(crate) use forward_deprecated;

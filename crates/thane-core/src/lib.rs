@@ -43,136 +43,95 @@
 //! assert_eq!(node.members().count(), 1);
 //! ```
 //!
-//! # The parts
+//! # Modules
+//!
+//! Each module depends only on the modules above it in this table.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | `node` | membership, failure detection, gossip and state exchanges, split into parts that `node.rs` lists |
-//! | `context` | the state and services that all parts use: time, randomness, settings, members, queues, streams |
-//! | `table`, `entry`, `identity` | one entry per member, shared by the detector *and* Serf's layer, which forget members at different times |
-//! | `broadcast_queue` | messages waiting to be gossiped, in four queues: membership statements, intents, queries, events |
-//! | `suspicion`, `awareness`, `lamport`, `formulas`, `vivaldi` | the arithmetic from the papers and protocols, independent of node state |
-//! | `query`, `pattern`, `filter` | queries, and the Go-syntax regular expressions that select their recipients |
-//! | `coalesce` | a stage that delays events and merges them, for the agent and other applications |
-//! | `snapshot` | the state that survives a restart, in Serf's format |
-//! | `networks` | members with an address on each of several networks |
-//! | `interner`, `shared_state` | data that the nodes of a large simulation share |
+//! | `util` | time, randomness, hashing, interval sets, regular expressions, and the formulas from the papers |
+//! | `api` | the types that an application sees: members, events, queries, outputs, notices, statistics, the delegate |
 //! | `timers` | all pending timers in one ordered table, which yields a single deadline |
-//! | `event`, `output`, `notice`, `stats`, `measure` | the outputs: events, tasks for the driver, log lines, counters, measurements |
-//! | `input`, `dispatch`, `recording` | inputs as values, and recordings of them for a replay |
+//! | [`vivaldi`] | network coordinates |
+//! | `gossip` | the broadcast queue, Lamport clocks, query filters, encryption nonces |
+//! | `membership` | the member table, suspicions, local health, capabilities, networks |
+//! | `config` | settings, with their presets and limits |
+//! | [`snapshot`] | the state that survives a restart, in Serf's format |
+//! | `context` | the state and services that all components of the node share |
+//! | [`layer`] | the interface between a layer and the node |
+//! | `node` | failure detection, gossip and state exchanges, split into components that `node.rs` lists |
+//! | `layers` | the built-in layers, listed below |
 //! | `start` | creates a node with the layers that its settings enable |
-//! | `delegate` | application hooks for decisions about members |
+//! | `input` | inputs as values, and the single entry point that handles them |
+//! | [`recording`] | recordings of a node's inputs, for a replay |
 //!
-//! # The layers
+//! # Built-in layers
 //!
-//! Layers are optional replicated state machines on top of membership. `node` and `context` depend on none of them.
+//! Layers are optional replicated state machines on top of membership. They make up about half of this crate.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | `layer`, `capabilities` | the interface between a layer and the node, and how members announce their layers |
-//! | `topics` | pub/sub |
-//! | `kv` | an eventually consistent key-value store of CRDTs |
-//! | `services` | a catalog in which each member lists its services |
-//! | `cell`, `cells` | a member's cell, and the layer that links cells into a fleet |
-//! | `calls` | remote procedure calls between applications |
+//! | [`topics`] | pub/sub |
+//! | [`kv`] | an eventually consistent key-value store of CRDTs |
+//! | [`services`] | a catalog in which each member lists its services |
+//! | [`cells`] | links between the cells of a fleet |
+//! | [`calls`] | remote procedure calls between applications |
 //! | [`consistent`] | consistent keys, sessions and locks; driven by the voters' Raft log, not by the node |
-//! | `replication`, `stop`, `interval_set` | shared by `topics`, `kv` and `services`: rumor mongering, anti-entropy, a journal |
+//! | `replication`, [`stop`] | shared by the replicated layers: rumor mongering, anti-entropy, a journal |
 
-mod awareness;
-mod broadcast_queue;
-pub mod calls;
-mod capabilities;
-mod cell;
-pub mod cells;
-mod coalesce;
-mod command;
+mod api;
 mod config;
-pub mod consistent;
 mod context;
-mod copy_on_write;
-mod delegate;
-mod detector;
-mod digest;
-mod dispatch;
-#[cfg(test)]
-mod drawn;
-mod entry;
-mod event;
-mod filter;
-mod formulas;
-mod freshness;
-mod identity;
+mod gossip;
 mod input;
-mod interner;
-mod interval_set;
-pub mod kv;
-mod lamport;
 pub mod layer;
-mod measure;
-mod member;
-mod member_id;
-mod name_index;
-mod networks;
+mod layers;
+mod membership;
 mod node;
-mod notice;
-mod notice_limit;
-mod output;
-mod output_hash;
-mod pattern;
-mod query;
 pub mod recording;
-mod replication;
-mod rng;
-mod sealing;
-pub mod services;
-mod shared_state;
 pub mod snapshot;
 mod start;
-mod stats;
-pub mod stop;
-mod suspicion;
-mod table;
-mod time;
 mod timers;
-pub mod topics;
+mod util;
 pub mod vivaldi;
-pub mod words;
 
-pub use capabilities::Capabilities;
-pub use coalesce::{Coalescable, CoalesceConfig, CoalescedEvent, Coalescer, MemberEventKind, Periods};
-pub use config::{Config, ConfigError, NAME_BYTES_MAX, USER_EVENT_BYTES_MAX};
-pub use context::LifeState;
-pub use delegate::{Candidate, Delegate, Veto};
-pub use detector::{Detector, UnknownDetector};
-pub use event::{
+pub use api::coalesce::{Coalescable, CoalesceConfig, CoalescedEvent, Coalescer, MemberEventKind, Periods};
+pub use api::delegate::{Candidate, Delegate, Veto};
+pub use api::describe;
+pub use api::event::{
     AnswerWay, Cause, Change, Comparison, DroppedPacket, Event, Evidence, LastAnswer, Path, ProbeFailure,
     Relay, TcpProbe, UserEvent,
 };
-pub use freshness::Freshness;
+pub use api::freshness::Freshness;
+pub use api::measure::{Measure, Measurement, Measurements};
+pub use api::member::{Member, State, Status, Versions};
+pub use api::notice::{Level, Notice, Subsystem};
+pub use api::output::{
+    BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output, StopReason, StreamId,
+};
+pub use api::output_hash::OutputHash;
+pub use api::query::{
+    KeyCommand, KeyReport, QueryEnd, QueryEvent, QueryId, QueryParams, QueryReply, QueryToken, RespondError,
+};
+pub use api::stats::{Counters, Stats};
+pub use config::{Config, ConfigError, NAME_BYTES_MAX, USER_EVENT_BYTES_MAX};
+pub use context::LifeState;
+pub use gossip::nonces::{Entropy, KeyUse};
 pub use input::{Answer, Input};
-pub use interner::Interner;
-pub use measure::{Measure, Measurement, Measurements};
-pub use member::{Member, State, Status, Versions};
-pub use networks::{
+pub use layers::{calls, cells, consistent, kv, services, stop, topics};
+pub use membership::capabilities::Capabilities;
+pub use membership::detector_rules::{Detector, UnknownDetector};
+pub use membership::interner::Interner;
+pub use membership::networks::{
     NETWORK_NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, announced_tags, shared_network,
 };
 pub use node::{Node, Occupancy, Prune, Replay, StreamFailure};
-pub use notice::{Level, Notice, Subsystem};
-pub use output::{
-    BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output, StopReason, StreamId,
-};
-pub use output_hash::OutputHash;
-pub use pattern::{Pattern, PatternError};
-pub use query::{
-    KeyCommand, KeyReport, QueryEnd, QueryEvent, QueryId, QueryParams, QueryReply, QueryToken, RespondError,
-};
-pub use rng::Seed;
-pub use sealing::{Entropy, KeyUse};
-pub use stats::{Counters, Stats};
 pub use thane_wire::coordinate::Coordinate;
 pub use thane_wire::tags::Tags;
 pub use thane_wire::{Error, ErrorCode, ErrorKind, Key, KeyError, Keyring};
-pub use time::Time;
+pub use util::pattern::{Pattern, PatternError};
+pub use util::rng::Seed;
+pub use util::time::Time;
 
 /// The former name of [`Capabilities`].
 #[deprecated(note = "renamed to `Capabilities`")]
@@ -181,3 +140,9 @@ pub type Abilities = Capabilities;
 /// The former name of [`Subsystem`].
 #[deprecated(note = "renamed to `Subsystem`")]
 pub type Layer = Subsystem;
+
+/// The former name of [`describe`].
+#[deprecated(note = "renamed to `describe`")]
+pub mod words {
+    pub use crate::describe::*;
+}

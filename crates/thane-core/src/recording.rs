@@ -53,7 +53,7 @@ pub use self::story::{Passage, Story};
 use crate::config::Config;
 #[cfg(doc)]
 use crate::input::Input;
-use crate::rng::Seed;
+use crate::util::rng::Seed;
 
 /// The first bytes of every recording. The number is the version of the format.
 pub const MAGIC: &[u8; 10] = b"THANEREC\x02\x00";

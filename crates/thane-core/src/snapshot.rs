@@ -40,9 +40,9 @@ use thane_wire::snapshot::{self, Line, LineError, address_text};
 pub use self::recognise::is_snapshot;
 use self::seen::Seen;
 pub use self::seen::SeenEvent;
-use crate::event::{Cause, Change, Event};
-use crate::lamport::LAMPORT_JUMP_MAX;
-use crate::member::Status;
+use crate::api::event::{Cause, Change, Event};
+use crate::api::member::Status;
+use crate::gossip::lamport::LAMPORT_JUMP_MAX;
 
 /// Minimum file size for compaction, in bytes. (Serf: `snapshot.go`, `snapshotCompactionThreshold`.)
 const COMPACTION_BYTES_MIN: u64 = 128 * 1024;

@@ -2,17 +2,17 @@
 //!
 //! Nothing imports this module, so it can depend on every layer.
 
-use crate::calls::{self, Calls};
-use crate::capabilities::Capabilities;
-use crate::cells::{self, Cells};
 use crate::config::{Config, ConfigError};
-use crate::kv::{self, Kv};
 use crate::layer::{APPLICATIONS, Layer};
+use crate::layers::calls::{self, Calls};
+use crate::layers::cells::{self, Cells};
+use crate::layers::kv::{self, Kv};
+use crate::layers::services::{self, Services};
+use crate::layers::topics::{self, Topics};
+use crate::membership::capabilities::Capabilities;
 use crate::node::Node;
-use crate::rng::Seed;
-use crate::services::{self, Services};
-use crate::time::Time;
-use crate::topics::{self, Topics};
+use crate::util::rng::Seed;
+use crate::util::time::Time;
 
 impl Node {
     /// Creates a node. It is alone in its cluster until you call [`Node::join`] or another node joins it.

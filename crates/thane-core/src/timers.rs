@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::member_id::MemberId;
-use crate::output::{OpId, StreamId};
-use crate::time::Time;
+use crate::api::output::{OpId, StreamId};
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// The task of a timer.
 #[derive(Debug, Clone, PartialEq, Eq)]

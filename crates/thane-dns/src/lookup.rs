@@ -12,7 +12,7 @@ use thane::services::catalog::Node;
 use thane::services::{Health, Index, Instance, Subject};
 
 use crate::Name;
-use crate::names::{Asked, digits};
+use crate::names::{QueryName, digits};
 use crate::query::Query;
 use crate::reply::{Data, Record, Reply};
 use crate::zone::{Zone, under};
@@ -67,25 +67,27 @@ impl Lookup<'_> {
         if !matches!(query.class, Class::IN | Class::ANY) {
             return Reply::failure(Rcode::REFUSED);
         }
-        let found = match Asked::read(&query.name, query.rtype, self.zone) {
-            Asked::Elsewhere => return Reply::failure(Rcode::REFUSED),
-            Asked::Reverse(ip) => {
+        let found = match QueryName::read(&query.name, query.rtype, self.zone) {
+            QueryName::Elsewhere => return Reply::failure(Rcode::REFUSED),
+            QueryName::Reverse(ip) => {
                 return match self.owner(ip).filter(|_| matches!(query.rtype, Rtype::PTR | Rtype::ANY)) {
                     Some(name) => Reply::of(vec![Record::new(Data::Ptr(Ptr::new(name)))]),
                     None => Reply::failure(Rcode::REFUSED),
                 };
             }
             // Consul also fails when it has no path to the datacenter. The name is still in our domain.
-            Asked::OtherDatacenter(_) => return Reply { is_ours: true, ..Reply::failure(Rcode::SERVFAIL) },
-            Asked::Origin => {
+            QueryName::OtherDatacenter(_) => {
+                return Reply { is_ours: true, ..Reply::failure(Rcode::SERVFAIL) };
+            }
+            QueryName::Origin => {
                 let reply = self.origin(query.rtype);
                 if !reply.answers.is_empty() {
                     return reply;
                 }
                 Found::Records(Vec::new())
             }
-            asked => match self.find(&asked, query.rtype, 0) {
-                Found::Nothing if self.exists_without_records(&query.name, asked) => {
+            queried => match self.find(&queried, query.rtype, 0) {
+                Found::Nothing if self.exists_without_records(&query.name, queried) => {
                     Found::Records(Vec::new())
                 }
                 found => found,
@@ -99,10 +101,10 @@ impl Lookup<'_> {
         Reply { rcode, authority, ..Reply::of(answers) }
     }
 
-    fn find(&self, asked: &Asked, rtype: Rtype, aliases: usize) -> Found {
-        match asked {
-            Asked::Service { name, tag } => self.service(name, tag, rtype, aliases),
-            Asked::Node(name) => self.node(name).map_or(Found::Nothing, |node| {
+    fn find(&self, queried: &QueryName, rtype: Rtype, aliases: usize) -> Found {
+        match queried {
+            QueryName::Service { name, tag } => self.service(name, tag, rtype, aliases),
+            QueryName::Node(name) => self.node(name).map_or(Found::Nothing, |node| {
                 let mut records = self.host(&[&node.address], rtype, aliases);
                 let is_alias = matches!(records[..], [Record { data: Data::Cname(_), .. }]);
                 if matches!(rtype, Rtype::TXT | Rtype::ANY) && !is_alias {
@@ -110,27 +112,29 @@ impl Lookup<'_> {
                 }
                 Found::Records(records)
             }),
-            Asked::Address(ip) => Found::Records(address(*ip, rtype).into_iter().map(Record::new).collect()),
+            QueryName::Address(ip) => {
+                Found::Records(address(*ip, rtype).into_iter().map(Record::new).collect())
+            }
             _ => Found::Nothing,
         }
     }
 
     /// Returns whether a name has names below it, or records of another type. Resolvers walk down from the domain (RFC 9156), and take
     /// NXDOMAIN to deny everything below a name (RFC 8020).
-    fn exists_without_records(&self, name: &Name, asked: Asked) -> bool {
+    fn exists_without_records(&self, name: &Name, queried: QueryName) -> bool {
         // `_web._tcp.consul` has only SRV records.
-        let is_short_form = asked == Asked::Nothing;
-        match if is_short_form { Asked::read(name, Rtype::SRV, self.zone) } else { asked } {
-            Asked::Branch => true,
-            Asked::Node(name) => self.index.nodes().any(|node| is_below(&node.name, &name)),
-            Asked::Service { name, tag } if tag.is_empty() && name.starts_with('_') => {
+        let is_short_form = queried == QueryName::Nothing;
+        match if is_short_form { QueryName::read(name, Rtype::SRV, self.zone) } else { queried } {
+            QueryName::Branch => true,
+            QueryName::Node(name) => self.index.nodes().any(|node| is_below(&node.name, &name)),
+            QueryName::Service { name, tag } if tag.is_empty() && name.starts_with('_') => {
                 let tag = &name[1..];
                 tag.eq_ignore_ascii_case("tcp") || self.healthy(self.index.instances(), tag).next().is_some()
             }
-            Asked::Service { name, tag } if is_short_form => {
+            QueryName::Service { name, tag } if is_short_form => {
                 self.healthy(self.index.service(&name), &tag).next().is_some()
             }
-            Asked::Service { name, tag } if !tag.is_empty() => self
+            QueryName::Service { name, tag } if !tag.is_empty() => self
                 .healthy(self.index.service(&name), "")
                 .any(|(instance, _)| instance.service.tags.iter().any(|longer| is_below(longer, &tag))),
             _ => false,
@@ -256,10 +260,10 @@ impl Lookup<'_> {
 
     /// Adds the addresses of the host that a record points to, or notes that recursors may know them.
     fn follow(&self, record: &mut Record, host: Name, rtype: Rtype, aliases: usize) {
-        match Asked::read(&host, Rtype::A, self.zone) {
-            Asked::Elsewhere | Asked::Reverse(_) => record.unresolved = Some((host, rtype)),
-            asked if aliases < ALIASES_MAX && self.visits.get() < VISITS_MAX => {
-                let Found::Records(found) = self.find(&asked, rtype, aliases + 1) else { return };
+        match QueryName::read(&host, Rtype::A, self.zone) {
+            QueryName::Elsewhere | QueryName::Reverse(_) => record.unresolved = Some((host, rtype)),
+            queried if aliases < ALIASES_MAX && self.visits.get() < VISITS_MAX => {
+                let Found::Records(found) = self.find(&queried, rtype, aliases + 1) else { return };
                 for other in found {
                     record.addresses.extend(other.address().into_iter().chain(other.addresses));
                     record.unresolved = record.unresolved.take().or(other.unresolved);

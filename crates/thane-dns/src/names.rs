@@ -11,7 +11,7 @@ use crate::zone::Zone;
 
 /// The meaning of a queried name. Strings keep their original case.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum QueryName {
     /// The domain itself.
     Origin,
     /// The instances of a service, filtered by the tag unless it is empty.
@@ -32,7 +32,7 @@ pub(crate) enum Asked {
     Elsewhere,
 }
 
-impl Asked {
+impl QueryName {
     /// Interprets a queried name. SRV queries may omit the `service` label. (Consul: `dns.go`, dispatch.)
     pub(crate) fn read(name: &Name, rtype: Rtype, zone: &Zone) -> Self {
         if !name.ends_with(&zone.origin) {
@@ -80,9 +80,9 @@ impl Asked {
 
 /// Returns the label that could name a different datacenter, such as `dc2` for `web.service.dc2.consul` or `dc2.consul`.
 pub(crate) fn other_datacenter(name: &Name, zone: &Zone) -> Option<String> {
-    match Asked::read(name, Rtype::SRV, zone) {
-        Asked::OtherDatacenter(datacenter) => Some(datacenter),
-        Asked::Nothing if name.label_count() == zone.origin.label_count() + 1 => {
+    match QueryName::read(name, Rtype::SRV, zone) {
+        QueryName::OtherDatacenter(datacenter) => Some(datacenter),
+        QueryName::Nothing if name.label_count() == zone.origin.label_count() + 1 => {
             Some(text(name.first()).to_ascii_lowercase())
         }
         _ => None,
@@ -142,8 +142,9 @@ mod tests {
     #[test]
     fn each_form_of_a_name_is_understood() {
         let zone = Zone::new(Settings::default()).unwrap();
-        let service = |name: &str, tag: &str| Asked::Service { name: name.to_owned(), tag: tag.to_owned() };
-        let node = |name: &str| Asked::Node(name.to_owned());
+        let service =
+            |name: &str, tag: &str| QueryName::Service { name: name.to_owned(), tag: tag.to_owned() };
+        let node = |name: &str| QueryName::Node(name.to_owned());
         for (name, expected) in [
             ("web.service.consul", service("web", "")),
             ("WEB.Service.DC1.Consul", service("WEB", "")),
@@ -156,26 +157,26 @@ mod tests {
             ("_tcp.web.service.consul", service("web", "_tcp")),
             ("db-1.example.internal.node.consul", node("db-1.example.internal")),
             ("service.node.consul", node("service")),
-            ("0A000001.addr.consul", Asked::Address(IpAddr::from([10, 0, 0, 1]))),
-            ("+a000001.addr.consul", Asked::Nothing),
-            ("0a000001.x.addr.consul", Asked::Nothing),
-            ("web.service.dc2.consul", Asked::OtherDatacenter("dc2".to_owned())),
-            ("web.service.dc1.x.consul", Asked::Nothing),
-            ("service.consul", Asked::Branch),
-            ("addr.dc1.consul", Asked::Branch),
-            ("DC1.consul", Asked::Branch),
-            ("web.consul", Asked::Nothing),
-            ("consul", Asked::Origin),
-            ("example.com", Asked::Elsewhere),
-            ("notconsul", Asked::Elsewhere),
-            ("1.0.0.10.in-addr.arpa", Asked::Reverse(IpAddr::from([10, 0, 0, 1]))),
-            ("01.0.0.10.in-addr.arpa", Asked::Elsewhere),
-            ("0.0.10.in-addr.arpa", Asked::Elsewhere),
+            ("0A000001.addr.consul", QueryName::Address(IpAddr::from([10, 0, 0, 1]))),
+            ("+a000001.addr.consul", QueryName::Nothing),
+            ("0a000001.x.addr.consul", QueryName::Nothing),
+            ("web.service.dc2.consul", QueryName::OtherDatacenter("dc2".to_owned())),
+            ("web.service.dc1.x.consul", QueryName::Nothing),
+            ("service.consul", QueryName::Branch),
+            ("addr.dc1.consul", QueryName::Branch),
+            ("DC1.consul", QueryName::Branch),
+            ("web.consul", QueryName::Nothing),
+            ("consul", QueryName::Origin),
+            ("example.com", QueryName::Elsewhere),
+            ("notconsul", QueryName::Elsewhere),
+            ("1.0.0.10.in-addr.arpa", QueryName::Reverse(IpAddr::from([10, 0, 0, 1]))),
+            ("01.0.0.10.in-addr.arpa", QueryName::Elsewhere),
+            ("0.0.10.in-addr.arpa", QueryName::Elsewhere),
         ] {
-            assert_eq!(Asked::read(&name.parse().unwrap(), Rtype::SRV, &zone), expected, "{name}");
+            assert_eq!(QueryName::read(&name.parse().unwrap(), Rtype::SRV, &zone), expected, "{name}");
         }
         let plain = "_web._tcp.consul".parse().unwrap();
-        assert_eq!(Asked::read(&plain, Rtype::A, &zone), Asked::Nothing);
+        assert_eq!(QueryName::read(&plain, Rtype::A, &zone), QueryName::Nothing);
     }
 
     #[test]
@@ -196,9 +197,9 @@ mod tests {
         for ip in ["10.1.2.3", "fd00::1", "::"] {
             let ip: IpAddr = ip.parse().unwrap();
             let name = crate::zone::under(&digits(ip), &zone.addresses).unwrap();
-            assert_eq!(Asked::read(&name, Rtype::A, &zone), Asked::Address(ip));
+            assert_eq!(QueryName::read(&name, Rtype::A, &zone), QueryName::Address(ip));
             let reverse = domain::base::Name::reverse_from_addr(ip).unwrap();
-            assert_eq!(Asked::read(&reverse, Rtype::PTR, &zone), Asked::Reverse(ip));
+            assert_eq!(QueryName::read(&reverse, Rtype::PTR, &zone), QueryName::Reverse(ip));
         }
     }
 }

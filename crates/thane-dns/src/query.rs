@@ -81,13 +81,13 @@ impl Query {
 }
 
 /// Builds a response with only a header, which is never longer than the query.
-pub(crate) fn refusal(asked: Header, rcode: Rcode) -> Vec<u8> {
+pub(crate) fn refusal(queried: Header, rcode: Rcode) -> Vec<u8> {
     let mut message = MessageBuilder::new_vec();
     let header = message.header_mut();
-    header.set_id(asked.id());
+    header.set_id(queried.id());
     header.set_qr(true);
-    header.set_opcode(asked.opcode());
-    header.set_rd(asked.rd());
+    header.set_opcode(queried.opcode());
+    header.set_rd(queried.rd());
     header.set_rcode(rcode);
     message.finish()
 }

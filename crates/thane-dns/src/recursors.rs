@@ -51,13 +51,13 @@ impl Recursors {
         let _permit = self.outstanding.try_acquire().ok()?;
         let mut failure = None;
         for server in &self.servers {
-            let asked = async {
+            let queried = async {
                 match transport {
                     Transport::Udp => by_packet(*server, question, answer_bytes_max).await,
                     Transport::Tcp => by_stream(*server, question).await,
                 }
             };
-            match timeout(PATIENCE, asked)
+            match timeout(PATIENCE, queried)
                 .await
                 .unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))
             {

@@ -9,11 +9,11 @@ mod exchange;
 mod framing;
 mod guard;
 mod observer;
-mod patience;
 mod redirect;
 mod refusals;
 mod site;
 pub(crate) mod size;
+mod stall_budget;
 mod upload;
 
 use std::collections::BTreeMap;

@@ -31,8 +31,8 @@ impl<L: Layer> Layer for SharedLayer<L> {
         self.lock().number()
     }
 
-    fn hear(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
-        self.lock().hear(cx, from, message)
+    fn on_message(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
+        self.lock().on_message(cx, from, message)
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
@@ -47,8 +47,8 @@ impl<L: Layer> Layer for SharedLayer<L> {
         self.lock().command(cx, command)
     }
 
-    fn kept(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
-        self.lock().kept(cx, record, result);
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
+        self.lock().on_persisted(cx, record, result);
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
@@ -59,7 +59,7 @@ impl<L: Layer> Layer for SharedLayer<L> {
         self.lock().search_changed(cx);
     }
 
-    fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
-        self.lock().talk(cx, stream, what);
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+        self.lock().on_stream(cx, stream, what);
     }
 }

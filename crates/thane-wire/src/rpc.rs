@@ -90,11 +90,15 @@ pub use services::{
     CheckEntry, DeregisterService, ListChecks, ListServices, MaintainService, RegisterServices, ServiceEntry,
     ServicesChanged, WaitForServices,
 };
-pub use thane::{Handler, Patience, RpcCommand, Service, ThaneRequest};
+pub use thane::{Handler, RpcCommand, Service, ThaneRequest, TimeoutClass};
 pub use topics::{
     CreateTopic, DeleteTopic, ListTopics, Message, Publish, Published, ReadTopic, Topic, TopicPart,
 };
 pub use typed_errors::{encode_typed_error, encode_typed_handshake};
+
+/// The former name of [`TimeoutClass`].
+#[deprecated(note = "renamed to `TimeoutClass`")]
+pub type Patience = TimeoutClass;
 
 /// The only version of this protocol.
 pub const VERSION: i32 = 1;

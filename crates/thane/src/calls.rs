@@ -32,12 +32,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use thane_core::calls::{BODY_BYTES_MAX, WAITING_MAX};
-use thane_core::calls::{Command, Reconnect, Status, Told};
+use thane_core::calls::{Command, Notification, Reconnect, Status};
 use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::driver;
+use crate::driver::LayerHandle;
 use crate::node::{Inner, Node};
 
 /// Maximum number of calls queued for one service. Further callers receive a busy error.
@@ -160,7 +161,7 @@ impl Questions {
 
 /// Tracks pending calls and registered services.
 #[derive(Debug, Default)]
-pub(crate) struct Desk(Mutex<State>);
+pub(crate) struct PendingCalls(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -169,34 +170,9 @@ struct State {
     services: BTreeMap<u8, mpsc::Sender<Call>>,
 }
 
-impl Desk {
+impl PendingCalls {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Handles a message from the core.
-    pub(crate) fn told(&self, what: &Bytes, node: &Weak<Inner>) {
-        match Told::decode(what) {
-            Ok(Told::Ended { id, status, body }) => {
-                let waiting: Option<oneshot::Sender<(Status, Bytes)>> = self.state().waiting.remove(&id);
-                // The send fails if the caller has given up.
-                waiting.map(|reply| reply.send((status, body)));
-            }
-            Ok(Told::Called { stream, id, service, by, body }) => {
-                let back: Back = Back::Member { node: Weak::clone(node), stream, id };
-                self.ask_service(service, Call { by, body, back: Some(back) });
-            }
-            Err(error) => {
-                tracing::error!(target: "thane::driver", kind = "call_unread", %error, "cannot decode a call; this is a bug in thane, please report it");
-            }
-        }
-    }
-
-    /// Closes all pending calls and services when the node stops.
-    pub(crate) fn end(&self) {
-        let mut state: MutexGuard<'_, State> = self.state();
-        state.waiting.clear();
-        state.services.clear();
     }
 
     fn ask_service(&self, service: u8, call: Call) {
@@ -211,6 +187,31 @@ impl Desk {
         if let Err((status, mut call)) = refused {
             call.end(status, Bytes::new());
         }
+    }
+}
+
+impl LayerHandle for PendingCalls {
+    fn notify(&self, what: &Bytes, node: &Weak<Inner>) {
+        match Notification::decode(what) {
+            Ok(Notification::Ended { id, status, body }) => {
+                let waiting: Option<oneshot::Sender<(Status, Bytes)>> = self.state().waiting.remove(&id);
+                // The send fails if the caller has given up.
+                waiting.map(|reply| reply.send((status, body)));
+            }
+            Ok(Notification::Called { stream, id, service, by, body }) => {
+                let back: Back = Back::Member { node: Weak::clone(node), stream, id };
+                self.ask_service(service, Call { by, body, back: Some(back) });
+            }
+            Err(error) => {
+                tracing::error!(target: "thane::driver", kind = "call_unread", %error, "cannot decode a call; this is a bug in thane, please report it");
+            }
+        }
+    }
+
+    fn close(&self) {
+        let mut state: MutexGuard<'_, State> = self.state();
+        state.waiting.clear();
+        state.services.clear();
     }
 }
 
@@ -274,12 +275,12 @@ impl Node {
         let waits: Waits<'_> = if member == self.name() {
             let by: String = member.to_owned();
             self.inner.calls.ask_service(service, Call { by, body, back: Some(Back::Own(reply)) });
-            Waits { desk: &self.inner.calls, id: 0 }
+            Waits { calls: &self.inner.calls, id: 0 }
         } else {
             let waits: Waits<'_> = self.inner.calls.wait(reply);
             let call = Command::Call { member: member.to_owned(), line, service, id: waits.id, body };
             let sent = match self.tell(Input::Call(call)).await {
-                Some(driver::Told::Answer(Answer::Call(sent))) => sent,
+                Some(driver::Response::Answer(Answer::Call(sent))) => sent,
                 Some(other) => Err(other.unexpected()),
                 None => Err(CommandError::Stopped),
             };
@@ -320,23 +321,23 @@ impl Node {
 
 /// Guard that unregisters a pending call when dropped.
 struct Waits<'a> {
-    desk: &'a Desk,
+    calls: &'a PendingCalls,
     id: u64,
 }
 
 impl Drop for Waits<'_> {
     fn drop(&mut self) {
-        self.desk.state().waiting.remove(&self.id);
+        self.calls.state().waiting.remove(&self.id);
     }
 }
 
-impl Desk {
+impl PendingCalls {
     fn wait(&self, reply: oneshot::Sender<(Status, Bytes)>) -> Waits<'_> {
         let mut state: MutexGuard<'_, State> = self.state();
         state.next += 1;
         let id: u64 = state.next;
         state.waiting.insert(id, reply);
-        Waits { desk: self, id }
+        Waits { calls: self, id }
     }
 }
 

@@ -9,6 +9,7 @@
 //! that a flood cannot starve the timers.
 
 mod command;
+mod layer_handles;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -20,7 +21,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_core::cells;
 use thane_core::kv::View;
-use thane_core::kv::command::OnDisk;
 use thane_core::{
     Config, Input, Keyring, Measure, Measurements, OpId, Output, QueryId, QueryReply, StreamFailure,
     StreamId, Time,
@@ -32,19 +32,21 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
-pub(crate) use command::{Command, Search, Told};
+pub(crate) use command::{Command, Response, Search};
+pub(crate) use layer_handles::LayerHandle;
 
 use self::command::Reply;
+use self::layer_handles::LayerHandles;
 use crate::addr::{self, JoinTarget};
 use crate::advertise;
-use crate::calls::Desk;
+use crate::calls::PendingCalls;
 use crate::cells::Switchboard;
 use crate::consistent::Replicas;
 use crate::error::StartError;
 use crate::events::{Event, Events, Hub};
 use crate::keyring_file::KeyringWriter;
 use crate::kv::Store;
-use crate::layer::{self, APPLICATIONS, Keep, Keeper, Kept, Record};
+use crate::layer::{self, APPLICATIONS, DiskWriter, Keep, Kept, Record};
 use crate::log;
 use crate::node::{Inner, Last, Node, Stopped, Turns};
 use crate::query::Asker;
@@ -145,9 +147,9 @@ pub(crate) fn start(
     let start = Instant::now();
     let Begun { mut core, view, shared, system, services, keep, storage } = begun;
     let flush_max = core.config().tcp_timeout;
-    let keeper = Keeper::start(keep)?;
+    let writer = DiskWriter::start(keep)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
-    let storage = Keeper::start(storage.map(write_behind))?;
+    let storage = DiskWriter::start(storage.map(write_behind))?;
     warn_of_openness(core.config());
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
     let (stop_in, stop) = watch::channel(false);
@@ -155,14 +157,12 @@ pub(crate) fn start(
     let hub = Arc::new(Hub::default());
     let events = hub.subscribe();
     let last = Arc::new(OnceLock::new());
-    let (topic_news, topic_news_out) = watch::channel(());
-    let (store_kept, store_durable) = watch::channel(OnDisk::default());
-    let (services_kept, services_durable) = watch::channel(OnDisk::default());
-    let desk: Arc<Desk> = Arc::default();
-    let (shared_kept, shared_durable) = watch::channel(OnDisk::default());
-    let (system_kept, system_durable) = watch::channel(OnDisk::default());
-    let is_behind = Arc::clone(&storage.is_behind);
-    let store = |view: &View, kept| Store { view: view.clone(), kept, is_behind: Arc::clone(&is_behind) };
+    let mut layers = LayerHandles::default();
+    let mut store = |number, view: &View| Store {
+        view: view.clone(),
+        kept: layers.replica(number, view.clone(), View::close),
+        is_behind: Arc::clone(&storage.is_behind),
+    };
     let catalog = Catalog::new(services.clone(), system.clone(), start);
     let node = Node::new(Inner {
         name: core.config().name.clone(),
@@ -181,14 +181,18 @@ pub(crate) fn start(
         hub: Arc::clone(&hub),
         resolver: names.resolver.clone(),
         turns: Turns::default(),
-        topic_news: topic_news_out,
-        store: store(&view, store_durable),
-        directory: Directory { view: services.clone(), catalog: catalog.clone(), kept: services_durable },
-        calls: Arc::clone(&desk),
         cell: core.config().cell.clone(),
-        shared: store(&shared, shared_durable),
-        system: store(&system, system_durable),
-        switchboard: Arc::default(),
+        store: store(kv::NUMBER, &view),
+        shared: store(kv::SHARED_NUMBER, &shared),
+        system: store(kv::SYSTEM_NUMBER, &system),
+        directory: Directory {
+            view: services.clone(),
+            catalog: catalog.clone(),
+            kept: layers.replica(services::NUMBER, services, services::View::close),
+        },
+        topic_news: layers.signal(topics::NUMBER),
+        calls: layers.register(calls::NUMBER, PendingCalls::default()),
+        switchboard: layers.register(cells::NUMBER, Switchboard::default()),
         orderer: Orderer::default(),
         replicas: Replicas::default(),
         has_typed_errors: core.has_typed_errors(),
@@ -209,19 +213,9 @@ pub(crate) fn start(
         abandoned: Arc::new(Notify::new()),
         keyring: files.keyring.map(KeyringWriter::start),
         snapshot,
-        keeper,
+        writer,
         storage,
-        topic_news,
-        store_kept,
-        services_kept,
-        view,
-        services,
-        calls: desk,
-        shared,
-        shared_kept,
-        system,
-        system_kept,
-        switchboard: Arc::clone(&node.inner.switchboard),
+        layers,
         handles: Arc::downgrade(&node.inner),
         names,
         lookups: JoinSet::new(),
@@ -343,7 +337,7 @@ struct Driver {
     stop: watch::Receiver<bool>,
     hub: Arc<Hub>,
     /// Callers waiting for a command to complete.
-    pending: BTreeMap<OpId, Reply<Told>>,
+    pending: BTreeMap<OpId, Reply<Response>>,
     /// Callers waiting for replies to a query.
     askers: BTreeMap<QueryId, Asker>,
     /// Notified when such a caller may have stopped waiting.
@@ -351,26 +345,10 @@ struct Driver {
     keyring: Option<KeyringWriter>,
     snapshot: Option<SnapshotWriter>,
     /// Persists the records of application layers.
-    keeper: Keeper,
+    writer: DiskWriter,
     /// Persists the records of Thane's own layers.
-    storage: Keeper,
-    /// Wakes subscribers that are waiting for topic messages.
-    topic_news: watch::Sender<()>,
-    /// Publishes persistence progress to callers that write to the store.
-    store_kept: watch::Sender<OnDisk>,
-    /// The same for services.
-    services_kept: watch::Sender<OnDisk>,
-    /// A view of the store.
-    view: View,
-    /// A view of the service directory.
-    services: services::View,
-    /// Pending calls to other members, and the local services that handle calls.
-    calls: Arc<Desk>,
-    shared: View,
-    shared_kept: watch::Sender<OnDisk>,
-    system: View,
-    system_kept: watch::Sender<OnDisk>,
-    switchboard: Arc<Switchboard>,
+    storage: DiskWriter,
+    layers: LayerHandles,
     /// The node's handle for responders. It does not keep the node running.
     handles: Weak<Inner>,
     names: Names,
@@ -453,12 +431,7 @@ impl Driver {
         let stopped = self.serve().await;
         // Pending callers will get no response.
         self.askers.clear();
-        self.calls.end();
-        self.view.close();
-        self.shared.close();
-        self.system.close();
-        self.switchboard.end();
-        self.services.close();
+        self.layers.close();
         self.io.events_missed = self.hub.missed();
         self.streams.shutdown().await;
         if let Some(keyring) = self.keyring.take() {
@@ -471,7 +444,7 @@ impl Driver {
         }
         tracing::debug!(target: "thane::driver", kind = "node_stopped", "the node has stopped: {stopped:?}");
         self.finish_storage().await;
-        self.io.records_lost = self.keeper.finish().await + self.storage.finish().await;
+        self.io.records_lost = self.writer.finish().await + self.storage.finish().await;
         self.io.inputs_unrecorded = self.core.unrecorded();
         (stopped, Last { core: self.core.finish().await, io: self.io })
     }
@@ -527,7 +500,7 @@ impl Driver {
                     self.core.handle(self.now(), Input::KeyringPersisted { token, result });
                     self.drain();
                 }
-                kept = self.keeper.kept() => {
+                kept = self.writer.kept() => {
                     self.kept(kept);
                     self.drain();
                 }
@@ -782,31 +755,19 @@ impl Driver {
             Output::Done { op, outcome } => self.done(op, outcome),
             Output::LookUpSeeds => self.look_up_seeds(),
             Output::Keep { layer, record, bytes } => {
-                let keeper: &mut Keeper =
-                    if APPLICATIONS.contains(&layer) { &mut self.keeper } else { &mut self.storage };
-                if let Err(refused) = keeper.keep(layer, record, bytes) {
+                let writer: &mut DiskWriter =
+                    if APPLICATIONS.contains(&layer) { &mut self.writer } else { &mut self.storage };
+                if let Err(refused) = writer.keep(layer, record, bytes) {
                     self.failures.others.push_back(Failure::Record(refused));
                 }
             }
-            // Subscribers read at their own pace, so they are only notified that messages are available.
-            Output::Told { layer: topics::NUMBER, .. } => self.topic_news.send_replace(()),
-            Output::Told { layer: kv::NUMBER, what } => {
-                _ = self.store_kept.send_replace(OnDisk::decode(&what).unwrap_or_default());
-            }
-            Output::Told { layer: services::NUMBER, what } => {
-                _ = self.services_kept.send_replace(OnDisk::decode(&what).unwrap_or_default());
-            }
-            Output::Told { layer: calls::NUMBER, what } => self.calls.told(&what, &self.handles),
-            Output::Told { layer: cells::NUMBER, what } => self.switchboard.told(&what, &self.handles),
-            Output::Told { layer: kv::SHARED_NUMBER, what } => {
-                _ = self.shared_kept.send_replace(OnDisk::decode(&what).unwrap_or_default());
-            }
-            Output::Told { layer: kv::SYSTEM_NUMBER, what } => {
-                _ = self.system_kept.send_replace(OnDisk::decode(&what).unwrap_or_default());
-            }
             Output::Told { layer, what } => {
-                self.told += 1;
-                self.hub.publish(Event::Told(layer::Told { layer, what }));
+                if let Some(handle) = self.layers.get(layer) {
+                    handle.notify(&what, &self.handles);
+                } else {
+                    self.told += 1;
+                    self.hub.publish(Event::Told(layer::Notification { layer, what }));
+                }
             }
             Output::Notice(notice) => log::tell(&notice),
             Output::Stop(reason) => self.must_stop = Some(Stopped::NameConflict(reason.to_string())),

@@ -14,7 +14,7 @@ use thane_core::{Change, Coalescable, Member, MemberEventKind, UserEvent};
 use tokio::sync::{Notify, mpsc};
 
 use crate::driver::Command;
-use crate::layer::Told;
+use crate::layer::Notification;
 use crate::query::IncomingQuery;
 
 /// Maximum number of events queued for one subscriber. Additional events are counted and dropped.
@@ -46,7 +46,7 @@ pub enum Event {
     /// response is sent.
     Query(IncomingQuery),
     /// A message from one of this node's layers: see [`crate::Builder::layer`].
-    Told(Told),
+    Told(Notification),
     /// This subscriber fell behind and missed events.
     Missed(Missed),
 }

@@ -22,11 +22,11 @@ pub(crate) struct Victim {
 
 /// The output of a victim before it was killed.
 #[derive(Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct Progress {
     pub(crate) steps: Vec<(u64, Instant)>,
 }
 
-impl Said {
+impl Progress {
     /// The last step that was printed at least `margin` before `end`, by the reader's clock.
     pub(crate) fn before(&self, end: Instant, margin: Duration) -> u64 {
         let told = self.steps.iter().rev().find(|(_, at)| *at + margin <= end);
@@ -66,12 +66,12 @@ impl Victim {
     }
 
     /// Kills the victim. Returns its output and the time of the kill.
-    pub(crate) fn kill(mut self) -> (Said, Instant) {
+    pub(crate) fn kill(mut self) -> (Progress, Instant) {
         let end = Instant::now();
         self.child.kill().unwrap();
         self.child.wait().unwrap();
         // The sender is dropped when the pipe closes.
-        (Said { steps: self.steps.iter().collect() }, end)
+        (Progress { steps: self.steps.iter().collect() }, end)
     }
 }
 

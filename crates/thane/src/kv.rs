@@ -41,7 +41,7 @@ use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
 use tokio::sync::watch;
 
-use crate::driver::Told;
+use crate::driver::Response;
 use crate::loading;
 pub use crate::loading::LOADING_WAIT_MAX;
 use crate::node::Node;
@@ -354,7 +354,7 @@ impl Kv {
             Which::System => (SYSTEM_NUMBER, "this member runs without services, so it has no system store"),
             Which::Own => {
                 return match self.node.tell(Input::Kv(command)).await.ok_or(CommandError::Stopped)? {
-                    Told::Answer(Answer::Kv(answer)) => answer,
+                    Response::Answer(Answer::Kv(answer)) => answer,
                     other => Err(other.unexpected()),
                 };
             }

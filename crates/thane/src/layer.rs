@@ -37,7 +37,7 @@
 //! # }
 //! ```
 
-mod keeper;
+mod disk_writer;
 
 pub use bytes::Bytes;
 pub use thane_core::layer::*;
@@ -50,17 +50,21 @@ use crate::driver;
 use crate::node::Node;
 use crate::storage::Storage;
 
-pub(crate) use self::keeper::{Keep, Keeper, Kept};
+pub(crate) use self::disk_writer::{DiskWriter, Keep, Kept};
 
 /// A message from a layer to the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Told {
+pub struct Notification {
     /// The number of the layer.
     pub layer: u8,
     /// The message, in the layer's own encoding.
     pub what: Bytes,
 }
+
+/// The former name of [`Notification`].
+#[deprecated(note = "renamed to `Notification`")]
+pub type Told = Notification;
 
 /// A record that a layer wants to persist.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,7 +99,7 @@ impl Node {
     pub async fn command_layer(&self, layer: u8, command: impl Into<Bytes>) -> Result<Bytes, CommandError> {
         let input: Input = Input::Layer { layer, command: command.into() };
         match self.tell(input).await.ok_or(CommandError::Stopped)? {
-            driver::Told::Answer(Answer::Layer(answer)) => answer,
+            driver::Response::Answer(Answer::Layer(answer)) => answer,
             other => Err(other.unexpected()),
         }
     }

@@ -153,8 +153,14 @@ pub use thane_core::{
 };
 
 /// Human-readable descriptions of the causes of events.
+pub mod describe {
+    pub use thane_core::describe::{Telling, span};
+}
+
+/// The former name of [`describe`].
+#[deprecated(note = "renamed to `describe`")]
 pub mod words {
-    pub use thane_core::words::{Telling, span};
+    pub use crate::describe::*;
 }
 
 /// Reading and replaying node recordings ([`Builder::record`]). Recordings use the core's types.

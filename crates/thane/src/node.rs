@@ -24,10 +24,10 @@ use tokio::time::{Instant, sleep_until};
 use crate::addr::{self, JoinTarget};
 use crate::addresses::PeerAddresses;
 use crate::builder::Builder;
-use crate::calls::Desk;
+use crate::calls::PendingCalls;
 use crate::cells::{Cell, Switchboard};
 use crate::consistent::Replicas;
-use crate::driver::{Command, IoCounters, Search, Told};
+use crate::driver::{Command, IoCounters, Response, Search};
 use crate::error::{ForceLeaveError, JoinError, LeaveError, SetTagsError};
 use crate::events::{Events, Hub};
 use crate::kv::Store;
@@ -92,7 +92,7 @@ pub(crate) struct Inner {
     pub(crate) switchboard: Arc<Switchboard>,
     pub(crate) directory: Directory,
     /// Pending calls between members, and the services that handle them.
-    pub(crate) calls: Arc<Desk>,
+    pub(crate) calls: Arc<PendingCalls>,
     /// The client of the authority.
     pub(crate) orderer: Orderer,
     /// The consistent keys.
@@ -375,7 +375,7 @@ impl Node {
         let send = async || {
             let event = Input::UserEvent { name: name.to_owned(), payload: payload.clone(), coalesce };
             Some(match self.tell(event).await? {
-                Told::Answer(Answer::UserEvent(sent)) => sent,
+                Response::Answer(Answer::UserEvent(sent)) => sent,
                 other => Err(other.unexpected()),
             })
         };
@@ -596,7 +596,7 @@ impl Node {
     }
 
     /// Passes an input to the core, and waits for the result. `None` if the node has stopped.
-    pub(crate) async fn tell(&self, input: Input) -> Option<Told> {
+    pub(crate) async fn tell(&self, input: Input) -> Option<Response> {
         self.ask(|reply| Command::Tell { input, reply }).await
     }
 
@@ -608,8 +608,8 @@ impl Node {
         read: impl FnOnce(Outcome) -> Result<T, Outcome>,
     ) -> Result<T, CommandError> {
         match self.tell(command).await.ok_or(CommandError::Stopped)? {
-            Told::Done(outcome) => read(outcome).map_err(|other| Told::Done(other).unexpected()),
-            Told::Answer(Answer::Op(Err(refused))) => Err(refused),
+            Response::Done(outcome) => read(outcome).map_err(|other| Response::Done(other).unexpected()),
+            Response::Answer(Answer::Op(Err(refused))) => Err(refused),
             other => Err(other.unexpected()),
         }
     }

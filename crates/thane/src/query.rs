@@ -9,7 +9,7 @@ use bytes::Bytes;
 use thane_core::{Answer, Input, QueryEnd, QueryEvent, QueryParams, QueryReply, QueryToken, Time};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::driver::{Command, Told};
+use crate::driver::{Command, Response};
 use crate::error::{QueryError, RespondError};
 use crate::node::Node;
 
@@ -224,7 +224,7 @@ impl IncomingQuery {
         let sent = self.commands.send(Command::Tell { input, reply }).await;
         sent.map_err(|_gone| RespondError::Stopped)?;
         match answer.await.map_err(|_gone| RespondError::Stopped)? {
-            Told::Answer(Answer::Respond(sent)) => Ok(sent?),
+            Response::Answer(Answer::Respond(sent)) => Ok(sent?),
             other => {
                 other.unexpected();
                 Err(RespondError::Stopped)
@@ -288,8 +288,8 @@ impl Node {
         let send = async || {
             let Query { name, payload, params } = query.clone();
             Some(match self.tell(Input::Query { name, payload, params }).await? {
-                Told::Replies(replies) => Ok(replies),
-                Told::Answer(Answer::Query(Err(refused))) => Err(refused),
+                Response::Replies(replies) => Ok(replies),
+                Response::Answer(Answer::Query(Err(refused))) => Err(refused),
                 other => Err(other.unexpected()),
             })
         };

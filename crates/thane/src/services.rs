@@ -43,7 +43,7 @@ pub use self::catalog::{Catalog, Index, Instance, InstanceEvent, MEMBER_CHECK, S
 pub use self::placement::Locality;
 pub use self::record::{Check, Health, NodeRecord, Record, RecordId, Service, ServiceAddress, Weights};
 use crate::Error;
-use crate::driver::Told;
+use crate::driver::Response;
 use crate::kv::{WriteError, wait_for_disk};
 use crate::loading::{self, LOADING_WAIT_MAX};
 use crate::node::Node;
@@ -241,7 +241,7 @@ impl Services {
 
     async fn ask(&self, command: ServicesCommand) -> Result<ServicesAnswer, CommandError> {
         match self.node.tell(Input::Services(command)).await.ok_or(CommandError::Stopped)? {
-            Told::Answer(Answer::Services(answer)) => answer,
+            Response::Answer(Answer::Services(answer)) => answer,
             other => Err(other.unexpected()),
         }
     }

@@ -49,7 +49,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::Error;
-use crate::driver::Told;
+use crate::driver::Response;
 use crate::node::{Inner, Node};
 
 /// Maximum number of items and bytes that a subscription reads in one batch.
@@ -196,7 +196,7 @@ impl Node {
 
     async fn ask_topics(&self, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
         match self.tell(Input::Topics(command)).await.ok_or(CommandError::Stopped)? {
-            Told::Answer(Answer::Topics(answer)) => answer,
+            Response::Answer(Answer::Topics(answer)) => answer,
             other => Err(other.unexpected()),
         }
     }

@@ -46,8 +46,10 @@ fn imports(folder: &str, sources: &[Source]) -> Imports {
     imports
 }
 
-/// The top-level module that a file belongs to, or `None` for the crate root and for tests.
+/// The top-level module that a file belongs to, or `None` for the crate root and for tests. Each of the core's
+/// built-in layers counts as a top-level module.
 fn module_of(path: &Path) -> Option<String> {
+    let path = path.strip_prefix("layers").unwrap_or(path);
     let first: &Path = Path::new(path.components().next()?.as_os_str());
     let module: String = first.with_extension("").to_string_lossy().into_owned();
     let is_root: bool = path == Path::new("lib.rs") || path == Path::new("main.rs");
@@ -58,6 +60,7 @@ fn module_of(path: &Path) -> Option<String> {
 fn named(text: &str) -> BTreeSet<String> {
     let code: &str = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
     let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    let code = code.replace("crate::layers::", "crate::");
     let mut found: BTreeSet<String> = BTreeSet::new();
     for (at, path) in code.match_indices("crate::") {
         let rest: &str = &code[at + path.len()..];
@@ -154,10 +157,10 @@ mod tests {
     #[test]
     fn what_rides_on_the_node_is_unknown_to_it() {
         let source = |path: &str, text: &str| Source { path: path.into(), text: text.to_owned() };
-        let above = source("crates/thane-core/src/topics.rs", "use crate::node::Node;");
+        let above = source("crates/thane-core/src/layers/topics.rs", "use crate::node::Node;");
         let node = |text| source("crates/thane-core/src/node/layers.rs", text);
         assert_eq!(check(&[above, node("use crate::layer::Layer;")]), [""; 0]);
-        let found = check(&[node("use crate::{kv::Kv, layer::Layer};")]);
+        let found = check(&[node("use crate::layers::{kv::Kv, stop};")]);
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("`node` imports `kv`"), "{found:?}");
     }

@@ -1,8 +1,8 @@
 //! The response to `explain`: what the node knows about a member, with wall-clock times and readable sentences.
 
 mod advice;
+mod describe;
 mod json;
-mod words;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -129,7 +129,7 @@ pub(crate) fn record(
         incarnation: evidence.incarnation,
         health: evidence.health,
         kind: kind(&evidence.cause, before).to_owned(),
-        text: words::sentence(evidence, before, people),
+        text: describe::sentence(evidence, before, people),
         path: path.to_owned(),
         from,
         rtt_ns: evidence.rtt.map(span_ns),

@@ -1,7 +1,7 @@
 //! Topics and their messages.
 
 mod json;
-mod member_keys;
+mod signing_keys;
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! `thane doctor`.
 
-use super::across::with_cells;
 use super::connection::{connect, connect_to, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::explain::width;
+use super::fan_out::with_cells;
 use super::progress::Progress;
 use super::{Failure, Output};
 use crate::client::{Client, Diagnose, Explain, OrderStatus, RpcError};
@@ -84,7 +84,7 @@ fn view(address: &str, client: &mut Client) -> Result<View, Failure> {
 
 fn reason(failure: Failure) -> String {
     match failure {
-        Failure::Told { message, .. } => message,
+        Failure::Message { message, .. } => message,
         _ => "the agent could not be queried".to_owned(),
     }
 }

@@ -1,8 +1,8 @@
 //! `thane event`.
 
-use super::across::{self, with_cells};
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
+use super::fan_out::{self, with_cells};
 use super::{Failure, Output};
 use crate::api::events::SentEvent;
 use crate::client::Request;
@@ -36,9 +36,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         Format::Text => format!("Event '{name}' dispatched! Coalescing enabled: {coalesce}"),
         Format::Json => as_json(&SentEvent { event: name, coalesce })?,
     };
-    if across::is_wanted(parsed)? {
+    if fan_out::is_wanted(parsed)? {
         let event = Request::Event { name: name.clone(), payload: payload.map(<[u8]>::to_vec), coalesce };
-        return across::fan_out(parsed, "sending event", &event, |_, _, output| Ok(output.line(&text)?))?
+        return fan_out::fan_out(parsed, "sending event", &event, |_, _, output| Ok(output.line(&text)?))?
             .finish(parsed, output);
     }
     connect(parsed)?.event(name, payload, coalesce).map_err(|error| failed("sending event", &error))?;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::across::with_cells;
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
+use super::fan_out::with_cells;
 use super::{Failure, Output};
 use crate::goflags::{FlagSet, Parsed};
 

@@ -7,9 +7,9 @@ mod import;
 use std::io::{self, Read as _};
 use std::time::Duration;
 
-use super::across::{self, with_cells};
 use super::connection::{self, failed, with_connection};
 use super::encoding::{Format, as_json, as_json_line, with_format};
+use super::fan_out::{self, with_cells};
 use super::interrupt::when_interrupted;
 use super::{Command, Failure, Output, Run};
 use crate::api::store::{KeyDocument, StoreStatus};
@@ -74,7 +74,7 @@ pub(super) fn flags() -> FlagSet {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.args().is_empty() { across::each(parsed, output, status) } else { Err(Failure::NothingToDo) }
+    if parsed.args().is_empty() { fan_out::each(parsed, output, status) } else { Err(Failure::NothingToDo) }
 }
 
 fn with_shared(flags: FlagSet) -> FlagSet {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::across::{self, with_cells};
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
+use super::fan_out::{self, with_cells};
 use super::tags::tag_map;
 use super::{Failure, Output, complain};
 use crate::api::members::{Members, Protocol, address, protocol};
@@ -50,7 +50,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         status: parsed.string("status").to_owned(),
         name: parsed.string("name").to_owned(),
     };
-    if across::is_wanted(parsed)? {
+    if fan_out::is_wanted(parsed)? {
         return of_cells(parsed, filter, output);
     }
     let mut members =
@@ -74,7 +74,7 @@ fn of_cells(
     let (format, request) =
         (Format::of(parsed)?, Request::MembersFiltered { tags: Some(tags), status, name });
     let mut cells = BTreeMap::new();
-    let report = across::fan_out(parsed, "retrieving members", &request, |cell, answer, _| {
+    let report = fan_out::fan_out(parsed, "retrieving members", &request, |cell, answer, _| {
         if let Some(ResponseBody::Members(members)) = answer.response.body {
             cells.insert(cell.to_owned(), members);
         }

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use thane::ErrorKind;
 
-use super::across::with_cell;
 use super::connection::{call, connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
+use super::fan_out::with_cell;
 use super::{Command, Failure, Output, Run};
 use crate::api::order::{MissingVoter, OrderDocument, Outlook};
 use crate::client::{

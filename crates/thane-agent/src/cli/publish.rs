@@ -2,9 +2,9 @@
 
 mod feed;
 
-use super::across::with_cells;
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
+use super::fan_out::with_cells;
 use super::{Failure, Output};
 use crate::api::topics::PublishedDocument;
 use crate::client::{Publish, Published, RpcError};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::across::{self, with_cells};
 use super::connection::{connect, failed, with_connection};
 use super::encoding::as_json;
+use super::fan_out::{self, with_cells};
 use super::interrupt::when_interrupted;
 use super::progress::Progress;
 use super::tags::tag_map;
@@ -96,9 +96,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         }
         Ok(())
     };
-    if across::is_wanted(parsed)? {
+    if fan_out::is_wanted(parsed)? {
         let report =
-            across::fan_out(parsed, "sending query", &Request::Query(query.clone()), |_, answer, output| {
+            fan_out::fan_out(parsed, "sending query", &Request::Query(query.clone()), |_, answer, output| {
                 let mut records = answer.records.into_iter();
                 show(&mut || records.next().map(Some).ok_or(RpcError::Unexpected), output)
             });

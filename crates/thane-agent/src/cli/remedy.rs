@@ -9,7 +9,7 @@ use crate::output::Failure;
 /// Builds the failure for a command whose request failed with `error`.
 pub(super) fn failure(message: String, error: &RpcError) -> Failure {
     let (exit, hint) = remedy(error);
-    Failure::Told { message, hint: hint.map(str::to_owned), exit }
+    Failure::Message { message, hint: hint.map(str::to_owned), exit }
 }
 
 /// The exit status for a failed request, and a hint if there is a useful one.

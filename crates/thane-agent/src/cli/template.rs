@@ -79,7 +79,7 @@ fn follow(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<(), 
                     has_failed |= job.update(&data, output, watch.waker()) == Progress::Failed;
                 }
             }
-            Err(Failure::Told { message, .. }) => {
+            Err(Failure::Message { message, .. }) => {
                 output.line(&format!("{message}; the files are left unchanged"))?;
                 has_failed = true;
             }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::across::{self, with_cells};
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
-use super::{Command, Failure, Output, Run, member_keys};
+use super::fan_out::{self, with_cells};
+use super::{Command, Failure, Output, Run, signing_keys};
 use crate::api::topics::TopicEntry;
 use crate::client::{CreateTopic, DeleteTopic, ListTopics, Topic};
 use crate::goflags::{FlagSet, Parsed};
@@ -22,21 +22,21 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "distrust",
         synopsis: "Stop trusting a member's signing key",
-        flags: member_keys::distrust_flags,
-        run: Run::Parsed(member_keys::distrust),
+        flags: signing_keys::distrust_flags,
+        run: Run::Parsed(signing_keys::distrust),
     },
     Command {
         name: "keys",
         synopsis: "List the members' signing keys",
-        flags: member_keys::keys_flags,
-        run: Run::Parsed(member_keys::keys),
+        flags: signing_keys::keys_flags,
+        run: Run::Parsed(signing_keys::keys),
     },
     Command { name: "list", synopsis: "List the topics", flags: list_flags, run: Run::PerCell(list) },
     Command {
         name: "renew-key",
         synopsis: "Generate a new signing key for this agent",
-        flags: member_keys::renew_flags,
-        run: Run::Parsed(member_keys::renew),
+        flags: signing_keys::renew_flags,
+        run: Run::Parsed(signing_keys::renew),
     },
     Command {
         name: "show",
@@ -47,8 +47,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "trust",
         synopsis: "Trust a member's new signing key",
-        flags: member_keys::trust_flags,
-        run: Run::Parsed(member_keys::trust),
+        flags: signing_keys::trust_flags,
+        run: Run::Parsed(signing_keys::trust),
     },
 ];
 
@@ -63,7 +63,7 @@ pub(super) fn flags() -> FlagSet {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.args().is_empty() { across::each(parsed, output, list) } else { Err(Failure::NothingToDo) }
+    if parsed.args().is_empty() { fan_out::each(parsed, output, list) } else { Err(Failure::NothingToDo) }
 }
 
 fn create_flags() -> FlagSet {

@@ -23,7 +23,7 @@ use super::group::Group;
 use crate::events::event::{AgentEvent, respond};
 use crate::events::kv::shown;
 use crate::events::topics::TopicMessage;
-use crate::troubles;
+use crate::faults;
 
 /// Maximum number of output bytes kept. The last bytes are the ones kept. (Serf: `invoke.go`, maxBufSize.)
 const OUTPUT_BYTES_MAX: usize = 8 * 1024;
@@ -101,7 +101,7 @@ pub(super) async fn run(
         Ok(None) => Run::OutOfTime,
         Err(reason) => {
             error!(target: "agent", "Error invoking script '{script}': {reason}");
-            troubles::script_failed(script, reason.to_string(), String::new());
+            faults::script_failed(script, reason.to_string(), String::new());
             Run::Over
         }
     }
@@ -118,10 +118,10 @@ async fn conclude(script: &str, event: &AgentEvent, ended: &Ended) {
     if !ended.status.success() {
         let status = describe_status(ended.status);
         error!(target: "agent", "Error invoking script '{script}': {status}");
-        troubles::script_failed(script, status, output.first_line());
+        faults::script_failed(script, status, output.first_line());
         return;
     }
-    troubles::script_succeeded(script);
+    faults::script_succeeded(script);
     if let AgentEvent::Query(query) = event
         && output.total_bytes > 0
         && let Err(reason) = respond(query, output.bytes()).await

@@ -12,10 +12,10 @@ use tracing::{error, warn};
 use super::invoke::{self, Run};
 use super::{HandlerSpec, OWN_LANE};
 use crate::api::Agent;
+use crate::drop_counters::{self, NOTICE_INTERVAL, NoticeLimit};
 use crate::events::event::AgentEvent;
-use crate::losses::{self, NOTICE_INTERVAL, NoticeLimit};
+use crate::faults;
 use crate::metrics::Metrics;
-use crate::troubles;
 
 /// Maximum number of membership events queued in a lane, and separately of other events. Any more are dropped and
 /// counted.
@@ -158,7 +158,7 @@ impl Lane {
 
     fn count_drop(&self, event: &AgentEvent) {
         for spec in self.specs.iter().filter(|spec| spec.wants(event)) {
-            losses::HANDLER_EVENTS.count();
+            drop_counters::HANDLER_EVENTS.count();
             if let Some(metrics) = &self.metrics {
                 metrics.handler_dropped(&spec.script);
             }
@@ -264,7 +264,7 @@ impl Runner {
             metrics.handler_killed(script);
         }
         let ended = limit.map_or_else(String::new, |limit| format!("it was killed after {limit:?}"));
-        troubles::script_failed(script, ended, String::new());
+        faults::script_failed(script, ended, String::new());
         if let (Some(count), Some(limit)) = (self.kills.count(Instant::now()), limit) {
             error!(target: "agent", "Script '{script}' was killed after {limit:?}, {count} times so far");
         }

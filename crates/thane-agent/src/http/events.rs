@@ -18,11 +18,11 @@ use super::stream::{Source, event};
 use crate::api::Caller;
 use crate::api::events::{EventDocument, OpenEvents, OpenLog, SendEvent, SentEvent};
 use crate::api::queries::PendingQueries;
+use crate::drop_counters::{self, NoticeLimit};
 use crate::events::event::AgentEvent;
 use crate::events::filter::EventFilter;
 use crate::events::hub::{Hub, News, Subscriber, Timing};
 use crate::logging::{LogLevel, LogSink, Taken};
-use crate::losses::{self, NoticeLimit};
 
 /// Maximum number of events and log lines queued for one client. Beyond this, the newest are dropped and counted.
 const WAITING_MAX: usize = 512;
@@ -108,7 +108,7 @@ impl Sink {
         }
         let missed = if has_room { 1 } else { missed + 1 };
         self.missed.fetch_add(missed, Ordering::Relaxed);
-        losses::RPC_RECORDS.count();
+        drop_counters::RPC_RECORDS.count();
         if self.notices.lock().unwrap_or_else(PoisonError::into_inner).is_due(Instant::now()) {
             let text =
                 format!("Dropping events for an HTTP client that is not reading them ({missed} so far)");

@@ -7,7 +7,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
 use super::Log;
-use crate::troubles::{self, FileNews};
+use crate::faults::{self, FileStatus};
 
 /// Passes every event to a [`Log`]. Spans are disabled: none of Serf's lines has one, and a registry for them would take
 /// 32 KiB even when it is empty.
@@ -64,7 +64,7 @@ struct Sentence {
     text: String,
     suppressed: u64,
     /// Set if the event reports on the state of a file.
-    of_file: Option<FileNews>,
+    of_file: Option<FileStatus>,
 }
 
 impl Sentence {
@@ -87,7 +87,7 @@ impl Visit for Sentence {
     fn record_str(&mut self, field: &Field, value: &str) {
         match field.name() {
             "message" => value.clone_into(&mut self.text),
-            "kind" => self.of_file = troubles::of_file(value),
+            "kind" => self.of_file = faults::of_file(value),
             _ => {}
         }
     }

@@ -15,7 +15,7 @@ use super::names::Name;
 use super::records::{self, PACKET_BYTES_MAX};
 use super::sockets::{self, Asker, Interface};
 use super::{MdnsConfig, Pace};
-use crate::losses::NoticeLimit;
+use crate::drop_counters::NoticeLimit;
 
 /// Queries immediately, at every interval, and whenever the interfaces change, until the task is aborted.
 pub(super) async fn run(

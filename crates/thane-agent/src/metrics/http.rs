@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use super::Metrics;
-use crate::seats::{Seats, Spoken};
+use crate::connection_limiter::{Activity, ConnectionLimiter};
 
 /// Maximum number of concurrent connections. A new connection evicts the one that has been idle longest, or else the
 /// slowest, so that idle connections cannot lock out a scraper.
@@ -52,20 +52,20 @@ pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
         .method_not_allowed_fallback(|| {
             ready((StatusCode::METHOD_NOT_ALLOWED, "Only GET and HEAD are served.\n"))
         });
-    let mut seats = Seats::new(CLIENTS_MAX);
+    let mut limiter = ConnectionLimiter::new(CLIENTS_MAX);
     let mut clients = JoinSet::new();
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
-                let (page, spoken) = (page.clone(), Spoken::default());
-                seats.make_room_at_any_price();
-                let asked = spoken.clone();
+                let (page, activity) = (page.clone(), Activity::default());
+                limiter.make_room_at_any_price();
+                let asked = activity.clone();
                 let client = clients.spawn(async move {
                     if let Ok(Err(error)) = timeout(PATIENCE, respond(stream, page, asked)).await {
                         debug!(target: "agent", "A request for metrics from {from} failed: {error}");
                     }
                 });
-                seats.take(client, spoken);
+                limiter.take(client, activity);
             }
             Err(error) => {
                 warn!(target: "agent", "Failed to accept a request for metrics: {error}");
@@ -76,7 +76,7 @@ pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
     }
 }
 
-async fn respond(stream: TcpStream, page: Router, asked: Spoken) -> hyper::Result<()> {
+async fn respond(stream: TcpStream, page: Router, asked: Activity) -> hyper::Result<()> {
     let page = page.layer(map_request(move |request: Request| {
         asked.set();
         ready(request)

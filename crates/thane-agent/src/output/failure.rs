@@ -9,7 +9,7 @@ use crate::exit::Exit;
 pub(crate) enum Failure {
     /// The message goes to standard error, or to standard output for a command that Serf also has. The hint, if any,
     /// goes to standard error.
-    Told {
+    Message {
         /// The error message.
         message: String,
         /// A suggested fix.
@@ -30,20 +30,20 @@ pub(crate) enum Failure {
 impl Failure {
     /// Creates a failure with a message.
     pub(crate) fn told(message: impl Into<String>) -> Self {
-        Self::Told { message: message.into(), hint: None, exit: Exit::Failure }
+        Self::Message { message: message.into(), hint: None, exit: Exit::Failure }
     }
 
     /// Replaces the message of a failure that has one.
     pub(crate) fn map_message(self, change: impl FnOnce(String) -> String) -> Self {
         match self {
-            Self::Told { message, hint, exit } => Self::Told { message: change(message), hint, exit },
+            Self::Message { message, hint, exit } => Self::Message { message: change(message), hint, exit },
             other => other,
         }
     }
 
     /// Creates a failure with a message and a suggested fix.
     pub(crate) fn mendable(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self::Told { message: message.into(), hint: Some(hint.into()), exit: Exit::Failure }
+        Self::Message { message: message.into(), hint: Some(hint.into()), exit: Exit::Failure }
     }
 }
 

@@ -16,7 +16,7 @@ use super::Shared;
 use super::commands::{Next, Session};
 use super::outbox::Outbox;
 use super::writer::{PATIENCE, Writer};
-use crate::seats::Spoken;
+use crate::connection_limiter::Activity;
 
 /// Maximum size of a request. The largest legitimate ones, a join with many addresses or a set of tags, take a few
 /// kilobytes.
@@ -30,14 +30,14 @@ const READ_BYTES: usize = 4096;
 const HANG_UP_GRACE: Duration = Duration::from_millis(250);
 
 /// Serves a connection until either side closes it.
-pub(super) async fn serve(mut stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, spoken: &Spoken) {
+pub(super) async fn serve(mut stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, activity: &Activity) {
     let (read_half, mut write_half) = stream.split();
     let outbox = Arc::new(Outbox::new(peer));
     let mut session = Session::new(shared, Arc::clone(&outbox));
     let written = {
         let writer = Writer::new(&write_half, &outbox);
         let reading = async {
-            read_requests(read_half, &mut session, &writer, spoken).await;
+            read_requests(read_half, &mut session, &writer, activity).await;
             // Responses that are already in the outbox are still written.
             outbox.end();
             std::future::pending::<()>().await;
@@ -68,7 +68,7 @@ async fn read_requests(
     mut socket: ReadHalf<'_>,
     session: &mut Session,
     writer: &Writer<'_>,
-    spoken: &Spoken,
+    activity: &Activity,
 ) {
     let client = session.client();
     let mut decoder = RequestDecoder::new();
@@ -89,7 +89,7 @@ async fn read_requests(
             match next_step(&mut decoder, session, writer, &mut socket).await {
                 Ok(Step::Handled) => {
                     unfinished_bytes = 0;
-                    spoken.set();
+                    activity.set();
                 }
                 Ok(Step::NeedsBytes) => break,
                 Ok(Step::Closes) => return,

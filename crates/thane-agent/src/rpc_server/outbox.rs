@@ -9,8 +9,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use crate::drop_counters::{self, NoticeLimit};
 use crate::logging::RING_LINES;
-use crate::losses::{self, NoticeLimit};
 
 /// Maximum number of queued records per stream or monitor. Beyond this, the newest are dropped. (Serf: `ipc.go`, 512
 /// for both.)
@@ -316,7 +316,7 @@ impl Queue {
 
     fn count_drop(&mut self, now: Instant) -> Pushed {
         self.dropped += 1;
-        losses::RPC_RECORDS.count();
+        drop_counters::RPC_RECORDS.count();
         if self.notices.is_due(now) { Pushed::DroppedAndDue(self.dropped) } else { Pushed::Dropped }
     }
 }
@@ -357,7 +357,7 @@ mod tests {
         for _record in 0..RECORDS_MAX {
             assert_eq!(outbox.record(Source(1), vec![0; 100]), Pushed::Queued);
         }
-        let before = losses::RPC_RECORDS.total();
+        let before = drop_counters::RPC_RECORDS.total();
         let mut queue = outbox.lock();
         // Ten minutes with a record every ten milliseconds.
         let told: Vec<Pushed> = (0..60_000)
@@ -367,7 +367,7 @@ mod tests {
         let expected: Vec<Pushed> = (0..10).map(|minute| Pushed::DroppedAndDue(minute * 6000 + 1)).collect();
         assert_eq!(told, expected, "each notice says how many are lost so far");
         assert_eq!((queue.entries.len(), queue.bytes), (RECORDS_MAX, RECORDS_MAX * 100));
-        assert!(losses::RPC_RECORDS.total() >= before + 60_000, "the doctor is told");
+        assert!(drop_counters::RPC_RECORDS.total() >= before + 60_000, "the doctor is told");
     }
 
     #[tokio::test]

@@ -6,10 +6,10 @@ use thane_wire::coordinate::Coordinate;
 use thane_wire::gossip::{ShortPing, fingerprint, short_name};
 
 use super::Context;
-use crate::entry::Measured;
-use crate::measure::Measure;
-use crate::member_id::MemberId;
-use crate::notice::{Level, Subsystem};
+use crate::api::measure::Measure;
+use crate::api::notice::{Level, Subsystem};
+use crate::membership::entry::Measured;
+use crate::util::member_id::MemberId;
 use crate::vivaldi;
 
 /// Minimum distance that the coordinate must move before it is resent to members that have the previous value.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use thane_wire::packet::PacketError;
 
 use super::Context;
-use crate::entry::Answered;
-use crate::event::{AnswerWay, Cause, DroppedPacket, Evidence};
-use crate::member_id::MemberId;
-use crate::notice::{Level, Subsystem};
-use crate::time::Time;
+use crate::api::event::{AnswerWay, Cause, DroppedPacket, Evidence};
+use crate::api::notice::{Level, Subsystem};
+use crate::membership::entry::Answered;
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 impl Context {
     /// Records the evidence for a change that was just applied.

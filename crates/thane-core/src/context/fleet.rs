@@ -2,12 +2,12 @@
 
 use super::Context;
 use super::streams::Purpose;
-use crate::capabilities::Capabilities;
-use crate::cell;
-use crate::entry::Entry;
-use crate::output::OpId;
+use crate::api::output::OpId;
+use crate::membership::capabilities::Capabilities;
+use crate::membership::cell;
+use crate::membership::entry::Entry;
 use crate::snapshot::Peer;
-use crate::time::Time;
+use crate::util::time::Time;
 
 /// Unused without a cell.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Context;
-use crate::time::Time;
+use crate::util::time::Time;
 
 /// When sending became blocked, and which tasks are waiting for it to resume.
 #[derive(Debug)]

@@ -9,11 +9,11 @@ use thane_wire::serf::{Leave, SerfMessage};
 use super::Context;
 use super::queues::frame;
 use super::recent_intents::IntentKind;
-use crate::broadcast_queue::Message;
-use crate::entry::Entry;
-use crate::event::{Cause, Event};
-use crate::member::{State, Status};
-use crate::member_id::MemberId;
+use crate::api::event::{Cause, Event};
+use crate::api::member::{State, Status};
+use crate::gossip::broadcast_queue::Message;
+use crate::membership::entry::Entry;
+use crate::util::member_id::MemberId;
 
 impl Context {
     /// Whether a member with these version bytes (at least six) is compatible with this node. (memberlist:

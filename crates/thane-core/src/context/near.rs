@@ -22,10 +22,10 @@ use std::time::Duration;
 
 use thane_wire::coordinate::Coordinate;
 
+use crate::api::member::State;
 use crate::context::Context;
-use crate::entry::{Answered, Entry};
-use crate::member::State;
-use crate::member_id::MemberId;
+use crate::membership::entry::{Answered, Entry};
+use crate::util::member_id::MemberId;
 use crate::vivaldi;
 
 /// Number of copies of a message that a region gets from all other regions, as a multiple of the number that a single
@@ -180,7 +180,7 @@ impl Context {
         self.config.near_first && self.near.is_apart()
     }
 
-    /// Like [`crate::table::Table::choose`], but prefers nearby members.
+    /// Like [`crate::membership::table::Table::choose`], but prefers nearby members.
     pub(crate) fn choose_near(
         &mut self,
         k: usize,

@@ -7,12 +7,12 @@ use thane_wire::gossip::{Ping, ip_bytes};
 use thane_wire::packet::Checksum;
 
 use super::Context;
-use crate::entry::Entry;
-use crate::member::State;
-use crate::member_id::MemberId;
-use crate::output::Output;
-use crate::rng::Drawn;
-use crate::sealing::Sealed;
+use crate::api::member::State;
+use crate::api::output::Output;
+use crate::gossip::nonces::Sealed;
+use crate::membership::entry::Entry;
+use crate::util::member_id::MemberId;
+use crate::util::rng::Drawn;
 
 /// Minimum memberlist protocol version that supports the checksum header.
 const CHECKSUM_PROTOCOL_MIN: u8 = 5;

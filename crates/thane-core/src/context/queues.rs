@@ -9,14 +9,14 @@ use thane_wire::limits::COMPOUND_PARTS_MAX;
 use thane_wire::packet::Checksum;
 
 use super::Context;
-use crate::broadcast_queue::BroadcastQueue;
-use crate::broadcast_queue::{Message, PART_BYTES};
-use crate::formulas::retransmit_limit;
-use crate::measure::Measure;
-use crate::member_id::MEMBERS_MAX;
-use crate::notice::Level;
-use crate::notice::Subsystem;
-use crate::output::OpId;
+use crate::api::measure::Measure;
+use crate::api::notice::Level;
+use crate::api::notice::Subsystem;
+use crate::api::output::OpId;
+use crate::gossip::broadcast_queue::BroadcastQueue;
+use crate::gossip::broadcast_queue::{Message, PART_BYTES};
+use crate::util::formulas::retransmit_limit;
+use crate::util::member_id::MEMBERS_MAX;
 
 /// Size of a compound message's header, in bytes.
 const COMPOUND_BYTES: usize = 2;

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::member_id::MemberId;
-use crate::name_index::NameIndex;
-use crate::rng::Seed;
-use crate::time::Time;
+use crate::util::member_id::MemberId;
+use crate::util::name_index::NameIndex;
+use crate::util::rng::Seed;
+use crate::util::time::Time;
 
 /// Maximum number of intents about unknown members that are remembered.
 pub(crate) const RECENT_INTENTS_MAX: usize = 1 << 16;

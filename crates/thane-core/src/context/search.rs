@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::Context;
-use crate::time::Time;
+use crate::util::time::Time;
 
 /// Maximum duration of a first attempt. Each seed that drops packets uses up a connection timeout.
 pub(crate) const SEARCH_MAX: Duration = Duration::from_secs(15);

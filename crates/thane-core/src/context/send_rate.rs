@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::Context;
 use super::queues::Queue;
-use crate::formulas::retransmit_limit;
-use crate::output::CommandError;
-use crate::time::Time;
+use crate::api::output::CommandError;
+use crate::util::formulas::retransmit_limit;
+use crate::util::time::Time;
 
 /// Time between rushes, as a fraction of the gossip interval.
 pub(crate) const RUSH_GAP: f64 = 0.1;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::Context;
-use crate::time::Time;
+use crate::util::time::Time;
 
 /// The state of pending waves.
 #[derive(Debug, Default)]

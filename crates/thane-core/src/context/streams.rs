@@ -9,13 +9,13 @@ use bytes::Bytes;
 use thane_wire::stream::{self, Role, StreamDecoder};
 
 use super::Context;
-use crate::capabilities::Capabilities;
-use crate::member_id::MemberId;
-use crate::output::{OpId, Output, StreamId};
-use crate::sealing::Sealed;
-use crate::shared_state::SharedMessage;
-use crate::time::Time;
+use crate::api::output::{OpId, Output, StreamId};
+use crate::gossip::nonces::Sealed;
+use crate::membership::capabilities::Capabilities;
+use crate::membership::shared_state::SharedMessage;
 use crate::timers::{Timer, TimerKey};
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// The purpose of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,15 +8,15 @@ use thiserror::Error;
 
 use super::limits::{KEEPING_MAX, SECTION_BYTES_MAX, SENDS_MAX, TALKS_MAX, TIMERS_MAX};
 use super::registry::{HEADER_BYTES, Layers, frame, has_layer};
-use crate::broadcast_queue::PART_BYTES;
+use crate::api::member::{Member, State};
+use crate::api::output::{Output, StreamId};
 use crate::context::Context;
 use crate::context::streams::Purpose;
-use crate::entry::Entry;
-use crate::member::{Member, State};
-use crate::member_id::MemberId;
-use crate::output::{Output, StreamId};
-use crate::time::Time;
+use crate::gossip::broadcast_queue::PART_BYTES;
+use crate::membership::entry::Entry;
 use crate::timers::Timer;
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// The interface between a layer and its node, valid during one call.
 #[derive(Debug)]
@@ -182,7 +182,7 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Asks the application to persist a record. [`super::Layer::kept`] is later called with the returned number. Do
+    /// Asks the application to persist a record. [`super::Layer::on_persisted`] is later called with the returned number. Do
     /// not send messages that depend on the record until then.
     ///
     /// # Errors
@@ -207,7 +207,7 @@ impl LayerContext<'_> {
     }
 
     /// Opens a stream to a member and sends the first message. The stream's events are passed to
-    /// [`super::Layer::talk`].
+    /// [`super::Layer::on_stream`].
     ///
     /// # Errors
     /// Fails if there is no such member, the message is too long, or too many streams are open.

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 
 use super::LayerContext;
+use crate::api::output::StreamId;
 use crate::context::LifeState;
 use crate::context::fleet::{Errand, Fleet};
 use crate::context::streams::Purpose;
-use crate::entry::Entry;
-use crate::output::StreamId;
+use crate::membership::entry::Entry;
 use crate::snapshot::Peer;
 
 impl LayerContext<'_> {

@@ -4,14 +4,14 @@ use thane_wire::Keyring;
 
 use super::registry::has_layer;
 use super::{Layer, LayerContext};
-use crate::capabilities::Capabilities;
+use crate::api::measure::Measure;
+use crate::api::member::Member;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::stats::Counters;
 use crate::config::Config;
-use crate::entry::Entry;
-use crate::measure::Measure;
-use crate::member::Member;
-use crate::notice::{Level, Subsystem};
-use crate::stats::Counters;
-use crate::time::Time;
+use crate::membership::capabilities::Capabilities;
+use crate::membership::entry::Entry;
+use crate::util::time::Time;
 
 impl LayerContext<'_> {
     pub(crate) fn config(&self) -> &Config {

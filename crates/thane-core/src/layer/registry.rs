@@ -10,16 +10,16 @@ use thane_wire::limits::COMPOUND_PARTS_MAX;
 
 use super::limits::{PACKET_SHARE, SECTION_BYTES_MAX, SPREADING_MAX};
 use super::{Heard, Layer, LayerContext, Talk};
-use crate::broadcast_queue::{BroadcastQueue, Message, PART_BYTES};
-use crate::capabilities::Capabilities;
+use crate::api::notice::Subsystem;
+use crate::api::output::StreamId;
 use crate::context::Context;
-use crate::entry::Entry;
-use crate::formulas::retransmit_limit;
-use crate::member_id::MemberId;
-use crate::notice::Subsystem;
-use crate::output::StreamId;
-use crate::rng::Seed;
+use crate::gossip::broadcast_queue::{BroadcastQueue, Message, PART_BYTES};
+use crate::membership::capabilities::Capabilities;
+use crate::membership::entry::Entry;
 use crate::timers::TimerKey;
+use crate::util::formulas::retransmit_limit;
+use crate::util::member_id::MemberId;
+use crate::util::rng::Seed;
 
 /// Size of the header that precedes a layer's message in a packet.
 pub(super) const HEADER_BYTES: usize = 2;
@@ -50,7 +50,7 @@ pub(super) struct Slot {
 
 impl Slot {
     fn is_silent(&self) -> bool {
-        self.spreading.is_empty() && !self.layer.as_ref().is_some_and(|layer| layer.has_something_to_say())
+        self.spreading.is_empty() && !self.layer.as_ref().is_some_and(|layer| layer.wants_piggyback())
     }
 }
 
@@ -117,7 +117,7 @@ impl Layers {
 
     pub(crate) fn message_arrived(&mut self, cx: &mut Context, from: SocketAddr, heard: LayerMessage<'_>) {
         let LayerMessage { layer, message } = heard;
-        match self.call(cx, layer, |it, cx| it.hear(cx, from, message)) {
+        match self.call(cx, layer, |layer, cx| layer.on_message(cx, from, message)) {
             Some(Heard::News) => {
                 cx.counters.layer_messages += 1;
                 self.queue(cx, layer, message);
@@ -135,7 +135,7 @@ impl Layers {
 
     pub(crate) fn timer_fired(&mut self, cx: &mut Context, number: u8, timer: u64) {
         if self.slot(number).is_some_and(|slot| slot.timers.remove(&timer).is_some()) {
-            self.call(cx, number, |it, cx| it.timer(cx, timer));
+            self.call(cx, number, |layer, cx| layer.timer(cx, timer));
         }
     }
 
@@ -147,12 +147,12 @@ impl Layers {
         result: Result<(), String>,
     ) {
         if self.slot(number).is_some_and(|slot| slot.keeping.remove(&record)) {
-            self.call(cx, number, |it, cx| it.kept(cx, record, result));
+            self.call(cx, number, |layer, cx| layer.on_persisted(cx, record, result));
         }
     }
 
     pub(crate) fn talk(&mut self, cx: &mut Context, number: u8, stream: StreamId, what: Talk<'_>) {
-        self.call(cx, number, |it, cx| it.talk(cx, stream, what));
+        self.call(cx, number, |layer, cx| layer.on_stream(cx, stream, what));
     }
 
     /// Runs at the end of every input, and notifies the layers of changes to membership and to the search for the
@@ -160,7 +160,7 @@ impl Layers {
     pub(crate) fn tell_changes(&mut self, cx: &mut Context) {
         for event in cx.changes.as_mut().map(std::mem::take).unwrap_or_default() {
             for number in self.numbers() {
-                self.call(cx, number, |it, cx| it.member_changed(cx, &event));
+                self.call(cx, number, |layer, cx| layer.member_changed(cx, &event));
             }
         }
         let progress = cx.search_progress();
@@ -217,13 +217,13 @@ impl Layers {
             }
             let Some(slot) = self.slot(number) else { continue };
             room -= slot.spreading.take(PART_BYTES, room, limit, COMPOUND_PARTS_MAX, out);
-            let wants_to_speak = slot.layer.as_ref().is_some_and(|layer| layer.has_something_to_say());
+            let wants_to_speak = slot.layer.as_ref().is_some_and(|layer| layer.wants_piggyback());
             let free = room.saturating_sub(PART_BYTES + HEADER_BYTES);
             if !wants_to_speak || free == 0 || out.len() >= COMPOUND_PARTS_MAX {
                 continue;
             }
             let member = cx.table[to].view();
-            let said = self.call(cx, number, |it, cx| it.say(cx, &member, free)).flatten();
+            let said = self.call(cx, number, |layer, cx| layer.piggyback(cx, &member, free)).flatten();
             if let Some(said) = said.filter(|said| said.len() <= free) {
                 let framed = frame(number, &said);
                 room -= PART_BYTES + framed.len();
@@ -254,7 +254,7 @@ impl Layers {
     }
 
     fn section(&mut self, cx: &mut Context, number: u8, heard: Option<&[u8]>) -> Option<(u8, Bytes)> {
-        let said = self.call(cx, number, |it, cx| it.exchange(cx, heard)).flatten()?;
+        let said = self.call(cx, number, |layer, cx| layer.exchange(cx, heard)).flatten()?;
         if said.len() > SECTION_BYTES_MAX {
             cx.drop_message(Subsystem::Memberlist, "layer_section", || {
                 let size = said.len();

@@ -15,7 +15,7 @@ mod push_pull;
 use self::newcomers::Newcomers;
 use self::own_roll::OwnRoll;
 pub(in crate::node) use self::push_pull::encode_record;
-use crate::event::Comparison;
+use crate::api::event::Comparison;
 
 /// Anti-entropy state. Merging a peer's state touches every part, so it is implemented on the node itself.
 #[derive(Debug, Default)]

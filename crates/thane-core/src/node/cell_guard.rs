@@ -18,15 +18,15 @@ use thane_wire::stream::{self, PushPull, Role};
 use super::Node;
 use super::anti_entropy::encode_record;
 use super::serf::Serf;
-use crate::capabilities::Capabilities;
-use crate::cell::{self, CellId};
+use crate::api::delegate::{Candidate, Veto};
+use crate::api::event::{Cause, Path};
+use crate::api::member::{State, Status};
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::{OpId, StreamId};
 use crate::context::fleet::Errand;
 use crate::context::streams::Purpose;
-use crate::delegate::{Candidate, Veto};
-use crate::event::{Cause, Path};
-use crate::member::{State, Status};
-use crate::notice::{Level, Subsystem};
-use crate::output::{OpId, StreamId};
+use crate::membership::capabilities::Capabilities;
+use crate::membership::cell::{self, CellId};
 
 /// Maximum number of members to survey from the list of a peer that has no cell.
 const REFERRALS_MAX: usize = 8;

@@ -31,10 +31,10 @@ use self::pings::RelayedPing;
 use self::probe::Prober;
 use self::steady::Steadiness;
 use self::ways::Ways;
-use crate::entry::Entry;
-use crate::member::State;
-use crate::member_id::MemberId;
-use crate::time::Time;
+use crate::api::member::State;
+use crate::membership::entry::Entry;
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// How long a cluster may keep gossiping to the previous owner of an address: until the owner is declared dead, plus
 /// the time for which dead members still receive gossip.

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use super::Node;
-use crate::event::{Comparison, DroppedPacket, Evidence, LastAnswer};
-use crate::time::Time;
+use crate::api::event::{Comparison, DroppedPacket, Evidence, LastAnswer};
+use crate::util::time::Time;
 
 impl Node {
     /// Returns a member's most recent state changes, oldest first. At most eight are kept.

@@ -16,7 +16,7 @@ use crate::context::held::Held;
 use crate::node::Node;
 use crate::node::detector::FailureDetector;
 use crate::node::dissemination::Dissemination;
-use crate::time::Time;
+use crate::util::time::Time;
 
 impl Node {
     /// Reports that the socket is full, so the last input's packets cannot be sent yet. The driver may drop or buffer

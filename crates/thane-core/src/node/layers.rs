@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::Node;
+use crate::api::output::CommandError;
 use crate::layer::{Layer, LayerContext};
-use crate::output::CommandError;
-use crate::time::Time;
+use crate::util::time::Time;
 
 impl Node {
     /// Executes an encoded application command on a layer, and returns the encoded result.

@@ -4,7 +4,6 @@ use super::Node;
 use crate::context::queues::QUEUE_SURGE;
 use crate::context::recent_intents::RECENT_INTENTS_MAX;
 use crate::layer::limits::{KEEPING_MAX, SPREADING_MAX, TIMERS_MAX};
-use crate::member_id::MEMBERS_MAX;
 use crate::node::detector::look::{LOOK_STREAMS_MAX, LOOKS_MAX};
 use crate::node::detector::membership::REMINDED_MAX;
 use crate::node::detector::pings::RELAYED_PINGS_MAX;
@@ -16,6 +15,7 @@ use crate::node::serf::queries::{ASKED_MAX, QUERIES_REMEMBERED_MAX, UNANSWERED_M
 use crate::node::serf::user_events::EVENT_BUFFER_BYTES_MAX;
 use crate::node::streams::INBOUND_STREAMS_MAX;
 use crate::snapshot::LOST_MAX;
+use crate::util::member_id::MEMBERS_MAX;
 
 /// The size and the limit of a queue, table or buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use thane_wire::gossip::{Ack, Alive, Message, short_name};
 use thane_wire::serf::{self, SerfMessage};
 
 use super::Node;
-use crate::event::{AnswerWay, Cause, Path};
-use crate::measure::Measure;
+use crate::api::event::{AnswerWay, Cause, Path};
+use crate::api::measure::Measure;
+use crate::api::notice::Subsystem;
 use crate::node::detector::FailureDetector;
-use crate::notice::Subsystem;
 
 impl Node {
     pub(super) fn packet_arrived(&mut self, from: SocketAddr, packet: Bytes) {

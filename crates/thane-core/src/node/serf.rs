@@ -29,7 +29,7 @@ use self::lost::LostMembers;
 use self::queries::Queries;
 use self::user_events::UserEvents;
 use crate::config::Config;
-use crate::lamport::LamportClock;
+use crate::gossip::lamport::LamportClock;
 
 /// Serf's layer on top of the failure detector. Its per-member state is in the table of the
 /// [`Context`](crate::context::Context).

@@ -10,15 +10,15 @@ use thane_wire::stream::{self, PushPull, Role, StreamError, StreamMessage};
 
 use super::anti_entropy::digests::Move;
 use super::{Node, StreamFailure};
+use crate::api::event::{AnswerWay, Path};
+use crate::api::measure::Measure;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::{ExchangeError, OpId, StreamId};
 use crate::context::streams::Conversation;
 use crate::context::streams::Purpose;
 use crate::context::streams::Stream;
-use crate::event::{AnswerWay, Path};
 use crate::layer::Talk;
 use crate::layer::limits::TURNS_MAX;
-use crate::measure::Measure;
-use crate::notice::{Level, Subsystem};
-use crate::output::{ExchangeError, OpId, StreamId};
 
 /// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a large cluster that
 /// starts all at once sees more than that, and streams are cheap here.

@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::values::{Malformed, Reader, Taken, Value, put_slice};
-use crate::capabilities::Capabilities;
 use crate::config::Config;
-use crate::detector::Detector;
+use crate::membership::capabilities::Capabilities;
+use crate::membership::detector_rules::Detector;
 
 /// Encodes all fields of a type except those listed in `without`. Omitting a field is a compile error. Fields that did
 /// not exist when a recording was made are taken from `base`.

@@ -6,12 +6,12 @@ use crc32fast::Hasher;
 
 use super::values::{Malformed, Reader, Taken, Value, malformed, put_slice};
 use super::{End, Happening, Header, MAGIC, RecordingError};
+use crate::api::output::Output;
+use crate::api::output_hash::OutputHash;
 use crate::config::Config;
 use crate::input::Input;
-use crate::output::Output;
-use crate::output_hash::OutputHash;
-use crate::rng::Seed;
-use crate::time::Time;
+use crate::util::rng::Seed;
+use crate::util::time::Time;
 
 /// Kinds of entries.
 const HEADER: u8 = 0;

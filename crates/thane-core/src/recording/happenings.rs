@@ -10,11 +10,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::values::{Malformed, Reader, Taken, Value, malformed};
-use crate::event::{Cause, Change, Event, Path, ProbeFailure, Relay, TcpProbe};
-use crate::member::{Member, State, Status, Versions};
-use crate::notice::{Level, Notice};
-use crate::output::{BroadcastTimeout, Outcome, Output};
-use crate::time::Time;
+use crate::api::event::{Cause, Change, Event, Path, ProbeFailure, Relay, TcpProbe};
+use crate::api::member::{Member, State, Status, Versions};
+use crate::api::notice::{Level, Notice};
+use crate::api::output::{BroadcastTimeout, Outcome, Output};
+use crate::util::time::Time;
 
 /// An outcome that an operator may look for in a recording.
 #[derive(Debug, Clone, PartialEq)]

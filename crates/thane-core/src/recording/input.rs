@@ -4,11 +4,11 @@ use bytes::Bytes;
 use thane_wire::wire;
 
 use super::values::{Reader, Taken, Value, malformed};
+use crate::api::query::{KeyCommand, QueryEnd, QueryParams};
+use crate::gossip::nonces::Entropy;
 use crate::input::Input;
+use crate::layers::{calls, kv, services, topics};
 use crate::node::{Prune, Replay, StreamFailure};
-use crate::query::{KeyCommand, QueryEnd, QueryParams};
-use crate::sealing::Entropy;
-use crate::{calls, kv, services, topics};
 
 impl Value for Input {
     fn put(&self, out: &mut Vec<u8>) {

@@ -12,9 +12,9 @@ use thane_wire::serf::{SerfMessage, UserEvent};
 use thane_wire::stream::{PushPull, Role, StreamDecoder, StreamMessage};
 
 use super::Happening;
-use crate::event::Path;
+use crate::api::event::Path;
+use crate::api::member::State;
 use crate::input::Input;
-use crate::member::State;
 
 /// Decodes the messages that a node has received.
 #[derive(Debug)]

@@ -5,13 +5,13 @@ use std::fmt;
 use thiserror::Error;
 
 use super::{End, Entry, Header, Recording, RecordingError};
+use crate::api::output::Output;
+use crate::api::output_hash::OutputHash;
 use crate::config::ConfigError;
 use crate::input::{Answer, Input};
 use crate::layer::Layer;
 use crate::node::Node;
-use crate::output::Output;
-use crate::output_hash::OutputHash;
-use crate::time::Time;
+use crate::util::time::Time;
 
 /// A replay in progress.
 #[derive(Debug)]

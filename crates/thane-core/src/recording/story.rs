@@ -5,7 +5,7 @@ use super::overheard::Overheard;
 use super::{End, Happening, Header, Recording, RecordingError};
 use crate::input::Input;
 use crate::node::codec;
-use crate::time::Time;
+use crate::util::time::Time;
 
 /// Reads the inputs and outcomes stored in a recording from any release.
 ///

@@ -5,19 +5,19 @@ use thane_wire::Key;
 
 use super::values::{Reader, Value};
 use super::*;
-use crate::event::{Cause, Path, ProbeFailure, Relay, TcpProbe};
+use crate::api::event::{Cause, Path, ProbeFailure, Relay, TcpProbe};
+use crate::api::member::Versions;
+use crate::api::output::{Output, StreamId};
+use crate::api::query::{KeyCommand, QueryEnd, QueryId, QueryParams, QueryToken};
+use crate::gossip::nonces::Entropy;
 use crate::input::Input;
-use crate::kv::command::KvCommand;
-use crate::member::Versions;
+use crate::layers::kv::command::KvCommand;
+use crate::layers::services::command::{OwnRecord, ServicesCommand};
+use crate::layers::topics::command::TopicCommand;
+use crate::layers::{calls, services, topics};
 use crate::node::{Node, Prune, Replay as History, StreamFailure};
-use crate::output::{Output, StreamId};
-use crate::query::{KeyCommand, QueryEnd, QueryId, QueryParams, QueryToken};
-use crate::sealing::Entropy;
-use crate::services::command::{OwnRecord, ServicesCommand};
 use crate::snapshot::{Marks, Peer, Restored, SeenEvent};
-use crate::time::Time;
-use crate::topics::command::TopicCommand;
-use crate::{calls, services, topics};
+use crate::util::time::Time;
 
 fn addr(text: &str) -> std::net::SocketAddr {
     text.parse().unwrap()

@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::{Key, Keyring};
 
-use crate::capabilities::Capabilities;
-use crate::cell::Cell;
-use crate::networks::Network;
-use crate::output::StreamId;
-use crate::query::{QueryId, QueryToken};
+use crate::api::output::StreamId;
+use crate::api::query::{QueryId, QueryToken};
+use crate::membership::capabilities::Capabilities;
+use crate::membership::cell::Cell;
+use crate::membership::networks::Network;
 use crate::snapshot::{Marks, Peer, Restored, SeenEvent};
 
 /// A decoding error, phrased to complete "entry 5 is not understood: ...".

@@ -23,6 +23,7 @@ struct Puppet {
     whisper: Option<Vec<u8>>,
 }
 
+// Implements the deprecated method names on purpose, because they must keep working.
 impl Layer for Puppet {
     fn number(&self) -> u8 {
         NUMBER

@@ -29,7 +29,7 @@ fn recorded_node() -> Bench {
 
 /// A query sent by this node. Its ID is random.
 #[derive(Clone, Copy)]
-struct Asked {
+struct SentQuery {
     query: QueryId,
     recorded: u32,
     ours: u32,
@@ -39,7 +39,7 @@ struct Asked {
 struct Play {
     bench: Bench,
     last: Option<QueryToken>,
-    asked: Option<Asked>,
+    asked: Option<SentQuery>,
     /// The destination of relayed copies.
     relay: SocketAddr,
 }
@@ -115,7 +115,7 @@ impl Play {
         match asked {
             Ok(query) => {
                 let recorded = step["result"]["id"].as_u64().unwrap() as u32;
-                self.asked = Some(Asked { query, recorded, ours: 0 });
+                self.asked = Some(SentQuery { query, recorded, ours: 0 });
                 let ltime = self.bench.node.stats().query_time - 1;
                 let mut result = json!({ "ltime": ltime, "id": recorded });
                 if params.request_ack {

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::{RequestCounts, datacenters};
 use crate::lookup;
-use crate::names::{Asked, other_datacenter};
+use crate::names::{QueryName, other_datacenter};
 use crate::query::{Query, Transport};
 use crate::recursors::Recursors;
 use crate::reply::Reply;
@@ -84,15 +84,15 @@ impl Responder {
         let reply = match self.catalog.read_loaded() {
             Ok(index) => lookup::reply(&query, &index, &self.zone, self.turns.next(&query)),
             // The agent may be the machine's only resolver, and other domains do not depend on the catalog.
-            Err(_) if Asked::read(&query.name, query.rtype, &self.zone) == Asked::Elsewhere => {
+            Err(_) if QueryName::read(&query.name, query.rtype, &self.zone) == QueryName::Elsewhere => {
                 lookup::reply(&query, &Index::default(), &self.zone, 0)
             }
             Err(_) => return Next::Ask(Box::new(Unfinished::Loading { query, question: question.to_vec() })),
         };
         if !self.recursors.is_empty() {
             let is_foreign = || {
-                let asked = Asked::read(&query.name, query.rtype, &self.zone);
-                matches!(asked, Asked::Elsewhere | Asked::Reverse(_))
+                let queried = QueryName::read(&query.name, query.rtype, &self.zone);
+                matches!(queried, QueryName::Elsewhere | QueryName::Reverse(_))
             };
             if reply.rcode == Rcode::REFUSED && is_foreign() {
                 let question = question.to_vec();

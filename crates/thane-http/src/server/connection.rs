@@ -17,7 +17,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::exchange::{Exchange, Phase};
 use super::framing::Framing;
-use super::patience::Patience;
+use super::stall_budget::StallBudget;
 
 /// Maximum time that a client may leave a response unread.
 const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
@@ -56,7 +56,7 @@ pub(super) struct Connection<T> {
     liveness_check: Option<Pin<Box<Sleep>>>,
     /// Whether the next byte that hyper writes was already sent as the probe.
     is_probe_sent: bool,
-    patience: Patience,
+    budget: StallBudget,
     has_timed_out: bool,
 }
 
@@ -69,7 +69,7 @@ impl<T: Transport> Connection<T> {
             escaped: Bytes::new(),
             liveness_check: None,
             is_probe_sent: false,
-            patience: Patience::new(WRITE_STALL_MAX),
+            budget: StallBudget::new(WRITE_STALL_MAX),
             has_timed_out: false,
         }
     }
@@ -90,7 +90,7 @@ impl<T: Transport> Connection<T> {
         loop {
             ready!(check.as_mut().poll(context));
             match phase {
-                _ if self.patience.is_waiting() => {}
+                _ if self.budget.is_waiting() => {}
                 // An event stream has no byte to send early. It ends with the client's input, as in Go.
                 Phase::Streaming => return Poll::Ready(Ok(())),
                 Phase::Handling | Phase::WaitingToWrite if !self.is_probe_sent => {
@@ -109,7 +109,7 @@ impl<T: Transport> Connection<T> {
 
     /// Continues to wait for a client that is not reading, and fails once that has taken too long.
     fn poll_stalled<R>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<R>> {
-        ready!(self.patience.poll_exhausted(context));
+        ready!(self.budget.poll_exhausted(context));
         self.has_timed_out = true;
         // Otherwise the kernel would keep the unsent data after the socket is closed.
         _ = self.transport.socket().set_zero_linger();
@@ -164,7 +164,7 @@ impl<T: Transport> AsyncWrite for Connection<T> {
         let Poll::Ready(written) = Pin::new(&mut this.transport).poll_write_vectored(context, parts)? else {
             return this.poll_stalled(context);
         };
-        this.patience.progress(written);
+        this.budget.progress(written);
         Poll::Ready(Ok(written))
     }
 
@@ -177,9 +177,9 @@ impl<T: Transport> AsyncWrite for Connection<T> {
         if Pin::new(&mut this.transport).poll_flush(context)?.is_pending() {
             return this.poll_stalled(context);
         }
-        this.patience.progress(0);
+        this.budget.progress(0);
         if this.exchange.flushed() {
-            this.patience = Patience::new(WRITE_STALL_MAX);
+            this.budget = StallBudget::new(WRITE_STALL_MAX);
             if this.liveness_check.take().is_some() {
                 // hyper may now read the end of the input.
                 context.waker().wake_by_ref();

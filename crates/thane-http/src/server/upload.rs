@@ -17,7 +17,7 @@ use http_body_util::BodyExt as _;
 use hyper::Request;
 use hyper::body::{Frame, Incoming, SizeHint};
 
-use super::patience::Patience;
+use super::stall_budget::StallBudget;
 use crate::ApiError;
 
 /// Maximum time that a route waits for more of a body.
@@ -34,13 +34,13 @@ struct Upload(Arc<Mutex<State>>);
 #[derive(Debug)]
 struct State {
     body: Incoming,
-    patience: Patience,
+    budget: StallBudget,
     has_timed_out: bool,
 }
 
 impl Upload {
     fn new(body: Incoming) -> Self {
-        let state = State { body, patience: Patience::new(READ_STALL_MAX), has_timed_out: false };
+        let state = State { body, budget: StallBudget::new(READ_STALL_MAX), has_timed_out: false };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -70,11 +70,11 @@ impl HttpBody for Upload {
         let mut state = self.lock();
         let Poll::Ready(frame) = Pin::new(&mut state.body).poll_frame(context).map_err(io::Error::other)?
         else {
-            ready!(state.patience.poll_exhausted(context));
+            ready!(state.budget.poll_exhausted(context));
             state.has_timed_out = true;
             return Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())));
         };
-        state.patience.progress(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
+        state.budget.progress(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
         Poll::Ready(frame.map(Ok))
     }
 

@@ -41,11 +41,11 @@ const LATE: Duration = Duration::from_millis(100);
 /// member. It finishes by its deadline, or as soon afterwards as its node runs, and then yields nothing more.
 #[derive(Debug, Default)]
 pub struct QueriesEnd {
-    asked: BTreeMap<(ProcessId, QueryId), Asked>,
+    asked: BTreeMap<(ProcessId, QueryId), OpenQuery>,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct OpenQuery {
     until: Time,
     acks: BTreeSet<String>,
     answers: BTreeSet<String>,
@@ -54,7 +54,7 @@ struct Asked {
     late_since: Option<Time>,
 }
 
-impl Asked {
+impl OpenQuery {
     fn replied(&mut self, reply: &QueryReply) -> Result<(), String> {
         if self.is_over {
             return Err(format!("{reply:?} arrived after the query ended"));
@@ -94,7 +94,7 @@ impl Checker for QueriesEnd {
     fn see(&mut self, at: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {
         match seen {
             Observation::Asked { query, until } => {
-                let asked = Asked {
+                let asked = OpenQuery {
                     until: *until,
                     acks: BTreeSet::new(),
                     answers: BTreeSet::new(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::cells::{self, CallError, Command, Request, Told};
+use thane_core::cells::{self, CallError, Command, Notification, Request};
 use thane_core::{Output, Time};
 
 use super::{Fleet, Promise, Violation, cell_name};
@@ -57,15 +57,15 @@ impl Fleet {
                 self.world.command(host, |node, now| node.handle_seeds_looked_up(now, &self.seeds));
                 continue;
             };
-            match Told::decode(&what) {
-                Ok(Told::Called { stream, service, body }) => {
+            match Notification::decode(&what) {
+                Ok(Notification::Called { stream, service, body }) => {
                     let answer = self.execute(host, service, &String::from_utf8_lossy(&body));
                     self.command(host, &Command::Answer { stream, answer });
                 }
-                Ok(Told::Ended { id, answer, .. }) => {
+                Ok(Notification::Ended { id, answer, .. }) => {
                     _ = self.calls.insert(id, Ended { at: self.world.now(), answer });
                 }
-                Ok(Told::Abandoned { .. }) | Err(_) => {}
+                Ok(Notification::Abandoned { .. }) | Err(_) => {}
             }
         }
     }

@@ -533,9 +533,9 @@ impl Layer for Overheard {
         NUMBER
     }
 
-    fn hear(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
         self.1.fetch_add(message.len(), Ordering::Relaxed);
-        self.0.hear(cx, from, message)
+        self.0.on_message(cx, from, message)
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
@@ -556,9 +556,9 @@ impl Layer for Overheard {
         self.0.member_changed(cx, event);
     }
 
-    fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
         self.1.fetch_add(1, Ordering::Relaxed);
-        self.0.talk(cx, stream, what);
+        self.0.on_stream(cx, stream, what);
     }
 }
 

@@ -31,7 +31,7 @@ use crate::{DecodeError, Error};
 
 /// How long the agent may take to respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Patience {
+pub enum TimeoutClass {
     /// The agent responds from its local state.
     Short,
     /// The agent waits for other members, for a bounded time.
@@ -45,7 +45,7 @@ pub trait RpcCommand: Wire {
     /// The command's name.
     const NAME: &'static str;
     /// How long a client should wait for the response.
-    const PATIENCE: Patience;
+    const PATIENCE: TimeoutClass;
     /// The response type. If it is `()`, no body follows the response header.
     type Answer: Wire + Default;
     /// The key of the response's only field, if the response type is not itself a map.
@@ -104,7 +104,7 @@ pub(super) struct Row {
 /// commands! {
 ///     "create-topic" CreateTopic -> ();
 ///     "list-topics"  ListTopics  -> Vec<Topic> as "Topics";    // the response is a map with this one field
-///     "publish"      Publish     -> Published, Long;           // a `Patience` other than `Short`
+///     "publish"      Publish     -> Published, Long;           // a `TimeoutClass` other than `Short`
 /// }
 /// ```
 ///
@@ -112,7 +112,7 @@ pub(super) struct Row {
 /// message or has an empty encoding. An agent must implement [`Service`] or [`Handler`] for every request, or it will
 /// not compile.
 macro_rules! commands {
-    ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $patience:ident)?;)+) => {
+    ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)?;)+) => {
         pub(super) const ROWS: &[Row] = &[$(Row {
             name: $name,
             has_body: size_of::<$command>() > 0,
@@ -121,7 +121,7 @@ macro_rules! commands {
 
         $(impl RpcCommand for $command {
             const NAME: &'static str = $name;
-            const PATIENCE: Patience = [$(Patience::$patience,)? Patience::Short][0];
+            const PATIENCE: TimeoutClass = [$(TimeoutClass::$timeout,)? TimeoutClass::Short][0];
             type Answer = $answer;
             const ANSWER_KEY: Option<&'static str> = [$(Some($key),)? None][0];
         })+

@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::cells::{CallError, Command, NUMBER, Request, Told};
+use thane_core::cells::{CallError, Command, NUMBER, Notification, Request};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::{Cells, FleetError, events, keys, members, service};
+use crate::driver::LayerHandle;
 use crate::node::{Inner, Node};
 
 type Execute =
@@ -63,18 +64,19 @@ impl Switchboard {
         self.state().services.insert(service, (Handle::current(), Arc::clone(&execute)));
         Serving { switchboard: Arc::clone(self), service, execute }
     }
+}
 
-    /// Handles a message from the layer.
-    pub(crate) fn told(&self, what: &Bytes, node: &Weak<Inner>) {
+impl LayerHandle for Switchboard {
+    fn notify(&self, what: &Bytes, node: &Weak<Inner>) {
         let mut state = self.state();
-        match (Told::decode(what), node.upgrade()) {
-            (Ok(Told::Ended { id, answer, took }), _) => {
+        match (Notification::decode(what), node.upgrade()) {
+            (Ok(Notification::Ended { id, answer, took }), _) => {
                 state.waiting.remove(&id).map(|reply| reply.send(answer.map(|body| (body, took))));
             }
-            (Ok(Told::Abandoned { stream }), _) => {
+            (Ok(Notification::Abandoned { stream }), _) => {
                 state.executing.remove(&stream).iter().for_each(AbortHandle::abort);
             }
-            (Ok(Told::Called { stream, service, body }), Some(inner)) => {
+            (Ok(Notification::Called { stream, service, body }), Some(inner)) => {
                 let node = Node { inner };
                 let task = tokio::spawn(async move {
                     let answer = execute(&node, service, body).await;
@@ -84,15 +86,14 @@ impl Switchboard {
                 });
                 state.executing.insert(stream, task.abort_handle());
             }
-            (Ok(Told::Called { .. }), None) => {}
+            (Ok(Notification::Called { .. }), None) => {}
             (Err(error), _) => {
                 tracing::error!(target: "thane::driver", kind = "call_unread", %error, "cannot decode a call; this is a bug in thane, please report it");
             }
         }
     }
 
-    /// Closes pending calls and aborts running requests when the node stops.
-    pub(crate) fn end(&self) {
+    fn close(&self) {
         let ended = std::mem::take(&mut *self.state());
         ended.executing.values().for_each(AbortHandle::abort);
     }

@@ -15,7 +15,7 @@ pub(crate) enum Command {
     /// Pass an input to the core, and respond when the command is complete.
     Tell {
         input: Input,
-        reply: Reply<Told>,
+        reply: Reply<Response>,
     },
     /// Replace the seed names.
     SetSeeds {
@@ -53,7 +53,7 @@ pub(crate) enum Search {
 
 /// The result of an input.
 #[derive(Debug)]
-pub(crate) enum Told {
+pub(crate) enum Response {
     /// The core's immediate response. For a long-running command, this is a rejection.
     Answer(Answer),
     /// The outcome of a long-running command.
@@ -62,7 +62,7 @@ pub(crate) enum Told {
     Replies(QueryReplies),
 }
 
-impl Told {
+impl Response {
     /// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
     /// application.
     pub(crate) fn unexpected(&self) -> CommandError {
@@ -88,7 +88,7 @@ impl Driver {
                 self.io.snapshot_records_lost = self.snapshot.as_ref().map_or(0, SnapshotWriter::lost);
                 self.io.events_missed = self.hub.missed();
                 self.io.inputs_unrecorded = self.core.unrecorded();
-                self.io.records_lost = self.keeper.lost;
+                self.io.records_lost = self.writer.lost;
                 answer(reply, self.io);
             }
             Command::TakeMeasurements { reply } => answer(reply, self.take_measurements()),
@@ -104,7 +104,7 @@ impl Driver {
         }
     }
 
-    fn tell(&mut self, now: Time, input: Input, reply: Reply<Told>) {
+    fn tell(&mut self, now: Time, input: Input, reply: Reply<Response>) {
         let leaves: bool = matches!(input, Input::Leave);
         match self.core.handle(now, input) {
             Answer::Op(Ok(op)) => {
@@ -117,9 +117,9 @@ impl Driver {
             Answer::Query(Ok(query)) => {
                 let (asker, replies) = Asker::new(&self.abandoned);
                 self.askers.insert(query, asker);
-                answer(reply, Told::Replies(replies));
+                answer(reply, Response::Replies(replies));
             }
-            said => answer(reply, Told::Answer(said)),
+            said => answer(reply, Response::Answer(said)),
         }
     }
 
@@ -150,7 +150,7 @@ impl Driver {
     /// Reports the outcome of a command to its caller.
     pub(super) fn done(&mut self, op: OpId, outcome: Outcome) {
         if let Some(reply) = self.pending.remove(&op) {
-            answer(reply, Told::Done(outcome));
+            answer(reply, Response::Done(outcome));
         } else {
             // The core completes each command exactly once.
             debug_assert!(false, "{op:?} ended as {outcome:?}, and is not known");

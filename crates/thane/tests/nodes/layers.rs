@@ -37,7 +37,7 @@ impl Layer for Notes {
         NOTES
     }
 
-    fn hear(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
         str::from_utf8(message).map_or(Heard::Malformed, |note| self.take(cx, note))
     }
 
@@ -60,7 +60,7 @@ impl Layer for Notes {
         Ok(self.all().into())
     }
 
-    fn kept(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
         let note: String = self.being_kept.remove(&record).expect("it was to be kept");
         match result {
             Ok(()) => {

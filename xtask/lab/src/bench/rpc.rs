@@ -28,7 +28,7 @@ pub(super) struct Link {
 
 /// A stream record, with its source agent and arrival time.
 #[derive(Debug)]
-pub(super) struct Told {
+pub(super) struct Arrival {
     pub(super) agent: usize,
     pub(super) at: Instant,
     pub(super) record: Record,
@@ -131,8 +131,8 @@ impl Link {
 /// Receives the events of many agents until it is dropped, with one thread per agent.
 #[derive(Debug)]
 pub(super) struct Ears {
-    told: Receiver<Told>,
-    teller: Sender<Told>,
+    told: Receiver<Arrival>,
+    teller: Sender<Arrival>,
     streams: Vec<TcpStream>,
 }
 
@@ -156,7 +156,7 @@ impl Ears {
         let teller = self.teller.clone();
         thread::spawn(move || {
             while let Ok(Some(record)) = link.next_record() {
-                if teller.send(Told { agent, at: Instant::now(), record }).is_err() {
+                if teller.send(Arrival { agent, at: Instant::now(), record }).is_err() {
                     return;
                 }
             }
@@ -165,7 +165,7 @@ impl Ears {
     }
 
     /// Returns the next record, or `None` if none arrives before the deadline.
-    pub(super) fn next(&self, deadline: Instant) -> Option<Told> {
+    pub(super) fn next(&self, deadline: Instant) -> Option<Arrival> {
         self.told.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
     }
 }

@@ -50,7 +50,7 @@ use super::survey::Surveys;
 use crate::api::explain::Clock;
 use crate::api::{Agent, Backend, store};
 use crate::places::{Measured, Silence};
-use crate::{losses, troubles};
+use crate::{drop_counters, faults};
 
 /// Maximum number of unhealthy services reported.
 const UNHEALTHY_MAX: usize = 20;
@@ -127,7 +127,7 @@ impl Diagnostics {
         self.add_keys(node, &mut sections, ask).await;
         add_topics(node, &mut sections).await;
         add_order(node, &mut sections).await;
-        let files = troubles::files().into_iter().map(|(file, why)| (file.to_owned(), why));
+        let files = faults::files().into_iter().map(|(file, why)| (file.to_owned(), why));
         sections.insert("files_failed".to_owned(), files.collect());
         sections.extend(scripts());
         // A node without a store has no status.
@@ -269,7 +269,7 @@ fn numbered(
 }
 
 fn scripts() -> impl Iterator<Item = (String, BTreeMap<String, String>)> {
-    troubles::scripts().into_iter().zip(1..).map(|((script, trouble), number)| {
+    faults::scripts().into_iter().zip(1..).map(|((script, trouble), number)| {
         let facts = section([
             ("script", script.to_string()),
             ("failures", trouble.failures.to_string()),
@@ -320,8 +320,8 @@ async fn readings(node: &Node) -> Readings {
         ("io_snapshot_records_lost", io.snapshot_records_lost),
         ("io_events_missed", io.events_missed),
         ("io_inputs_unrecorded", io.inputs_unrecorded),
-        ("agent_handler_events_dropped", losses::HANDLER_EVENTS.total()),
-        ("agent_rpc_records_dropped", losses::RPC_RECORDS.total()),
+        ("agent_handler_events_dropped", drop_counters::HANDLER_EVENTS.total()),
+        ("agent_rpc_records_dropped", drop_counters::RPC_RECORDS.total()),
     ]);
     readings
 }

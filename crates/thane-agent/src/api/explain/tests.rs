@@ -35,7 +35,7 @@ fn relays_that_were_not_asked_to_say_so_are_not_called_silent() {
     };
     let it = evidence(State::Suspect, Cause::ProbeFailed(failure));
     assert_eq!(
-        words::sentence(&it, Some(State::Alive), &people()),
+        describe::sentence(&it, Some(State::Alive), &people()),
         "a's probe failed: no response to a UDP ping; no response through c and d; TCP was refused"
     );
 }
@@ -137,7 +137,7 @@ fn each_cause_has_a_sentence_and_a_kind() {
         ),
     ] {
         assert_eq!(kind(&cause, before), kind_wanted, "{cause:?}");
-        assert_eq!(words::sentence(&evidence(state, cause), before, &people()), text);
+        assert_eq!(describe::sentence(&evidence(state, cause), before, &people()), text);
     }
 }
 
@@ -149,7 +149,7 @@ fn a_verdict_by_refusals_names_them_and_the_accusers() {
     let mut verdict = evidence(State::Dead, cause);
     verdict.at = Time::from_start(Duration::from_millis(275));
     assert_eq!(
-        words::sentence(&verdict, Some(State::Suspect), &people()),
+        describe::sentence(&verdict, Some(State::Suspect), &people()),
         "it refused 2 connections within 275ms and did not respond to pings, so a declared it failed; accused by a, b, c"
     );
 }
@@ -159,13 +159,13 @@ fn a_member_that_answers_too_seldom_is_told_apart_from_one_that_is_gone() {
     let unsteady = evidence(State::Alive, Cause::Unsteady { by: vec!["c".into(), "d".into()] });
     assert_eq!(kind(&unsteady.cause, Some(State::Alive)), "unsteady");
     assert_eq!(
-        words::sentence(&unsteady, Some(State::Alive), &people()),
+        describe::sentence(&unsteady, Some(State::Alive), &people()),
         "it responds to few pings, so a considers it failed; reported by c, d"
     );
     let steady = evidence(State::Alive, Cause::Steady { after: Duration::from_secs(40) });
     assert_eq!(kind(&steady.cause, Some(State::Alive)), "steady-again");
     assert_eq!(
-        words::sentence(&steady, Some(State::Alive), &people()),
+        describe::sentence(&steady, Some(State::Alive), &people()),
         "it responds reliably again, after 40s of intermittent responses"
     );
     // The member is alive while it is marked failed for packet loss. If its process then exits, the exit takes

@@ -5,9 +5,9 @@ use thane::{ErrorCode, ErrorKind};
 
 use super::{connect, for_each_page, the_prefix, with_consistent_reads, with_shared};
 use crate::api::store::KeyDocument;
-use crate::cli::across::with_cell;
 use crate::cli::connection::{cell, failed, with_connection};
 use crate::cli::encoding::as_json_line;
+use crate::cli::fan_out::with_cell;
 use crate::cli::{Failure, Output};
 use crate::client::{ExportKeys, ExportPage, ExportedKey, KeyEntry, RpcError};
 use crate::goflags::{FlagSet, Parsed};

@@ -9,8 +9,8 @@ use thane_http::flags_entry;
 
 use super::{ask, connect, consistent, with_consistent, with_shared};
 use crate::api::store::KeyDocument;
-use crate::cli::across::with_cell;
 use crate::cli::connection::with_connection;
+use crate::cli::fan_out::with_cell;
 use crate::cli::{Failure, Output, remedy};
 use crate::client::{Client, EditAction, ImportConsistentKeys, ImportedKey, KeyEdit, RpcError, WriteKeys};
 use crate::goflags::{FlagSet, Parsed};

@@ -37,7 +37,7 @@ pub(super) struct Feed<'a> {
 }
 
 /// A failed attempt.
-struct Setback {
+struct PublishFailure {
     failure: Failure,
     /// Whether the lines may have been published.
     is_in_doubt: bool,
@@ -45,7 +45,7 @@ struct Setback {
     may_pass: bool,
 }
 
-impl Setback {
+impl PublishFailure {
     /// Classifies a failed request. `has_reconnected` means that the agent may have restarted since the last success.
     fn of(error: &RpcError, has_reconnected: bool) -> Self {
         let is_stopping = error.code() == Some(ErrorCode::Stopped);
@@ -117,7 +117,7 @@ impl<'a> Feed<'a> {
     fn publish(&mut self, messages: &[Vec<u8>]) -> Result<(), Failure> {
         let (mut trouble_since, mut is_in_doubt) = (None, false);
         loop {
-            let setback = match self.attempt(messages, trouble_since.is_some()) {
+            let failed = match self.attempt(messages, trouble_since.is_some()) {
                 Ok(published) => {
                     if trouble_since.is_some() {
                         let lines = lines(self.confirmed + 1, messages.len());
@@ -133,18 +133,18 @@ impl<'a> Feed<'a> {
                     self.first.get_or_insert(published);
                     return Ok(());
                 }
-                Err(setback) => setback,
+                Err(failed) => failed,
             };
-            is_in_doubt |= setback.is_in_doubt;
+            is_in_doubt |= failed.is_in_doubt;
             let is_new = trouble_since.is_none();
             let since = *trouble_since.get_or_insert_with(Instant::now);
-            if !setback.may_pass || since.elapsed() >= PATIENCE {
+            if !failed.may_pass || since.elapsed() >= PATIENCE {
                 let account = account(self.confirmed, if is_in_doubt { messages.len() } else { 0 });
-                return Err(setback.failure.map_message(|message| format!("{account} {message}")));
+                return Err(failed.failure.map_message(|message| format!("{account} {message}")));
             }
             if is_new {
-                let reason = match &setback.failure {
-                    Failure::Told { message, .. } => message.as_str(),
+                let reason = match &failed.failure {
+                    Failure::Message { message, .. } => message.as_str(),
                     _ => "The agent is unavailable",
                 };
                 complain(&format!(
@@ -158,11 +158,11 @@ impl<'a> Feed<'a> {
     }
 
     /// Makes one attempt to publish. `is_again` means that the previous attempt failed.
-    fn attempt(&mut self, messages: &[Vec<u8>], is_again: bool) -> Result<Published, Setback> {
+    fn attempt(&mut self, messages: &[Vec<u8>], is_again: bool) -> Result<Published, PublishFailure> {
         // Reconnect first if necessary, since a request on a closed connection would leave the outcome in doubt.
         let open = self.client.take().filter(Client::is_open);
         let is_new = open.is_none();
-        let away = |failure| Setback { failure, is_in_doubt: false, may_pass: true };
+        let away = |failure| PublishFailure { failure, is_in_doubt: false, may_pass: true };
         let client = open.map_or_else(|| connect(self.parsed).map_err(away), Ok)?;
         let client = self.client.insert(client);
         let key = self.parsed.string("key").into();
@@ -174,7 +174,7 @@ impl<'a> Feed<'a> {
         if !matches!(error, RpcError::Agent(_)) {
             self.client = None;
         }
-        Err(Setback::of(&error, is_again || is_new))
+        Err(PublishFailure::of(&error, is_again || is_new))
     }
 
     /// Builds the failure for a line that is too long for a message.
@@ -255,8 +255,8 @@ mod tests {
             (no_topic(), false, (false, false)),
             (no_topic(), true, (true, false)),
         ] {
-            let setback = Setback::of(&error, has_reconnected);
-            assert_eq!((setback.may_pass, setback.is_in_doubt), expected, "{error:?}");
+            let failed = PublishFailure::of(&error, has_reconnected);
+            assert_eq!((failed.may_pass, failed.is_in_doubt), expected, "{error:?}");
         }
     }
 

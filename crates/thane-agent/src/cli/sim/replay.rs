@@ -63,23 +63,23 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let file = read(path)?;
     let story = Story::open(&file).map_err(|error| unplayable(path, &error.into()))?;
     let clocks = Clocks::of(story.header().started_unix_ns, local_time::zone());
-    let asked = Asked::of(parsed, &clocks, &|| length(&file))?;
+    let selection = Selection::of(parsed, &clocks, &|| length(&file))?;
     if parsed.bool("ui") {
-        return on_page(&file, story.header(), &asked, &clocks, path, output);
+        return on_page(&file, story.header(), &selection, &clocks, path, output);
     }
     match format {
-        Format::Text => as_text(&file, story.header(), &asked, &clocks, path, output),
-        Format::Json => as_document(&file, story.header(), &asked, &clocks, path, output),
+        Format::Text => as_text(&file, story.header(), &selection, &clocks, path, output),
+        Format::Json => as_document(&file, story.header(), &selection, &clocks, path, output),
     }
 }
 
 /// The parsed flags.
-struct Asked {
+struct Selection {
     filter: Filter,
     until: Option<Time>,
 }
 
-impl Asked {
+impl Selection {
     fn of(parsed: &Parsed, clocks: &Clocks, length: &dyn Fn() -> Duration) -> Result<Self, Failure> {
         let no_moment = |flag: &str, problem: &str| {
             Failure::mendable(
@@ -118,8 +118,8 @@ fn length(file: &[u8]) -> Duration {
 }
 
 /// Rejects a member name that is unknown at that point in the recording.
-fn check_member(asked: &Asked, timeline: &Timeline, view: &dyn View) -> Result<(), Failure> {
-    let Some(name) = &asked.filter.member else { return Ok(()) };
+fn check_member(selection: &Selection, timeline: &Timeline, view: &dyn View) -> Result<(), Failure> {
+    let Some(name) = &selection.filter.member else { return Ok(()) };
     let names = timeline.names(view);
     if names.contains(name) {
         return Ok(());
@@ -220,16 +220,16 @@ impl Telling<'_> {
 /// long as this version makes the same decisions.
 fn tell<'a>(
     file: &'a [u8],
-    asked: &Asked,
+    selection: &Selection,
     clocks: &Clocks,
     mut show: impl FnMut(Shown<'_>) -> Result<(), Failure>,
 ) -> Result<Result<Telling<'a>, ReplayError>, Failure> {
     let (replay, problem) = match Replay::new(file) {
         Ok(mut replay) => {
             let mut timeline = Timeline::new(&replay.header().config.name);
-            match play(&mut replay, &mut timeline, asked, clocks, &mut show)? {
+            match play(&mut replay, &mut timeline, selection, clocks, &mut show)? {
                 Ok(reached) => {
-                    check_member(asked, &timeline, replay.node())?;
+                    check_member(selection, &timeline, replay.node())?;
                     return Ok(Ok(Telling { reached, replay: Some(replay), rest: None }));
                 }
                 Err(problem) => (Some(replay), problem),
@@ -246,7 +246,7 @@ fn tell<'a>(
         Ok(story) => Rest { story, ledger: Ledger::default(), problem },
         Err(error) => return Ok(Err(error.into())),
     };
-    let told = rest.tell(played, asked, clocks, &mut show)?;
+    let told = rest.tell(played, selection, clocks, &mut show)?;
     Ok(told.map(|reached| Telling { reached, replay, rest: Some(rest) }))
 }
 
@@ -254,7 +254,7 @@ fn tell<'a>(
 fn play(
     replay: &mut Replay<'_>,
     timeline: &mut Timeline,
-    asked: &Asked,
+    selection: &Selection,
     clocks: &Clocks,
     show: &mut dyn FnMut(Shown<'_>) -> Result<(), Failure>,
 ) -> Result<Result<Reached, ReplayError>, Failure> {
@@ -266,13 +266,13 @@ fn play(
             Err(error) => return Ok(Err(error)),
         };
         last = step.at;
-        let lines = timeline.of_step(&step, replay.node(), &asked.filter, clocks);
+        let lines = timeline.of_step(&step, replay.node(), &selection.filter, clocks);
         let next = replay.next_at();
         if !matches!(next, Err(ReplayError::Difference(_))) {
             let happened = step.outputs.iter().filter_map(Happening::of);
             show_all(step.at, happened, &lines, show)?;
         }
-        match (next, asked.until) {
+        match (next, selection.until) {
             (Ok(Some(next)), Some(until)) if next > until => {
                 return Ok(Ok(Reached { at: until, is_all: false }));
             }
@@ -300,7 +300,7 @@ impl Rest<'_> {
     fn tell(
         &mut self,
         shown: u64,
-        asked: &Asked,
+        selection: &Selection,
         clocks: &Clocks,
         show: &mut dyn FnMut(Shown<'_>) -> Result<(), Failure>,
     ) -> Result<Result<Reached, ReplayError>, Failure> {
@@ -312,18 +312,18 @@ impl Rest<'_> {
                 Ok(None) => break,
                 Err(error) => return Ok(Err(error.into())),
             };
-            if let Some(until) = asked.until.filter(|until| passage.at > *until) {
-                check_member(asked, &timeline, &self.ledger)?;
+            if let Some(until) = selection.until.filter(|until| passage.at > *until) {
+                check_member(selection, &timeline, &self.ledger)?;
                 return Ok(Ok(Reached { at: until, is_all: false }));
             }
             last = passage.at;
             self.ledger.read(&passage);
-            let lines = timeline.of_passage(&passage, &self.ledger, &asked.filter, clocks);
+            let lines = timeline.of_passage(&passage, &self.ledger, &selection.filter, clocks);
             if number >= shown {
                 show_all(passage.at, passage.happened.iter().cloned(), &lines, show)?;
             }
         }
-        check_member(asked, &timeline, &self.ledger)?;
+        check_member(selection, &timeline, &self.ledger)?;
         Ok(Ok(Reached { at: last, is_all: true }))
     }
 }
@@ -331,7 +331,7 @@ impl Rest<'_> {
 fn as_text(
     file: &[u8],
     header: &Header,
-    asked: &Asked,
+    selection: &Selection,
     clocks: &Clocks,
     path: &str,
     output: &mut Output,
@@ -346,7 +346,7 @@ fn as_text(
     );
     output.line(&wrap(&begin, width, 0))?;
     output.line("")?;
-    let told = tell(file, asked, clocks, |shown| {
+    let told = tell(file, selection, clocks, |shown| {
         let Shown::Line(line) = shown else { return Ok(()) };
         let head = format!("{}  ", clocks.short(line.at));
         // Omit the label if the sentence already starts with it.
@@ -363,11 +363,11 @@ fn as_text(
     })?;
     output.line("")?;
     let telling = told.map_err(|error| unplayable(path, &error))?;
-    if asked.until.is_some() {
+    if selection.until.is_some() {
         let at = telling.reached.at;
         let ends = if telling.reached.is_all { ", where the recording ends" } else { "" };
         output.line(&format!("At {}{ends}:", clocks.full(at)))?;
-        match &asked.filter.member {
+        match &selection.filter.member {
             Some(name) => explain::print(&explanation(&telling, &config.name, name, clocks)?, output)?,
             None => output.line(members(&telling).trim_end())?,
         }
@@ -383,14 +383,14 @@ fn as_text(
 fn on_page(
     file: &[u8],
     header: &Header,
-    asked: &Asked,
+    selection: &Selection,
     clocks: &Clocks,
     path: &str,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let mut player =
         ui::begin(&header.config.name, format!("The recording {path}"), clocks.unix_ns(Time::ZERO), output)?;
-    let told = tell(file, asked, clocks, |shown| {
+    let told = tell(file, selection, clocks, |shown| {
         if let Shown::Happened(at, happening) = shown {
             player.take(happening, Clock::at(at, clocks.unix_ns(at)));
         }
@@ -521,13 +521,13 @@ struct Entry {
 fn as_document(
     file: &[u8],
     header: &Header,
-    asked: &Asked,
+    selection: &Selection,
     clocks: &Clocks,
     path: &str,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let mut timeline = Vec::new();
-    let told = tell(file, asked, clocks, |shown| {
+    let told = tell(file, selection, clocks, |shown| {
         let Shown::Line(line) = shown else { return Ok(()) };
         timeline.push(Entry {
             at: utc(clocks.unix_ns(line.at)),
@@ -540,8 +540,8 @@ fn as_document(
     })?;
     let telling = told.as_ref().ok();
     let agent = &header.config.name;
-    let why = match (telling, &asked.filter.member) {
-        (Some(telling), Some(name)) if asked.until.is_some() => {
+    let why = match (telling, &selection.filter.member) {
+        (Some(telling), Some(name)) if selection.until.is_some() => {
             Some(explanation(telling, agent, name, clocks)?)
         }
         _ => None,
@@ -562,7 +562,7 @@ fn as_document(
         started: utc(clocks.unix_ns(Time::ZERO)),
         timeline,
         moment: telling
-            .filter(|_| asked.until.is_some())
+            .filter(|_| selection.until.is_some())
             .map(|telling| utc(clocks.unix_ns(telling.reached.at))),
         explanation: why.as_ref().map(ExplanationDocument::of),
         same_as_recorded: problem.is_none(),

@@ -18,18 +18,18 @@ use thane_wire::gossip::short_name;
 use thane_wire::serf::{PushPullState, SerfMessage, UserEvents};
 use thane_wire::stream::PushPull;
 
-use crate::capabilities::Capabilities;
+use crate::api::event::Comparison;
+use crate::api::member::{State, Status};
+use crate::api::notice::Subsystem;
+use crate::api::output::ExchangeError;
 use crate::context::LifeState;
 use crate::context::streams::Purpose;
-use crate::digest::mix;
-use crate::entry::Entry;
-use crate::event::Comparison;
-use crate::member::{State, Status};
-use crate::member_id::MemberId;
+use crate::membership::capabilities::Capabilities;
+use crate::membership::entry::Entry;
 use crate::node::Node;
 use crate::node::anti_entropy::push_pull::encode_record;
-use crate::notice::Subsystem;
-use crate::output::ExchangeError;
+use crate::util::digest::mix;
+use crate::util::member_id::MemberId;
 
 /// The core's next step in an exchange.
 #[derive(Debug)]

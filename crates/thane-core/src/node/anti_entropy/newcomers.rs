@@ -16,11 +16,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::capabilities::Capabilities;
-use crate::member::State;
-use crate::member_id::MemberId;
+use crate::api::member::State;
+use crate::membership::capabilities::Capabilities;
 use crate::node::Node;
 use crate::timers::Timer;
+use crate::util::member_id::MemberId;
 
 /// Maximum cluster size at which scheduled full exchanges are frequent enough.
 const SMALL: usize = 16;

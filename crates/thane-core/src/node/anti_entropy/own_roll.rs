@@ -1,11 +1,11 @@
-//! This node's list of members, shared with other nodes of the process: see [`crate::shared_state`].
+//! This node's list of members, shared with other nodes of the process: see [`crate::membership::shared_state`].
 
 use std::sync::Arc;
 
-use crate::entry::Entry;
-use crate::member::State;
-use crate::shared_state::{Listed, Roll, SharedMessage, SharedStates};
-use crate::table::Table;
+use crate::api::member::State;
+use crate::membership::entry::Entry;
+use crate::membership::shared_state::{Listed, Roll, SharedMessage, SharedStates};
+use crate::membership::table::Table;
 
 /// Minimum number of members for a list to be shared.
 pub(crate) const SHARED_MEMBERS_MIN: usize = 64;

@@ -11,24 +11,24 @@ use thane_wire::gossip::{Alive, Dead, NodeState, NodeStateKind, Suspect, ip_byte
 use thane_wire::serf::{PushPullState, SerfMessage, UserEvent, UserEvents};
 use thane_wire::stream::{PushPull, Role};
 
+use crate::api::delegate::{Candidate, Veto};
+use crate::api::event::{Cause, Path};
+use crate::api::member::{State, Status};
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::{ExchangeError, OpId};
 use crate::context::LifeState;
 use crate::context::streams::{Purpose, Stream};
-use crate::delegate::{Candidate, Veto};
-use crate::entry::Entry;
-use crate::event::{Cause, Path};
-use crate::formulas::push_pull_scale;
-use crate::identity::Identity;
-use crate::member::{State, Status};
-use crate::member_id::MemberId;
+use crate::gossip::nonces::Sealed;
+use crate::membership::entry::Entry;
+use crate::membership::identity::Identity;
+use crate::membership::shared_state::{Form, Listed, SharedMessage};
 use crate::node::Node;
 use crate::node::anti_entropy::own_roll::SHARED_MEMBERS_MIN;
 use crate::node::detector::FailureDetector;
-use crate::notice::{Level, Subsystem};
-use crate::output::{ExchangeError, OpId};
-use crate::rng::Drawn;
-use crate::sealing::Sealed;
-use crate::shared_state::{Form, Listed, SharedMessage};
 use crate::timers::Timer;
+use crate::util::formulas::push_pull_scale;
+use crate::util::member_id::MemberId;
+use crate::util::rng::Drawn;
 
 impl Node {
     /// Exchanges state with a random live member. The interval grows with the cluster.

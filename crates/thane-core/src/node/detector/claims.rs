@@ -19,17 +19,17 @@ use thane_wire::gossip::{
 use thane_wire::packet::Checksum;
 use thane_wire::stream::PushPull;
 
-use crate::broadcast_queue::Message;
+use crate::api::event::Cause;
+use crate::api::member::State;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::StreamId;
 use crate::context::Context;
 use crate::context::streams::Purpose;
-use crate::event::Cause;
-use crate::member::State;
-use crate::member_id::MemberId;
+use crate::gossip::broadcast_queue::Message;
 use crate::node::detector::FailureDetector;
-use crate::notice::{Level, Subsystem};
-use crate::output::StreamId;
-use crate::time::Time;
 use crate::timers::{Timer, TimerKey};
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// Minimum silence before the old address is considered unused, unless its host refuses connections.
 const SILENCE_MIN: Duration = Duration::from_secs(2);

@@ -7,11 +7,11 @@ use thane_wire::coordinate::Coordinate;
 use thane_wire::gossip::{Ack, ShortAck, ShortPing, fingerprint, short_name};
 use thane_wire::packet::Checksum;
 
+use crate::api::notice::Subsystem;
 use crate::context::Context;
 use crate::context::coordinates::payload_of;
 use crate::node::Node;
 use crate::node::detector::FailureDetector;
-use crate::notice::Subsystem;
 
 impl Node {
     /// Returns this node's network coordinate, or `None` if coordinates are disabled.

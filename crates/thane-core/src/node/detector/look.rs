@@ -20,18 +20,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::gossip::{Dead, Suspect};
 
+use crate::api::event::{AnswerWay, Cause, Path, ProbeFailure, Relay, TcpProbe};
+use crate::api::member::State;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::StreamId;
 use crate::context::Context;
 use crate::context::streams::Purpose;
-use crate::entry::Answered;
-use crate::event::{AnswerWay, Cause, Path, ProbeFailure, Relay, TcpProbe};
-use crate::member::State;
-use crate::member_id::MemberId;
+use crate::membership::entry::Answered;
 use crate::node::detector::FailureDetector;
 use crate::node::detector::probe::TCP_PING_PROTOCOL_MIN;
-use crate::notice::{Level, Subsystem};
-use crate::output::StreamId;
-use crate::time::Time;
 use crate::timers::{Timer, TimerKey};
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// Maximum number of concurrent checks.
 pub(in crate::node) const LOOKS_MAX: usize = 32;

@@ -10,22 +10,22 @@ use std::time::Duration;
 use thane_wire::gossip::{Alive, Dead, Suspect, ip_bytes, ip_from_bytes};
 use thane_wire::packet::Checksum;
 
-use crate::broadcast_queue::Message;
-use crate::capabilities::Capabilities;
+use crate::api::delegate::{Candidate, Veto};
+use crate::api::event::{Cause, Event, Path};
+use crate::api::member::{State, Status};
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::OpId;
 use crate::context::Context;
-use crate::delegate::{Candidate, Veto};
-use crate::entry::Entry;
-use crate::event::{Cause, Event, Path};
-use crate::identity::{Announced, Identity};
-use crate::member::{State, Status};
-use crate::member_id::{MEMBERS_MAX, MemberId};
-use crate::networks;
+use crate::gossip::broadcast_queue::Message;
+use crate::membership::capabilities::Capabilities;
+use crate::membership::entry::Entry;
+use crate::membership::identity::{Announced, Identity};
+use crate::membership::networks;
+use crate::membership::suspicion::{Suspicion, SuspicionTerms};
 use crate::node::detector::FailureDetector;
 use crate::node::detector::claims::Holder;
-use crate::notice::{Level, Subsystem};
-use crate::output::OpId;
-use crate::suspicion::{Suspicion, SuspicionTerms};
 use crate::timers::Timer;
+use crate::util::member_id::{MEMBERS_MAX, MemberId};
 
 /// Maximum number of members notified of an accusation per probe interval (see `remind`).
 pub(in crate::node) const REMINDED_MAX: usize = 1024;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use thane_wire::gossip::{Ack, IndirectPing, Nack, Ping, ip_from_bytes};
 use thane_wire::packet::Checksum;
 
+use crate::api::notice::Subsystem;
 use crate::context::Context;
 use crate::node::detector::FailureDetector;
-use crate::notice::Subsystem;
 use crate::timers::Timer;
 
 /// Maximum number of pings relayed concurrently for other members.

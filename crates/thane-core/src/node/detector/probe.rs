@@ -10,17 +10,17 @@ use std::sync::Arc;
 
 use thane_wire::gossip::{Ack, IndirectPing, Suspect, ip_bytes};
 
-use crate::capabilities::Capabilities;
+use crate::api::event::{AnswerWay, Cause, Path, ProbeFailure, Relay, TcpProbe};
+use crate::api::measure::Measure;
+use crate::api::member::State;
+use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
 use crate::context::streams::Purpose;
-use crate::event::{AnswerWay, Cause, Path, ProbeFailure, Relay, TcpProbe};
-use crate::measure::Measure;
-use crate::member::State;
-use crate::member_id::MemberId;
+use crate::membership::capabilities::Capabilities;
 use crate::node::detector::FailureDetector;
-use crate::notice::{Level, Subsystem};
-use crate::time::Time;
 use crate::timers::{Timer, TimerKey};
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// Minimum memberlist protocol version that supports TCP pings.
 pub(in crate::node) const TCP_PING_PROTOCOL_MIN: u8 = 3;

@@ -35,14 +35,14 @@ use std::time::Duration;
 
 use thane_wire::gossip::{Dead, Suspect};
 
+use crate::api::event::{Cause, Event, Path};
+use crate::api::member::{State, Status};
+use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
-use crate::event::{Cause, Event, Path};
-use crate::member::{State, Status};
-use crate::member_id::MemberId;
 use crate::node::detector::FailureDetector;
-use crate::notice::{Level, Subsystem};
-use crate::time::Time;
 use crate::timers::Timer;
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// Number of pings in a trial.
 const PINGS: usize = 5;

@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use thane_wire::gossip::Ack;
 
+use crate::api::event::Cause;
+use crate::api::member::State;
+use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
-use crate::event::Cause;
-use crate::member::State;
-use crate::member_id::MemberId;
-use crate::networks;
+use crate::membership::networks;
 use crate::node::detector::FailureDetector;
-use crate::notice::{Level, Subsystem};
+use crate::util::member_id::MemberId;
 
 /// Number of consecutive probes acknowledged only at the other address before a previously working address is
 /// abandoned. It is more than one to tolerate packet loss.

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use thane_wire::packet::Checksum;
 
-use crate::broadcast_queue::{Message, PART_BYTES};
+use crate::api::member::State;
+use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
 use crate::context::queues::parts;
+use crate::gossip::broadcast_queue::{Message, PART_BYTES};
 use crate::layer::registry::Layers;
-use crate::member::State;
-use crate::member_id::MemberId;
 use crate::node::detector::FailureDetector;
 use crate::node::dissemination::Dissemination;
-use crate::notice::{Level, Subsystem};
-use crate::time::Time;
 use crate::timers::Timer;
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// The gossip schedule. No timer is set while there is nothing to send, so an idle node does not wake five times a
 /// second. Rounds keep their phase across idle periods.

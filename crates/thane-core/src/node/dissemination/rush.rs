@@ -18,16 +18,16 @@
 
 use thane_wire::limits::COMPOUND_PARTS_MAX;
 
-use crate::broadcast_queue::Whose;
+use crate::api::member::State;
 use crate::context::Context;
 use crate::context::queues::CALM_MAX;
 use crate::context::queues::Queue;
 use crate::context::send_rate::RUSH_GAP;
-use crate::formulas::retransmit_limit;
-use crate::member::State;
+use crate::gossip::broadcast_queue::Whose;
 use crate::node::dissemination::Dissemination;
-use crate::time::Time;
 use crate::timers::Timer;
+use crate::util::formulas::retransmit_limit;
+use crate::util::time::Time;
 
 /// Maximum number of distinct packets per rush and queue.
 const PACKETS_MAX: usize = 8;

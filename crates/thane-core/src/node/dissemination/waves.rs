@@ -7,14 +7,14 @@
 //!
 //! Accusations are excluded, since the accused needs time to refute.
 
+use crate::api::member::State;
 use crate::context::Context;
-use crate::formulas::retransmit_limit;
 use crate::layer::registry::Layers;
-use crate::member::State;
-use crate::member_id::MemberId;
 use crate::node::dissemination::Dissemination;
-use crate::time::Time;
 use crate::timers::Timer;
+use crate::util::formulas::retransmit_limit;
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// Time between waves, as a fraction of the gossip interval.
 const GAP: f64 = 0.1;

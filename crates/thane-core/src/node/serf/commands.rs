@@ -12,16 +12,16 @@ use thane_wire::serf::{Leave, SerfMessage};
 use thane_wire::stream::PushPull;
 use thane_wire::tags::Tags;
 
+use crate::api::event::{Cause, Path};
+use crate::api::member::Status;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::{BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output};
 use crate::context::LifeState;
 use crate::context::queues::Queue;
 use crate::context::streams::Purpose;
-use crate::entry::Entry;
-use crate::event::{Cause, Path};
-use crate::member::Status;
-use crate::networks;
+use crate::membership::entry::Entry;
+use crate::membership::networks;
 use crate::node::{Node, Prune, Replay};
-use crate::notice::{Level, Subsystem};
-use crate::output::{BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output};
 use crate::snapshot::Peer;
 use crate::timers::{Timer, TimerKey};
 

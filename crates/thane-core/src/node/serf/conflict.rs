@@ -9,15 +9,15 @@ use thane_wire::gossip::{ip_bytes, ip_from_bytes};
 use thane_wire::serf::{MemberRecord, Query, SerfMessage};
 use thane_wire::tags;
 
+use crate::api::member::Status;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::{Output, StopReason};
+use crate::api::query::{QueryEnd, QueryParams};
 use crate::context::Context;
-use crate::member::Status;
 use crate::node::Node;
 use crate::node::serf::Serf;
 use crate::node::serf::queries::{Question, ReplyTo};
 use crate::node::serf::questions::Matter;
-use crate::notice::{Level, Subsystem};
-use crate::output::{Output, StopReason};
-use crate::query::{QueryEnd, QueryParams};
 
 const CONFLICT_QUERY: &str = "_serf_conflict";
 

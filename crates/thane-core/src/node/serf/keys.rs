@@ -8,14 +8,14 @@ use std::sync::Arc;
 use thane_wire::serf::{KeyRequest, KeyResponse, Query, QueryResponse, SerfMessage};
 use thane_wire::{Key, KeyError};
 
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::{CommandError, Outcome, Output};
+use crate::api::query::{KeyCommand, KeyReport, QueryEnd, QueryParams};
 use crate::context::Context;
 use crate::node::serf::Serf;
 use crate::node::serf::queries::{Question, ReplyTo};
 use crate::node::serf::questions::{Matter, QUERY_PROTOCOL_MIN};
 use crate::node::{Node, OpId};
-use crate::notice::{Level, Subsystem};
-use crate::output::{CommandError, Outcome, Output};
-use crate::query::{KeyCommand, KeyReport, QueryEnd, QueryParams};
 
 /// Minimum size of a base64-encoded key in a list, in bytes. (Serf: `internal_query.go`, minEncodedKeyLength.)
 const KEY_TEXT_BYTES_MIN: usize = 25;
@@ -47,7 +47,7 @@ pub(in crate::node) struct KeyRound {
 #[derive(Debug)]
 enum Ring {
     /// The base64-encoded keys, possibly truncated, and the primary key.
-    Told { keys: Vec<String>, primary: String, is_cut: bool },
+    Listed { keys: Vec<String>, primary: String, is_cut: bool },
     /// The reason the member could not report its keys.
     Untold(String),
 }
@@ -134,14 +134,14 @@ impl Ring {
             "" => keys.first().cloned().unwrap_or_default(),
             primary => primary.to_owned(),
         };
-        Self::Told { keys, primary, is_cut: response.message.starts_with("truncated") }
+        Self::Listed { keys, primary, is_cut: response.message.starts_with("truncated") }
     }
 
     /// Returns the reason the change is unsafe for this member, if any.
     fn complaint(&self, command: &KeyCommand) -> Option<String> {
         let (keys, primary, is_cut) = match self {
             Self::Untold(reason) => return Some(reason.clone()),
-            Self::Told { keys, primary, is_cut } => (keys, primary, *is_cut),
+            Self::Listed { keys, primary, is_cut } => (keys, primary, *is_cut),
         };
         match command {
             // Other members could no longer decrypt anything this member sends.

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use thane_wire::packet::Checksum;
 
+use crate::api::member::Status;
+use crate::api::notice::{Level, Subsystem};
 use crate::context::{Context, LifeState};
-use crate::member::Status;
-use crate::member_id::MemberId;
-use crate::notice::{Level, Subsystem};
 use crate::snapshot::{LOST_MAX, Peer};
-use crate::time::Time;
 use crate::timers::Timer;
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// The factor by which a lost member is retried less often than a failed member.
 const LOST_INTERVALS: u32 = 4;

@@ -18,15 +18,15 @@ use self::asking::Asking;
 pub(crate) use self::asking::{ASKED_MAX, Asker, Question, WireId};
 pub(crate) use self::buffer::QUERIES_REMEMBERED_MAX;
 use self::buffer::QueryBuffer;
+use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
 use crate::context::queues::Queue;
-use crate::filter;
-use crate::lamport::{LamportClock, LamportJump};
-use crate::member_id::MemberId;
-use crate::networks::NETWORKS_TAG;
+use crate::gossip::filter;
+use crate::gossip::lamport::{LamportClock, LamportJump};
+use crate::membership::networks::NETWORKS_TAG;
 use crate::node::serf::questions::Questions;
-use crate::notice::{Level, Subsystem};
-use crate::pattern::PatternCache;
+use crate::util::member_id::MemberId;
+use crate::util::pattern::PatternCache;
 
 /// The name prefix of internal queries, which are not delivered to the application.
 const INTERNAL_PREFIX: &str = "_serf_";

@@ -8,17 +8,17 @@ use std::sync::Arc;
 
 use thane_wire::serf::{self, Query, Relay, SerfMessage};
 
+use crate::api::member::State;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::CommandError;
+use crate::api::query::{QueryId, QueryParams};
 use crate::context::Context;
 use crate::context::queues::Queue;
-use crate::member::State;
 use crate::node::Node;
 use crate::node::serf::Serf;
 use crate::node::serf::conflict::Vote;
 use crate::node::serf::keys::KeyRound;
 use crate::node::serf::queries::{Asker, Question, WireId, asked_of_the_core};
-use crate::notice::{Level, Subsystem};
-use crate::output::CommandError;
-use crate::query::{QueryId, QueryParams};
 
 /// Minimum Serf protocol version that supports queries.
 pub(in crate::node) const QUERY_PROTOCOL_MIN: u8 = 4;

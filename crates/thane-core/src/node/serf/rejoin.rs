@@ -7,17 +7,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::event::{Cause, Path};
+use crate::api::member::Status;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::{OpId, Outcome};
 use crate::context::LifeState;
 use crate::context::search::SEARCH_MAX;
-use crate::event::{Cause, Path};
-use crate::lamport::LAMPORT_JUMP_MAX;
-use crate::member::Status;
+use crate::gossip::lamport::LAMPORT_JUMP_MAX;
 use crate::node::Node;
-use crate::notice::{Level, Subsystem};
-use crate::output::{OpId, Outcome};
 use crate::snapshot::{Marks, Peer, Restored, SeenEvent};
-use crate::time::Time;
 use crate::timers::Timer;
+use crate::util::time::Time;
 
 /// Number of members that are tried concurrently.
 const TRIED_AT_ONCE: usize = 4;

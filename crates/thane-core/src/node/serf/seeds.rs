@@ -10,16 +10,16 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::capabilities::Capabilities;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::{JoinFailure, OpId, Outcome, Output};
 use crate::context::LifeState;
 use crate::context::search::SEARCH_MAX;
-use crate::entry::Entry;
-use crate::member_id::MemberId;
+use crate::membership::capabilities::Capabilities;
+use crate::membership::entry::Entry;
 use crate::node::{Node, Replay};
-use crate::notice::{Level, Subsystem};
-use crate::output::{JoinFailure, OpId, Outcome, Output};
-use crate::time::Time;
 use crate::timers::{Timer, TimerKey};
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// Time between checks that a seed is still alive. The check costs a healthy cluster nothing, and a node that is cut
 /// off takes longer than this to declare the last of its peers failed anyway.

@@ -8,23 +8,23 @@ use std::time::Duration;
 
 use thane_wire::serf::{Join, Leave, SerfMessage};
 
+use crate::api::event::{Cause, Event, Path};
+use crate::api::member::Status;
+use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
 use crate::context::LifeState;
 use crate::context::queues::Queue;
 use crate::context::recent_intents::{IntentKind, Upsert};
 use crate::context::streams::Purpose;
-use crate::event::{Cause, Event, Path};
-use crate::formulas::reconnect_chance;
-use crate::lamport::LamportJump;
+use crate::gossip::lamport::LamportJump;
 use crate::layer::Heard;
-use crate::member::Status;
-use crate::member_id::MemberId;
 use crate::node::Node;
 use crate::node::detector::FailureDetector;
 use crate::node::detector::probe::TCP_PING_PROTOCOL_MIN;
 use crate::node::serf::Serf;
-use crate::notice::{Level, Subsystem};
 use crate::timers::Timer;
+use crate::util::formulas::reconnect_chance;
+use crate::util::member_id::MemberId;
 
 /// Maximum number of members notified per reaper pass that they are listed as leaving.
 const ASKED_AT_ONCE_MAX: usize = 64;

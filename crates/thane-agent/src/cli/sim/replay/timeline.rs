@@ -243,10 +243,10 @@ impl Timeline {
 }
 
 /// Kind, member, text, and whether it is ordinary.
-type Told<'a> = (&'static str, Option<&'a str>, String, bool);
+type Description<'a> = (&'static str, Option<&'a str>, String, bool);
 
 /// Describes an input from the network or from an operator.
-fn input(input: &Input) -> Option<Told<'_>> {
+fn input(input: &Input) -> Option<Description<'_>> {
     let command = |text: String| Some(("command", None, text, false));
     let ordinary = |kind, text: String| Some((kind, None, text, true));
     match input {

@@ -7,12 +7,12 @@ use thane_wire::gossip::{NodeState, NodeStateKind};
 use thane_wire::serf::{PushPullState, SerfMessage};
 use thane_wire::stream::{PushPull, Role};
 
+use crate::api::output::{Output, StreamId};
 use crate::config::Config;
-use crate::interner::Interner;
+use crate::membership::interner::Interner;
 use crate::node::{Node, Replay};
-use crate::output::{Output, StreamId};
-use crate::rng::Seed;
-use crate::time::Time;
+use crate::util::rng::Seed;
+use crate::util::time::Time;
 
 const MEMBERS: u8 = 100;
 const NOW: Time = Time::ZERO;

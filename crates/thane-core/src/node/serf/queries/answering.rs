@@ -10,13 +10,13 @@ use thane_wire::serf::Relay;
 use thane_wire::serf::{Query, QueryResponse, SerfMessage};
 
 use super::Queries;
+use crate::api::event::Event;
+use crate::api::member::Status;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::Output;
+use crate::api::query::{QueryEvent, QueryToken, RespondError};
 use crate::context::Context;
-use crate::event::Event;
-use crate::member::Status;
-use crate::notice::{Level, Subsystem};
-use crate::output::Output;
-use crate::query::{QueryEvent, QueryToken, RespondError};
-use crate::time::Time;
+use crate::util::time::Time;
 
 /// Maximum number of delivered queries awaiting the application's response. The oldest is evicted first.
 pub(crate) const UNANSWERED_MAX: usize = 1024;

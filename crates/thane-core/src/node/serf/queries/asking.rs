@@ -12,13 +12,13 @@ use thane_wire::gossip::ip_bytes;
 use thane_wire::serf::{QUERY_FLAG_ACK, Query, QueryResponse, RESPONSE_FLAG_ACK, SerfMessage};
 
 use super::Queries;
-use crate::broadcast_queue::PART_BYTES;
+use crate::api::output::{CommandError, Output};
+use crate::api::query::{QueryEnd, QueryId, QueryParams, QueryReply};
 use crate::context::Context;
 use crate::context::queues::Queue;
-use crate::formulas::query_timeout;
-use crate::output::{CommandError, Output};
-use crate::query::{QueryEnd, QueryId, QueryParams, QueryReply};
+use crate::gossip::broadcast_queue::PART_BYTES;
 use crate::timers::{Timer, TimerKey};
+use crate::util::formulas::query_timeout;
 
 /// Maximum number of concurrent outgoing queries.
 pub(crate) const ASKED_MAX: usize = 1024;
@@ -31,12 +31,12 @@ pub(crate) type WireId = (u64, u32);
 /// Outgoing queries in progress, by wire ID.
 #[derive(Debug, Default)]
 pub(super) struct Asking {
-    asked: BTreeMap<WireId, Asked>,
+    asked: BTreeMap<WireId, OpenQuery>,
     next: u64,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct OpenQuery {
     asker: Asker,
     wants_acks: bool,
     acks: BTreeSet<Arc<str>>,
@@ -127,7 +127,7 @@ impl Queries {
             cx.may_send(Queue::Queries)?;
         }
         let awaited = (params.end == QueryEnd::WhenAnswered).then(|| self.names_meant(cx, &query));
-        let asked = Asked {
+        let asked = OpenQuery {
             asker,
             wants_acks: params.request_ack,
             acks: BTreeSet::new(),
@@ -142,7 +142,7 @@ impl Queries {
     /// Stops delivering replies to the application. The query itself cannot be recalled.
     pub(crate) fn cancel(&mut self, cx: &mut Context, id: QueryId) {
         let of_it =
-            |(wire, asked): (&WireId, &Asked)| (asked.asker == Asker::Application(id)).then_some(*wire);
+            |(wire, asked): (&WireId, &OpenQuery)| (asked.asker == Asker::Application(id)).then_some(*wire);
         let found = self.asking.asked.iter().find_map(of_it);
         if let Some(asked) = found.and_then(|wire| self.asking.asked.remove(&wire)) {
             cx.timers.cancel(asked.deadline);

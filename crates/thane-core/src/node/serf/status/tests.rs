@@ -7,10 +7,10 @@ use thane_wire::gossip::{Alive, Dead, Message, ip_bytes};
 use thane_wire::stream::PushPull;
 
 use super::*;
-use crate::identity::Announced;
+use crate::api::output::{Outcome, Output, StreamId};
+use crate::membership::identity::Announced;
 use crate::node::{Prune, Replay};
-use crate::output::{Outcome, Output, StreamId};
-use crate::time::Time;
+use crate::util::time::Time;
 use crate::{Config, Seed};
 
 const PEER: &str = "127.0.0.200:7946";
@@ -183,8 +183,11 @@ impl Play {
     }
 
     fn local_state(&mut self) -> Value {
-        let message =
-            self.node.sealed_state(thane_wire::stream::Role::Acceptor, false, crate::rng::Drawn([0; 12]));
+        let message = self.node.sealed_state(
+            thane_wire::stream::Role::Acceptor,
+            false,
+            crate::util::rng::Drawn([0; 12]),
+        );
         let mut decoder = thane_wire::stream::StreamDecoder::new(thane_wire::stream::Role::Dialer);
         let Some(thane_wire::stream::StreamMessage::PushPull(exchange)) =
             decoder.push(&self.node.cx.codec, &message).unwrap()

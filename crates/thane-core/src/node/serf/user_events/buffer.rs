@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thane_wire::gossip::digest;
 
-use crate::digest::mix;
 use crate::snapshot::SeenEvent;
+use crate::util::digest::mix;
 
 /// Maximum bytes of names and payloads remembered for deduplication. Beyond this, the oldest Lamport times are evicted,
 /// and events that old are rejected from then on.

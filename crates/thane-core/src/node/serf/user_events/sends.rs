@@ -12,8 +12,8 @@ use thane_wire::gossip::digest;
 use thane_wire::msgpack::{Reader, Writer};
 use thane_wire::serf::UserEvent;
 
-use crate::digest::mix;
-use crate::time::Time;
+use crate::util::digest::mix;
+use crate::util::time::Time;
 
 /// Maximum number of event IDs remembered.
 const REMEMBERED_MAX: usize = 512;

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::time::Time;
+use crate::util::time::Time;
 
 /// How long Serf's gossip takes to reach most members of a small cluster, in rounds.
 const ROUNDS: u32 = 2;

@@ -1,0 +1,120 @@
+//! [`Node::handle`]: a single entry point for all inputs, so that a driver can record them.
+//!
+//! Nothing imports this module, so it can depend on every layer.
+
+use crate::api::output::CommandError;
+use crate::input::{Answer, Input};
+use crate::layers::calls;
+use crate::layers::command::{execute, execute_bytes};
+use crate::layers::kv;
+use crate::layers::kv::command::{KvAnswer, KvCommand};
+use crate::layers::services;
+use crate::layers::services::command::{ServicesAnswer, ServicesCommand};
+use crate::layers::topics;
+use crate::layers::topics::command::{TopicAnswer, TopicCommand};
+use crate::node::Node;
+use crate::util::time::Time;
+
+impl Node {
+    /// Dispatches an input to the corresponding method. As with those methods, the driver must then drain the outputs.
+    ///
+    /// ```
+    /// use thane_core::{Answer, Config, Input, Node, Seed, Time};
+    ///
+    /// let config = Config::lan("a", "127.0.0.1:7946".parse().unwrap());
+    /// let mut node = Node::new(config, Seed::from(7), Time::ZERO).unwrap();
+    /// let leave = node.handle(Time::ZERO, Input::Leave);
+    /// assert!(matches!(leave, Answer::Op(Ok(_))));
+    /// ```
+    pub fn handle(&mut self, now: Time, input: Input) -> Answer {
+        match input {
+            Input::Timeout => self.handle_timeout(now),
+            Input::Entropy(entropy) => self.handle_entropy(entropy),
+            Input::Packet { from, packet } => self.handle_packet(now, from, packet),
+            Input::SendFailed { to, error } => self.handle_send_failed(now, to, &error),
+            Input::SendsHeld => self.handle_sends_held(now),
+            Input::SendsResumed => self.handle_sends_resumed(now),
+            Input::StreamAccepted { from } => return Answer::Stream(self.handle_stream_accepted(now, from)),
+            Input::StreamConnected { stream } => self.handle_stream_connected(now, stream),
+            Input::StreamData { stream, bytes } => self.handle_stream_data(now, stream, &bytes),
+            Input::StreamEnded { stream } => self.handle_stream_ended(now, stream),
+            Input::StreamFailed { stream, failure } => self.handle_stream_failed(now, stream, failure),
+            Input::KeyringPersisted { token, result } => self.handle_keyring_persisted(now, token, result),
+            Input::SeedsLookedUp { addrs } => self.handle_seeds_looked_up(now, &addrs),
+            Input::Kept { layer, record, result } => self.handle_kept(now, layer, record, result),
+            Input::SeedsChanged { count } => self.seeds_changed(now, count),
+            Input::Restore(restored) => self.restore(now, restored),
+            Input::Join { addrs, replay } => return Answer::Op(self.join(now, &addrs, replay)),
+            Input::Leave => return Answer::Op(self.leave(now)),
+            Input::ForceLeave { name, prune } => return Answer::Op(self.force_leave(now, &name, prune)),
+            Input::UserEvent { name, payload, coalesce } => {
+                return Answer::UserEvent(self.user_event(now, &name, &payload, coalesce));
+            }
+            Input::SetTags(tags) => return Answer::Op(self.set_tags(now, tags)),
+            Input::Query { name, payload, params } => {
+                return Answer::Query(self.query(now, &name, &payload, &params));
+            }
+            Input::CancelQuery(query) => self.cancel_query(now, query),
+            Input::Respond { query, payload } => return Answer::Respond(self.respond(now, query, &payload)),
+            Input::Keys { command, relay_factor } => {
+                return Answer::Op(self.keys(now, &command, relay_factor));
+            }
+            // These stores have no dedicated input, and `Layer::command` would lose the kinds of their errors.
+            Input::Layer { layer: layer @ (kv::SHARED_NUMBER | kv::SYSTEM_NUMBER), command } => {
+                let answer =
+                    self.ask_layer(now, layer, |it, cx| execute_bytes::<KvCommand>(it, cx, &command));
+                return Answer::Layer(answer);
+            }
+            Input::Layer { layer, command } => {
+                return Answer::Layer(self.command_layer(now, layer, &command));
+            }
+            Input::Topics(command) => return Answer::Topics(self.command_topics(now, command)),
+            Input::Kv(command) => return Answer::Kv(self.command_kv(now, command)),
+            Input::Services(command) => return Answer::Services(self.command_services(now, command)),
+            Input::Call(command) => return Answer::Call(self.command_calls(now, command)),
+        }
+        Answer::Nothing
+    }
+
+    /// Returns whether this input must be preceded by fresh [`Entropy`](crate::Entropy). That applies to every input if
+    /// the node encrypts, and otherwise to inputs that send a query or a user event.
+    pub fn wants_entropy(&self, input: &Input) -> bool {
+        self.encrypts() || matches!(input, Input::Query { .. } | Input::Keys { .. } | Input::UserEvent { .. })
+    }
+
+    /// Executes a command on the topics layer.
+    ///
+    /// # Errors
+    /// Fails if topics are disabled or the layer rejects the command.
+    pub fn command_topics(&mut self, now: Time, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
+        self.ask_layer(now, topics::NUMBER, |it, cx| execute(it, cx, command))
+    }
+
+    /// Executes a command on the key-value store.
+    ///
+    /// # Errors
+    /// Fails if the store is disabled or rejects the command.
+    pub fn command_kv(&mut self, now: Time, command: KvCommand) -> Result<KvAnswer, CommandError> {
+        self.ask_layer(now, kv::NUMBER, |it, cx| execute(it, cx, command))
+    }
+
+    /// Executes a command on the service catalog.
+    ///
+    /// # Errors
+    /// Fails if the catalog is disabled or rejects the command.
+    pub fn command_services(
+        &mut self,
+        now: Time,
+        command: ServicesCommand,
+    ) -> Result<ServicesAnswer, CommandError> {
+        self.ask_layer(now, services::NUMBER, |it, cx| execute(it, cx, command))
+    }
+
+    /// Calls another member, or responds to a call.
+    ///
+    /// # Errors
+    /// Fails if topics are disabled or the call cannot be sent.
+    pub fn command_calls(&mut self, now: Time, command: calls::Command) -> Result<(), CommandError> {
+        self.ask_layer(now, calls::NUMBER, |it, cx| execute(it, cx, command))
+    }
+}

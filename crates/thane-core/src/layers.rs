@@ -1,0 +1,11 @@
+//! The built-in layers: optional replicated state machines on top of membership. The node depends on none of them.
+
+pub mod calls;
+pub mod cells;
+pub(crate) mod command;
+pub mod consistent;
+pub mod kv;
+pub(crate) mod replication;
+pub mod services;
+pub mod stop;
+pub mod topics;

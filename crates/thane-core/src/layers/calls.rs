@@ -1,0 +1,413 @@
+//! Remote procedure calls between members: a request to a service in another member's application, and its response.
+//!
+//! Calls are a built-in layer ([`Calls`]), and bodies are opaque bytes. Calls share streams that stay open while in
+//! use, so they need no separate port and are encrypted like all other traffic.
+//!
+//! The application sends [commands](Command), and receives requests and responses as [`Notification`].
+
+mod callers;
+mod reconnect;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::DecodeError;
+use thane_wire::wire::{self, Byte, Last, wire};
+
+use self::reconnect::Attempts;
+pub use self::reconnect::Reconnect;
+use crate::api::output::StreamId;
+use crate::config;
+use crate::layer::{Layer, LayerContext, Refused, Talk};
+use crate::layers::command::{self, execute_encoded};
+
+/// The layer's number.
+pub const NUMBER: u8 = thane_wire::stream::CALLS_LAYER;
+
+/// Maximum size of a request or response body.
+pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
+/// Maximum number of outstanding calls from this member.
+pub const WAITING_MAX: usize = 1024;
+/// Interval between keep-alive checks. A line that has been idle since the last check is closed.
+const LOOK: Duration = Duration::from_secs(3);
+/// A keep-alive ping is a call to a service that does not exist, which every member rejects immediately.
+const PING_SERVICE: u8 = 0;
+const PING_ID: u64 = u64::MAX;
+/// Maximum number of streams that peers may keep open to this node. Beyond that, each is closed after its response.
+const KEPT_OPEN_MAX: usize = 64;
+/// The built-in services, which require a caller that can sign to prove its identity. There is no service 0.
+const OWN_SERVICES: RangeInclusive<u8> = 1..=31;
+
+/// A command from the application.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Command {
+    /// Sends a request to a member.
+    Call {
+        /// The member's name.
+        member: String,
+        /// The line to use. Calls on the same line are sent in order over one stream, and do not delay other lines.
+        line: u8,
+        /// The service to call.
+        service: u8,
+        /// An ID chosen by the caller, unique for each call.
+        id: u64,
+        /// The request body.
+        body: Bytes,
+    },
+    /// Sends the response to a request.
+    Answer {
+        /// The stream on which the request arrived.
+        stream: u64,
+        /// The request's ID.
+        id: u64,
+        /// The status to report to the caller.
+        status: Status,
+        /// The response body.
+        body: Bytes,
+    },
+}
+
+/// The final status of a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Status {
+    /// The member responded.
+    Answered,
+    /// The member is not accepting more calls at the moment.
+    Busy,
+    /// The member does not provide the service.
+    NoService,
+    /// The connection broke. The request may have arrived.
+    Broken,
+    /// The member is unreachable, and did not receive the request.
+    Unreached,
+}
+
+/// A message to the application.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Notification {
+    /// A request from another member.
+    Called {
+        /// The stream on which to respond.
+        stream: u64,
+        /// Identifies the call within that stream.
+        id: u64,
+        /// The requested service.
+        service: u8,
+        /// The name that the caller claims.
+        by: String,
+        /// The request body.
+        body: Bytes,
+    },
+    /// An outgoing call has finished.
+    Ended {
+        /// The call's ID.
+        id: u64,
+        /// The call's final status.
+        status: Status,
+        /// The response body.
+        body: Bytes,
+    },
+}
+
+/// The calls layer of one member.
+#[derive(Debug, Default)]
+pub struct Calls {
+    /// Outgoing streams, by member name and line.
+    lines: BTreeMap<(String, u8), StreamId>,
+    /// Outstanding calls, by stream.
+    waiting: BTreeMap<StreamId, BTreeSet<u64>>,
+    /// Incoming streams, each with the caller's name once it has been authenticated.
+    heard: BTreeMap<StreamId, Option<String>>,
+    /// Lines without a call since the last check.
+    quiet: BTreeSet<StreamId>,
+    /// Lines with outstanding calls whose last keep-alive ping has had no response.
+    silent: BTreeSet<StreamId>,
+    looks: bool,
+    reconnects: Attempts,
+}
+
+/// The former name of [`Notification`].
+#[deprecated(note = "renamed to `Notification`")]
+pub type Told = Notification;
+
+/// A message between members.
+#[derive(Debug, PartialEq, Eq)]
+enum Message {
+    /// Older releases stop reading after the body.
+    Call {
+        id: u64,
+        service: u8,
+        by: String,
+        body: Bytes,
+        proof: Bytes,
+    },
+    Answer {
+        id: u64,
+        status: Status,
+        body: Bytes,
+    },
+}
+
+wire! {
+    enum Command { 0 Call { member, line: Byte, service: Byte, id, body }, 1 Answer { stream, id, status, body } }
+    enum Status { 0 Answered, 1 Busy, 2 NoService, 3 Broken, 4 Unreached }
+    enum Notification { 0 Called { stream, id, service: Byte, by, body }, 1 Ended { id, status, body } }
+    enum Message { 0 Call { id, service: Byte, by, body, proof: Last }, 1 Answer { id, status, body } }
+}
+
+impl Command {
+    /// Encodes the command for [`crate::Node::command_layer`], which returns an empty result.
+    pub fn encode(&self) -> Bytes {
+        wire::encode(self).into()
+    }
+}
+
+impl Message {
+    fn is_possible(&self) -> bool {
+        !matches!(self, Self::Call { by, .. } if by.len() > config::NAME_BYTES_MAX)
+    }
+}
+
+impl Notification {
+    /// Decodes the contents of [`crate::Output::Told`].
+    ///
+    /// # Errors
+    /// Fails if the bytes did not come from the calls layer.
+    pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
+        wire::decode(told)
+    }
+}
+
+impl Calls {
+    fn call(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        (member, line): (String, u8),
+        (id, service): (u64, u8),
+        body: &Bytes,
+    ) -> Result<(), Refused> {
+        let by = cx.own_name();
+        let said = |proof| {
+            wire::encode(&Message::Call { id, service, by: by.to_string(), body: body.clone(), proof })
+        };
+        self.look_later(cx);
+        if self.waiting.values().map(BTreeSet::len).sum::<usize>() >= WAITING_MAX {
+            return Err(Refused::TooMany { what: "calls", limit: WAITING_MAX });
+        }
+        let key = (member, line);
+        if let Some(stream) = self.lines.get(&key) {
+            match cx.answer(*stream, &said(Bytes::new())) {
+                Ok(()) => {
+                    self.quiet.remove(stream);
+                    self.waiting.entry(*stream).or_default().insert(id);
+                    return Ok(());
+                }
+                // The line is not open yet, or has closed.
+                Err(Refused::Over) => {}
+                Err(refused) => return Err(refused),
+            }
+        }
+        // The proof is valid for the rest of the conversation.
+        let proof =
+            if OWN_SERVICES.contains(&service) { callers::prove_to(cx, &key.0) } else { Bytes::new() };
+        let stream: StreamId = cx.open(&key.0, &said(proof))?;
+        self.lines.insert(key, stream);
+        self.waiting.entry(stream).or_default().insert(id);
+        Ok(())
+    }
+
+    /// Checks that the caller may use this service on this stream.
+    fn check(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        service: u8,
+        (by, proof): (&str, &[u8]),
+    ) -> Result<(), String> {
+        let caller = self.heard.entry(stream).or_default();
+        if !OWN_SERVICES.contains(&service) || caller.as_deref() == Some(by) {
+            return Ok(());
+        }
+        callers::check_caller(cx, stream, by, proof)?;
+        *caller = Some(by.to_owned());
+        Ok(())
+    }
+
+    fn look_later(&mut self, cx: &mut LayerContext<'_>) {
+        if !self.looks {
+            self.looks = cx.set_timer(0, LOOK).is_ok();
+        }
+    }
+
+    fn over(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, status: Status) {
+        self.heard.remove(&stream);
+        self.lines.retain(|_, it: &mut StreamId| *it != stream);
+        for id in self.waiting.remove(&stream).unwrap_or_default() {
+            cx.tell(&wire::encode(&Notification::Ended { id, status, body: Bytes::new() }));
+        }
+    }
+}
+
+/// Encodes a keep-alive call, which every member immediately rejects as an unknown service.
+fn ping(by: &str) -> Vec<u8> {
+    let [body, proof] = [Bytes::new(), Bytes::new()];
+    wire::encode(&Message::Call { id: PING_ID, service: PING_SERVICE, by: by.to_owned(), body, proof })
+}
+
+impl command::Command for Command {
+    type Layer = Calls;
+    type Answer = ();
+
+    fn execute(self, calls: &mut Calls, cx: &mut LayerContext<'_>) -> Result<(), crate::Error> {
+        match self {
+            Self::Call { member, line, service, id, body } => {
+                calls
+                    .call(cx, (member, line), (id, service), &body)
+                    .map_err(|refused| crate::Error::unavailable(refused.to_string()))?;
+            }
+            Self::Answer { stream, id, status, body } => {
+                let stream = StreamId(stream);
+                // A caller that has closed the stream retries its request.
+                _ = cx.answer(stream, &wire::encode(&Message::Answer { id, status, body }));
+                if calls.heard.range(..stream).count() >= KEPT_OPEN_MAX {
+                    cx.close(stream);
+                    calls.heard.remove(&stream);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Layer for Calls {
+    crate::layer::forward_deprecated!(talk);
+
+    fn number(&self) -> u8 {
+        NUMBER
+    }
+
+    fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        if let Some(reconnect) = Reconnect::decode(command) {
+            self.reconnects.start(cx, &reconnect);
+            return Ok(Bytes::new());
+        }
+        execute_encoded::<Command>(self, cx, command)
+    }
+
+    fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
+        self.looks = false;
+        let is_in_use = |stream: &StreamId| self.waiting.get(stream).is_some_and(|ids| !ids.is_empty());
+        let unused: Vec<StreamId> =
+            self.quiet.iter().filter(|it: &&StreamId| !is_in_use(it)).copied().collect();
+        for stream in unused {
+            cx.close(stream);
+            self.over(cx, stream, Status::Broken);
+        }
+        // After a partition heals, TCP backoff may stall the stream for as long again. Later calls therefore use a new
+        // stream, and this one times out.
+        let silent = std::mem::take(&mut self.silent);
+        self.lines.retain(|_, it| !silent.contains(it));
+        // If the peer is alive and merely slow, its response to the ping keeps the stream open.
+        let ping = ping(&cx.own_name());
+        for stream in self.lines.values().copied() {
+            let is_waiting = self.waiting.get(&stream).is_some_and(|ids| !ids.is_empty());
+            if is_waiting && cx.answer(stream, &ping).is_ok() {
+                self.silent.insert(stream);
+            }
+        }
+        self.quiet = self.lines.values().copied().collect();
+        if !self.quiet.is_empty() {
+            self.look_later(cx);
+        }
+    }
+
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+        let said = match what {
+            Talk::Said(said) => said,
+            Talk::Over => return self.over(cx, stream, Status::Broken),
+            Talk::Unreached => return self.over(cx, stream, Status::Unreached),
+        };
+        match wire::decode(said).ok().filter(Message::is_possible) {
+            Some(Message::Call { id, service, by, body, proof }) => {
+                if let Err(why) = self.check(cx, stream, service, (&by, &proof)) {
+                    let refused = Message::Answer { id, status: Status::NoService, body: why.clone().into() };
+                    _ = cx.answer(stream, &wire::encode(&refused));
+                    // Only the first call on a stream carries a proof, so the caller must open a new stream. It may
+                    // have called before this member knew it.
+                    cx.close(stream);
+                    self.heard.remove(&stream);
+                    return cx.drop_message("call_not_proven", || format!("refused a call: {why}"));
+                }
+                cx.tell(&wire::encode(&Notification::Called { stream: stream.0, id, service, by, body }));
+            }
+            Some(Message::Answer { id, status, body }) => {
+                self.silent.remove(&stream);
+                if self.waiting.get_mut(&stream).is_some_and(|ids: &mut BTreeSet<u64>| ids.remove(&id)) {
+                    cx.tell(&wire::encode(&Notification::Ended { id, status, body }));
+                }
+            }
+            None => {
+                cx.drop_message("call", || "dropped a malformed call message from a member".to_owned());
+                cx.close(stream);
+                self.over(cx, stream, Status::Broken);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::util::drawn::{Drawn, hash_of};
+
+    const STATUSES: [Status; 5] =
+        [Status::Answered, Status::Busy, Status::NoService, Status::Broken, Status::Unreached];
+
+    #[test]
+    fn the_bytes_stay_as_they_are() {
+        let draw = |it: &mut Drawn| {
+            let (member, body, line, service) = (it.text(), it.bytes(), it.number() as u8, it.number() as u8);
+            let (stream, id, status) = (it.number(), it.number(), it.one_of(&STATUSES));
+            if it.flag() {
+                Command::Call { member, line, service, id, body }
+            } else {
+                Command::Answer { stream, id, status, body }
+            }
+        };
+        let commands = hash_of(draw, Command::encode, wire::decode);
+        let draw = |it: &mut Drawn| {
+            let (by, body, service) = (it.text(), it.bytes(), it.number() as u8);
+            let (stream, id, status) = (it.number(), it.number(), it.one_of(&STATUSES));
+            if it.flag() {
+                Notification::Called { stream, id, service, by, body }
+            } else {
+                Notification::Ended { id, status, body }
+            }
+        };
+        let told = hash_of(draw, |it| wire::encode(it).into(), Notification::decode);
+        assert_eq!([commands, told], [0xdfe6_1886_ee3d_d1be, 0xeddf_5df0_1d53_37a6]);
+    }
+
+    #[test]
+    fn members_read_what_others_say() {
+        let body = Bytes::from_static(b"body");
+        let call = |by: &str, proof| Message::Call {
+            id: 1,
+            service: 2,
+            by: by.to_owned(),
+            body: body.clone(),
+            proof,
+        };
+        let answer = Message::Answer { id: 1, status: Status::Answered, body: body.clone() };
+        for said in [call("ada", Bytes::new()), answer] {
+            let bytes = Bytes::from(wire::encode(&said));
+            assert!((0..bytes.len()).all(|cut| wire::decode::<Message>(&bytes.slice(..cut)).is_err()));
+            assert_eq!(wire::decode(&bytes), Ok(said));
+        }
+        let proven = call("ada", Bytes::from_static(b"proof"));
+        assert_eq!(wire::decode(&wire::encode(&proven).into()), Ok(proven));
+        assert!(!call(&"a".repeat(256), Bytes::new()).is_possible());
+    }
+}

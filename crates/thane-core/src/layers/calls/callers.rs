@@ -1,0 +1,79 @@
+//! Caller authentication: a member proves its identity with a signature. The topics layer holds the keys.
+
+use bytes::Bytes;
+
+use crate::api::output::StreamId;
+use crate::layer::LayerContext;
+use crate::layers::command::execute;
+use crate::layers::topics;
+use crate::layers::topics::authority::{Caller, Reply, Request};
+use crate::layers::topics::command::{TopicAnswer, TopicCommand};
+use crate::membership::capabilities::Capabilities;
+use crate::membership::entry::Entry;
+use crate::util::member_id::MemberId;
+
+/// Returns a signature that proves this member's identity to `member`, or empty bytes if none is available.
+pub(super) fn prove_to(cx: &mut LayerContext<'_>, member: &str) -> Bytes {
+    match ask_topics(cx, Request::Prove(member.to_owned())) {
+        Some(Reply::Proof(proof)) => proof,
+        _ => Bytes::new(),
+    }
+}
+
+/// Checks the caller's signature on a stream.
+///
+/// # Errors
+/// Returns the reason for the rejection, which is sent to the caller.
+pub(super) fn check_caller(
+    cx: &mut LayerContext<'_>,
+    stream: StreamId,
+    by: &str,
+    proof: &[u8],
+) -> Result<(), String> {
+    let own = cx.own_name();
+    let Some(id) = cx.cx.table.find(by) else {
+        return Err(format!("{own} does not know the member {by:?} yet"));
+    };
+    if id == cx.cx.own {
+        return Err(format!("{by:?} is the name of the member that was called"));
+    }
+    if proof.is_empty() {
+        // Trust members whose release does not support proofs.
+        let can_prove = cx.cx.table[id].abilities.has(Capabilities::SIGNED_CALLS);
+        return if can_prove {
+            Err(format!("{own} received no proof that the caller is {by}"))
+        } else {
+            Ok(())
+        };
+    }
+    let check = Request::Check { by: by.to_owned(), proof: Bytes::copy_from_slice(proof) };
+    match ask_topics(cx, check) {
+        Some(Reply::Caller(Caller::Proven)) => Ok(()),
+        // A member that was reinstalled has a new key. Accept it unless the call comes from another member's address.
+        Some(Reply::Caller(Caller::Doubted)) if !is_elsewhere(cx, stream, id) => Ok(()),
+        Some(Reply::Caller(Caller::Doubted)) => Err(format!(
+            "{own} does not trust the key of {by}, and the call came from another member's address; if {by} was \
+             reinstalled, run 'thane topics trust {by}' on {own}"
+        )),
+        _ => Err(format!("{own} received a call that falsely claims to be from {by}")),
+    }
+}
+
+/// Sends a request to the topics layer, which holds the members' keys.
+fn ask_topics(cx: &mut LayerContext<'_>, request: Request) -> Option<Reply> {
+    let command = TopicCommand::Authority(request);
+    match cx.call(topics::NUMBER, |it, cx| execute(it, cx, command))? {
+        Ok(TopicAnswer::Authority(reply)) => Some(reply),
+        _ => None,
+    }
+}
+
+/// Returns whether a stream comes from another member's address instead of the caller's. An unknown address is
+/// acceptable, since a caller behind NAT can come from anywhere.
+fn is_elsewhere(cx: &LayerContext<'_>, stream: StreamId, id: MemberId) -> bool {
+    let peer = cx.cx.streams.get(&stream).map(|it| it.peer().ip().to_canonical());
+    let Some(from) = peer else { return true };
+    let is_at = |entry: &Entry| entry.addr().ip() == from || entry.reached_at().ip() == from;
+    // A process on the same machine may call from any of its addresses.
+    !from.is_loopback() && !is_at(&cx.cx.table[id]) && cx.cx.table.iter().any(|(_, entry)| is_at(entry))
+}

@@ -1,0 +1,177 @@
+//! Cells: a fleet of clusters that know about each other. Each member has a full view of its own cell and a partial
+//! view of the rest, with one [`Summary`] for each other cell.
+//!
+//! | Part | Purpose |
+//! | --- | --- |
+//! | `directory` | the summaries, which are keys of the [shared store](crate::kv::Kv::shared) |
+//! | `roster` | the members that represent a cell: its contacts, and the writer of its summary |
+//! | `placement` | finding or creating the local cell, healing it, and keeping its summary current |
+//! | `federation` | anti-entropy of the shared store between cells |
+//! | `outbound`, `inbound` | calls to and from other cells, executed at most once |
+//! | `mass_failure` | catching up on user events after much of a cell has failed |
+//!
+//! Cells communicate only over streams. The node itself keeps them apart, in `node/cell_guard.rs`.
+
+mod directory;
+mod federation;
+mod inbound;
+mod mass_failure;
+mod messages;
+mod outbound;
+mod placement;
+mod roster;
+
+use std::any::Any;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::wire;
+
+pub use self::directory::{Directory, LEASE, Listing, RENEW_AFTER, SILENT_AFTER, Summary};
+use self::federation::Federation;
+use self::inbound::Inbound;
+use self::mass_failure::MassFailure;
+use self::messages::Message;
+pub use self::messages::{CallError, Command, Notification, PING, Pong, Request};
+use self::outbound::{Caller, Outbound};
+use self::placement::Placement;
+use crate::api::event::Event;
+use crate::api::output::StreamId;
+use crate::layer::{Layer, LayerContext, Talk};
+use crate::layers::kv::{self, Kv};
+pub use crate::membership::cell::{CELL_TAG, CELLS_MAX, Cell, CellError, GATEWAY_TAG};
+
+/// The former name of [`Notification`].
+#[deprecated(note = "renamed to `Notification`")]
+pub type Told = Notification;
+
+/// The layer's number on the wire.
+pub const NUMBER: u8 = crate::membership::cell::LAYER;
+/// Maximum size of a request or response body: 1 MiB, plus space for framing.
+pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
+/// Maximum number of this layer's streams, in both directions. The rest of the usual 1,024 file descriptors are left
+/// for the local cell.
+pub const STREAMS_MAX: usize = 640;
+
+mod timer {
+    pub(super) const REVIEW: u64 = 0;
+    pub(super) const FEDERATE: u64 = 1;
+    pub(super) const CALLS: u64 = 2;
+    pub(super) const KEEP_ALIVE: u64 = 3;
+    pub(super) const MASS_FAILURE: u64 = 4;
+}
+
+/// The layer that runs on every member of a cell.
+#[derive(Debug)]
+pub(crate) struct Cells {
+    own: Cell,
+    placement: Placement,
+    federation: Federation,
+    outbound: Outbound,
+    inbound: Inbound,
+    mass_failure: MassFailure,
+}
+
+impl Cells {
+    pub(crate) fn new(own: Cell) -> Self {
+        Self {
+            own,
+            placement: Placement::default(),
+            federation: Federation::default(),
+            outbound: Outbound::default(),
+            inbound: Inbound::default(),
+            mass_failure: MassFailure::default(),
+        }
+    }
+
+    fn streams(&self) -> usize {
+        self.outbound.streams() + self.inbound.streams() + self.federation.streams()
+    }
+}
+
+/// Calls the shared store.
+fn store<R: Default>(cx: &mut LayerContext<'_>, run: impl FnOnce(&mut Kv, &mut LayerContext<'_>) -> R) -> R {
+    let ran = cx.call(kv::SHARED_NUMBER, |layer, cx| Some(run((layer as &mut dyn Any).downcast_mut()?, cx)));
+    ran.flatten().unwrap_or_default()
+}
+
+fn directory(cx: &mut LayerContext<'_>) -> Directory {
+    Directory::new(store(cx, |kv, _| kv.view()))
+}
+
+fn set_timer(cx: &mut LayerContext<'_>, timer: u64, after: Duration) {
+    // The number of timers is far below the limit.
+    _ = cx.set_timer(timer, after);
+}
+
+/// Returns a random duration between 0.5 and 1.5 times `span`.
+fn jitter(cx: &mut LayerContext<'_>, span: Duration) -> Duration {
+    span.mul_f64(0.5 + f64::from(cx.random()) / f64::from(u32::MAX))
+}
+
+impl Layer for Cells {
+    crate::layer::forward_deprecated!(talk);
+
+    fn number(&self) -> u8 {
+        NUMBER
+    }
+
+    fn exchange(&mut self, _cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
+        heard.is_none().then(|| self.own.fingerprint().to_vec())
+    }
+
+    fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
+        match timer {
+            timer::REVIEW => self.review(cx),
+            timer::FEDERATE => self.federate(cx),
+            timer::CALLS => self.advance_calls(cx),
+            timer::KEEP_ALIVE => self.keep_alive(cx),
+            _ => self.mass_failure.tick(cx),
+        }
+    }
+
+    fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        match wire::decode(&Bytes::copy_from_slice(command)).map_err(|error| error.to_string())? {
+            Command::Call { id, request } => self.call(cx, Caller::Application(id), request),
+            Command::Cancel { id } => self.outbound.cancel(cx, Caller::Application(id)),
+            Command::Answer { stream, answer } => self.inbound.answer(cx, StreamId(stream), answer),
+        }
+        Ok(Bytes::new())
+    }
+
+    fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
+        if matches!(event, Event::Failed(_)) {
+            self.mass_failure.member_failed(cx);
+        }
+        if !matches!(event, Event::Suspected(_) | Event::Refuted(_)) {
+            self.placement.review_soon(cx);
+        }
+    }
+
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+        // `None` means that the stream is closed.
+        let message = match what {
+            Talk::Said(said) => wire::decode::<Message>(said)
+                .inspect_err(|error| {
+                    cx.drop_message("cell_message", || {
+                        format!("dropped a message from another cell: {error}")
+                    });
+                    cx.close(stream);
+                })
+                .ok(),
+            Talk::Over | Talk::Unreached => None,
+        };
+        if self.outbound.owns(stream) {
+            self.contact_replied(cx, stream, message);
+        } else if self.federation.owns(stream) {
+            self.peer_replied(cx, stream, message);
+        } else {
+            self.serve(cx, stream, message);
+        }
+    }
+
+    fn other_cell_met(&mut self, cx: &mut LayerContext<'_>, addr: SocketAddr) {
+        self.introduced(cx, addr);
+    }
+}

@@ -1,0 +1,151 @@
+//! The cell directory, stored under the keys `cells/NAME` in the shared store.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::layers::kv::{DIRECTORY_PREFIX, Entry, View};
+use crate::membership::cell::is_name;
+use crate::membership::networks::is_reachable;
+use crate::snapshot::Peer;
+use crate::util::time::Time;
+
+/// Maximum number of contacts per cell. If 80% of a cell fails at the same time, at least one contact survives in five
+/// cases out of six.
+pub(super) const CONTACTS_MAX: usize = 8;
+/// How long a cell stays in the directory after its last summary: 30 days from when it is considered silent.
+pub const LEASE: Duration = Duration::from_secs(30 * 86_400 + SILENT_AFTER.as_secs());
+/// Age at which a summary is rewritten.
+pub const RENEW_AFTER: Duration = Duration::from_secs(3600);
+/// Age beyond which a summary has missed its renewal.
+pub const SILENT_AFTER: Duration = Duration::from_secs(RENEW_AFTER.as_secs() + 300);
+const VERSION: &str = "v1";
+
+/// Everything that other cells know about a cell.
+///
+/// It is stored as text so that handlers can read it: `v1 live=200 failed=1`, followed by a line `ADDRESS NAME` for
+/// each contact. Later releases may append words to the first line.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The number of live members, accurate to within about an eighth.
+    pub live: u64,
+    /// The number of failed members.
+    pub failed: u64,
+    /// The members that accept calls from other cells.
+    pub contacts: Vec<Peer>,
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{VERSION} live={} failed={}", self.live, self.failed)?;
+        self.contacts.iter().try_for_each(|Peer { name, addr }| write!(f, "\n{addr} {name}"))
+    }
+}
+
+impl Summary {
+    pub(super) fn parse(text: &[u8]) -> Option<Self> {
+        let mut lines = str::from_utf8(text).ok()?.lines();
+        let mut words = lines.next()?.strip_prefix(VERSION)?.strip_prefix(' ')?.split(' ');
+        let mut number = |name| words.next()?.strip_prefix(name)?.parse::<u32>().ok().map(u64::from);
+        let (live, failed) = (number("live=")?, number("failed=")?);
+        let contact = |line: &str| {
+            let (addr, name) = line.split_once(' ')?;
+            Some(Peer { name: name.into(), addr: addr.parse().ok().filter(|addr| is_reachable(*addr))? })
+        };
+        Some(Self { live, failed, contacts: lines.filter_map(contact).take(CONTACTS_MAX).collect() })
+    }
+}
+
+/// A cell in the directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Listing {
+    /// The name of the cell.
+    pub name: String,
+    /// The cell's summary. Concurrent summaries are merged, taking the counts of the largest and the contacts of all.
+    pub summary: Summary,
+    /// The age of the summary. It is derived from the lease, so clocks do not need to agree.
+    pub age: Duration,
+    /// Changes with each write.
+    pub(super) version: u64,
+    pub(super) is_contested: bool,
+}
+
+impl Listing {
+    /// Whether the cell has missed the hourly renewal of its summary.
+    pub fn is_silent(&self) -> bool {
+        self.age > SILENT_AFTER
+    }
+}
+
+/// Read access to the directory, from any thread.
+#[derive(Debug, Clone, Default)]
+pub struct Directory(View);
+
+impl Directory {
+    /// Creates a directory backed by a view of the shared store.
+    pub fn new(shared: View) -> Self {
+        Self(shared)
+    }
+
+    /// Returns a cell's key in the shared store.
+    pub fn key(cell: &str) -> String {
+        format!("{DIRECTORY_PREFIX}{cell}")
+    }
+
+    /// Returns the cell with this name.
+    pub fn get(&self, cell: &str, now: Time) -> Option<Listing> {
+        self.listing(&self.0.get(&Self::key(cell))?, now)
+    }
+
+    /// All cells, ordered by name.
+    pub fn all(&self, now: Time) -> impl Iterator<Item = Listing> {
+        self.0.all(DIRECTORY_PREFIX).filter_map(move |entry| self.listing(&entry, now))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.count(DIRECTORY_PREFIX)
+    }
+
+    pub(super) fn nth(&self, index: usize, now: Time) -> Option<Listing> {
+        self.listing(&self.0.nth(DIRECTORY_PREFIX, index)?, now)
+    }
+
+    fn listing(&self, entry: &Entry, now: Time) -> Option<Listing> {
+        let name = entry.key.strip_prefix(DIRECTORY_PREFIX).filter(|name| is_name(name))?.to_owned();
+        let values = std::iter::once(&entry.value).chain(&entry.others);
+        let mut summaries: Vec<_> = values.filter_map(|value| Summary::parse(value.bytes()?)).collect();
+        summaries.sort_by_key(|summary| summary.live);
+        let mut summary = summaries.pop()?;
+        for contact in summaries.into_iter().flat_map(|other| other.contacts) {
+            if !summary.contacts.contains(&contact) {
+                summary.contacts.push(contact);
+            }
+        }
+        let age = LEASE.saturating_sub(self.0.lease_left(&entry.key, now));
+        Some(Listing { name, summary, age, version: entry.version, is_contested: !entry.others.is_empty() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_of_the_first_version_is_read_and_written_alike() {
+        let text = "v1 live=200 failed=1\n10.0.0.7:7946 web 7\n[fd00::1]:7946 db";
+        let summary = Summary::parse(text.as_bytes()).unwrap();
+        assert_eq!((summary.live, summary.failed, &*summary.contacts[0].name), (200, 1, "web 7"));
+        assert_eq!(summary.to_string(), text);
+    }
+
+    #[test]
+    fn later_additions_are_skipped_and_other_versions_refused() {
+        let later =
+            Summary::parse(b"v1 live=2 failed=0 zone=x\nnonsense\n0.0.0.0:1 a\n10.0.0.1:1 b").unwrap();
+        assert_eq!(later.to_string(), "v1 live=2 failed=0\n10.0.0.1:1 b");
+        for text in [&b""[..], b"v10 live=1 failed=0", b"v1 live=-1 failed=0", b"v1 live=1", b"\xff"] {
+            assert_eq!(Summary::parse(text), None);
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Messages between cells, and between the layer and its application.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::DecodeError;
+use thane_wire::wire::{self, Byte, Form, Reader, Wire, Writer, wire};
+use thiserror::Error;
+
+use crate::layers::kv::Digests;
+
+/// The service that the layer itself provides. It responds with a [`Pong`].
+pub const PING: u8 = 0;
+
+/// A message on a stream between two cells.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Message {
+    /// The first message of each stream, with the sender's fleet and cell.
+    Hello {
+        fleet: String,
+        cell: String,
+        intent: Intent,
+    },
+    /// Ends a stream without having done anything.
+    Refused(String),
+    /// The reply to [`Intent::LookUp`]. Empty if the directory has no such cell.
+    Summary(String),
+    /// The reply to [`Intent::Compare`]. If the digests differ, the shared store takes over the stream.
+    Compared {
+        cell: String,
+        digests: Digests,
+    },
+    /// The reply to [`Intent::Call`].
+    Ready,
+    Request(Request),
+    /// Keeps the stream open while the application handles the request.
+    Pending,
+    Answer(Result<Bytes, CallError>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Intent {
+    /// Asks for the summary of the sender's own cell.
+    LookUp,
+    Compare(Digests),
+    /// Asks whether the receiver can serve calls for this cell, which has roughly `members` members.
+    Call {
+        cell: String,
+        members: u64,
+    },
+}
+
+/// A call to another cell.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    /// The target cell. One of its contacts executes the request.
+    pub cell: String,
+    /// The service to call in that contact's application.
+    pub service: u8,
+    /// The request body, which is opaque to the layer.
+    pub body: Bytes,
+    /// How long to wait for new contacts if none of the current contacts is reachable.
+    pub retry_for: Duration,
+}
+
+/// The reason a call to another cell failed.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum CallError {
+    /// The request was not executed, so it is safe to retry.
+    #[error("{0}")]
+    Unreached(String),
+    /// The request was sent, and may have been executed.
+    #[error("no response was received; the request may still have been executed")]
+    Uncertain,
+    /// The cell executed the request and returned this error.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<CallError> for crate::Error {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Unreached(message) => Self::unreachable(message),
+            CallError::Uncertain => Self::in_doubt(error.to_string()),
+            // Between cells, the services of every release report a failure as bare text.
+            CallError::Failed(message) => thane_wire::legacy_errors::agent_error(&message),
+        }
+    }
+}
+
+/// The response of the [`PING`] service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pong {
+    /// The number of live members in the cell.
+    pub live: u64,
+    /// The number of failed members in the cell.
+    pub failed: u64,
+}
+
+/// A command from the application.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Command {
+    /// Calls another cell, and reports the result as [`Notification::Ended`]. The application is responsible for timing out a
+    /// contact that is still working on the request.
+    Call {
+        /// An ID that is unique for each call.
+        id: u64,
+        /// The request to send.
+        request: Request,
+    },
+    /// Cancels a call. No result is reported.
+    Cancel {
+        /// The call's ID.
+        id: u64,
+    },
+    /// Responds to [`Notification::Called`]. [`CallError::Unreached`] makes the caller try another contact.
+    Answer {
+        /// The stream on which the request arrived.
+        stream: u64,
+        /// The result.
+        answer: Result<Bytes, CallError>,
+    },
+}
+
+/// A message to the application.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Notification {
+    /// A request from another cell.
+    Called {
+        /// The stream on which to respond.
+        stream: u64,
+        /// The requested service.
+        service: u8,
+        /// The request body.
+        body: Bytes,
+    },
+    /// The caller has stopped waiting for the response.
+    Abandoned {
+        /// The stream on which the request arrived.
+        stream: u64,
+    },
+    /// An outgoing call has finished.
+    Ended {
+        /// The call's ID.
+        id: u64,
+        /// The result.
+        answer: Result<Bytes, CallError>,
+        /// The time from sending the request to receiving the response, excluding connection setup.
+        took: Duration,
+    },
+}
+
+wire! {
+    enum Message {
+        1 Hello { fleet, cell, intent },
+        2 Refused(reason),
+        3 Summary(summary),
+        4 Compared { cell, digests },
+        5 Ready,
+        6 Request(request),
+        7 Pending,
+        8 Answer(answer: Outcome)
+    }
+    enum Intent { 1 LookUp, 2 Compare(digests), 3 Call { cell, members } }
+    struct Request { cell, service: Byte, body, retry_for: Microseconds }
+    enum CallError { 1 Unreached(reason), 2 Uncertain, 3 Failed(reason) }
+    struct Pong { live, failed }
+    enum Command { 1 Call { id, request }, 2 Cancel { id }, 3 Answer { stream, answer: Outcome } }
+    enum Notification {
+        1 Called { stream, service: Byte, body },
+        2 Abandoned { stream },
+        3 Ended { id, answer: Outcome, took: Microseconds }
+    }
+}
+
+/// Encoded as a success flag, followed by the response or the error.
+struct Outcome;
+
+impl Form<Result<Bytes, CallError>> for Outcome {
+    fn write(outcome: &Result<Bytes, CallError>, w: &mut Writer<'_>) {
+        match outcome {
+            Ok(body) => body.write(w.bool(true)),
+            Err(error) => error.write(w.bool(false)),
+        }
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Result<Bytes, CallError>, DecodeError> {
+        Ok(if r.bool(field)? { Ok(Wire::read(r, field)?) } else { Err(Wire::read(r, field)?) })
+    }
+}
+
+struct Microseconds;
+
+impl Form<Duration> for Microseconds {
+    fn write(span: &Duration, w: &mut Writer<'_>) {
+        w.uint(u64::try_from(span.as_micros()).unwrap_or(u64::MAX));
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Duration, DecodeError> {
+        r.u64(field).map(Duration::from_micros)
+    }
+}
+
+impl Command {
+    /// Encodes the command for [`crate::Node::command_layer`].
+    pub fn encode(&self) -> Bytes {
+        wire::encode(self).into()
+    }
+}
+
+impl Notification {
+    /// Decodes the contents of [`crate::Output::Told`].
+    ///
+    /// # Errors
+    /// Fails if the bytes came from another layer.
+    pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
+        wire::decode(told)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_between_cells_stay_as_they_are() {
+        let hello = |intent| Message::Hello { fleet: "f".into(), cell: "a".into(), intent };
+        let digests = Digests { contents: 1, seen: 2 };
+        let retry_for = Duration::from_micros(9);
+        let cases: [(_, &[u8]); 11] = [
+            (hello(Intent::LookUp), b"\x01\xa1f\xa1a\x01"),
+            (hello(Intent::Compare(digests)), b"\x01\xa1f\xa1a\x02\x01\x02"),
+            (hello(Intent::Call { cell: "b".into(), members: 7 }), b"\x01\xa1f\xa1a\x03\xa1b\x07"),
+            (Message::Refused("no".into()), b"\x02\xa2no"),
+            (Message::Summary(String::new()), b"\x03\xa0"),
+            (Message::Compared { cell: "b".into(), digests }, b"\x04\xa1b\x01\x02"),
+            (Message::Ready, b"\x05"),
+            (
+                Message::Request(Request { cell: "b".into(), service: 3, body: "x".into(), retry_for }),
+                b"\x06\xa1b\x03\xc4\x01x\x09",
+            ),
+            (Message::Pending, b"\x07"),
+            (Message::Answer(Ok("x".into())), b"\x08\xc3\xc4\x01x"),
+            (Message::Answer(Err(CallError::Uncertain)), b"\x08\xc2\x02"),
+        ];
+        for (message, bytes) in cases {
+            assert_eq!(wire::encode(&message), bytes, "{message:?}");
+            assert_eq!(wire::decode(&bytes.into()), Ok(message));
+            assert!((0..bytes.len()).all(|cut| wire::decode::<Message>(&bytes[..cut].into()).is_err()));
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Finding or creating the local cell, and keeping its summary current.
+//!
+//! A newcomer requests its cell's summary from a seed in any cell, and joins the contacts listed there. If there is no
+//! summary, it waits, tries again, and then creates the cell. One rule heals everything else: **join any contact of the
+//! local cell that is not a live member.** That merges the two halves of a partitioned cell, or two cells that were
+//! created concurrently.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::directory::{Directory, LEASE, Listing, RENEW_AFTER, Summary};
+use super::messages::Intent;
+use super::roster::Roster;
+use super::{CELLS_MAX, Cells, directory, jitter, set_timer, store, timer};
+use crate::api::notice::{Level, Subsystem};
+use crate::layer::LayerContext;
+use crate::util::time::Time;
+
+/// Membership changes within this time are reviewed together.
+const REVIEW_DELAY: Duration = Duration::from_millis(400);
+/// Mean time that a newcomer waits for another member to create the cell.
+const FOUNDING_WAIT: Duration = Duration::from_secs(2);
+/// Maximum time that a newcomer waits for the directory, and for unresponsive contacts.
+const PATIENCE: Duration = Duration::from_secs(12);
+/// Backoff between summaries, since each one costs every member of the fleet.
+const GAP_MIN: Duration = Duration::from_secs(1);
+const GAP_MAX: Duration = Duration::from_secs(16);
+/// How long the smaller part of a partitioned cell leaves the summary to the larger part.
+const YIELD: Duration = Duration::from_secs(300);
+/// Time between attempts to join the same contacts.
+const HEAL_PERIOD: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub(super) struct Placement {
+    stage: Stage,
+    /// When the review timer fires.
+    next_review: Option<Time>,
+    /// A member of another cell.
+    seed: Option<SocketAddr>,
+    /// The version of the summary whose contacts were last joined, and when.
+    healed: Option<(u64, Time)>,
+    /// When this member last wrote the summary.
+    written: Option<Time>,
+    gap: Duration,
+    is_writer: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Starting,
+    /// Waiting for other members until the given time.
+    Waiting(Time),
+    /// Waiting for outstanding responses until the given time.
+    Settling(Time),
+    Placed,
+}
+
+impl Placement {
+    pub(super) fn is_placed(&self) -> bool {
+        self.stage == Stage::Placed
+    }
+
+    pub(super) fn review_soon(&mut self, cx: &mut LayerContext<'_>) {
+        self.review_in(cx, REVIEW_DELAY);
+    }
+
+    /// Handles a change to the shared store, which may affect the local cell's summary.
+    pub(super) fn store_changed(&mut self, cx: &mut LayerContext<'_>) {
+        if self.is_writer {
+            self.review_soon(cx);
+        }
+    }
+
+    fn review_in(&mut self, cx: &mut LayerContext<'_>, delay: Duration) {
+        if self.next_review.is_none_or(|next| cx.now() + delay < next) {
+            self.next_review = Some(cx.now() + delay);
+            set_timer(cx, timer::REVIEW, delay);
+        }
+    }
+}
+
+/// Joins the contacts in a summary that are not live members.
+pub(super) fn heal(cx: &mut LayerContext<'_>, summary: &Summary) {
+    let missing = summary.contacts.iter().filter(|contact| !cx.is_present(contact));
+    cx.join(missing.cloned().collect());
+}
+
+impl Cells {
+    /// Handles a member of another cell that a seed or a join has led to.
+    pub(super) fn introduced(&mut self, cx: &mut LayerContext<'_>, seed: SocketAddr) {
+        let is_first = self.placement.seed.replace(seed).is_none();
+        if self.placement.is_placed() {
+            if directory(cx).len() < 2 {
+                // The seeds responded late. Until their directory arrives, "all cells" would mean only this one.
+                self.placement.stage = Stage::Settling(cx.now() + PATIENCE);
+                cx.fleet().is_placed = false;
+                self.placement.review_soon(cx);
+            }
+            self.compare_with_seed(cx, seed);
+        } else if is_first {
+            self.greet(cx, seed, Intent::LookUp);
+        }
+    }
+
+    pub(super) fn review(&mut self, cx: &mut LayerContext<'_>) {
+        self.placement.next_review = None;
+        if !cx.is_alive() {
+            return self.federation.represent(cx, 0);
+        }
+        let roster = Roster::of(cx);
+        let rank = roster.contacts().iter().position(|contact| contact.name == cx.own_name());
+        self.placement.is_writer = rank == Some(0);
+        let listing = directory(cx).get(&self.own.name, cx.now());
+        if let Some(listing) = listing.as_ref().filter(|_| self.placement.is_writer && !cx.is_joining()) {
+            let is_recent = |(version, at)| version == listing.version && cx.now().since(at) < HEAL_PERIOD;
+            if !self.placement.healed.is_some_and(is_recent) {
+                self.placement.healed = Some((listing.version, cx.now()));
+                heal(cx, &listing.summary);
+            }
+        }
+        if !self.settle(cx) {
+            return self.placement.review_soon(cx);
+        }
+        self.federation.represent(cx, if rank.is_some() { roster.contacts().len() } else { 0 });
+        if self.placement.is_writer {
+            let delay = self.publish(cx, &roster, listing.as_ref());
+            self.placement.review_in(cx, delay.min(HEAL_PERIOD));
+        }
+    }
+
+    /// Advances a newcomer through its stages. Returns true once it is placed.
+    fn settle(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        let (now, has_replicas) = (cx.now(), cx.entries().nth(1).is_some());
+        let (has_caught_up, is_importing) = store(cx, |kv, cx| (kv.has_caught_up(), kv.is_importing(cx)));
+        let is_busy = cx.is_joining() || is_importing || self.federation.streams() > 0;
+        let lacks_fleet = self.placement.seed.is_some() && directory(cx).len() < 2;
+        self.placement.stage = match self.placement.stage {
+            Stage::Placed => return true,
+            _ if has_replicas && has_caught_up && !lacks_fleet => Stage::Placed,
+            Stage::Starting => Stage::Waiting(now + jitter(cx, FOUNDING_WAIT)),
+            Stage::Waiting(until) if now >= until => {
+                if let Some(seed) = self.placement.seed {
+                    self.compare_with_seed(cx, seed);
+                }
+                Stage::Settling(now + PATIENCE)
+            }
+            Stage::Settling(until) if now >= until || !is_busy && (has_caught_up || !has_replicas) => {
+                Stage::Placed
+            }
+            stage => stage,
+        };
+        cx.fleet().is_placed = self.placement.is_placed();
+        self.placement.is_placed()
+    }
+
+    /// Writes the summary if it is due. Returns the delay until the next review.
+    fn publish(&mut self, cx: &mut LayerContext<'_>, roster: &Roster, listing: Option<&Listing>) -> Duration {
+        let summary = roster.summary();
+        let since_written = self.placement.written.map_or(Duration::MAX, |at| cx.now().since(at));
+        if let Some(Listing { summary: listed, age, is_contested, version, .. }) = listing {
+            if !is_contested && *age < RENEW_AFTER && !roster.outdates(listed) {
+                return RENEW_AFTER.saturating_sub(*age);
+            }
+            let has_strangers = listed.contacts.iter().any(|contact| !cx.is_listed(&contact.name));
+            let is_tried = self.placement.healed.is_some_and(|(healed, _)| healed == *version);
+            if has_strangers && (cx.is_joining() || !is_tried) {
+                // This summary may be the only trace of another part of the cell.
+                return REVIEW_DELAY;
+            }
+            // A writer that this member cannot reach has overwritten its last summary.
+            let is_rivals = *age < since_written
+                && since_written < 2 * YIELD
+                && listed.contacts.iter().all(|contact| !cx.is_present(contact));
+            if is_rivals && listed.live >= summary.live && *age < YIELD {
+                return YIELD.saturating_sub(*age);
+            }
+        } else if directory(cx).len() >= CELLS_MAX {
+            cx.notice(Level::Error, Subsystem::Serf, "cells_full", || {
+                format!(
+                    "the fleet already has {CELLS_MAX} cells, so the other cells cannot learn of this cell; \
+                    delete the shared keys of cells that no longer exist"
+                )
+            });
+            return HEAL_PERIOD;
+        }
+        let Placement { gap, written, seed, .. } = &mut self.placement;
+        if since_written < *gap {
+            return gap.saturating_sub(since_written);
+        }
+        *gap = if since_written < *gap * 2 { (*gap * 2).min(GAP_MAX) } else { GAP_MIN };
+        let is_first = written.replace(cx.now()).is_none();
+        cx.counters().cell_summaries_written += 1;
+        let key = Directory::key(&self.own.name);
+        store(cx, |kv, cx| kv.put_lease(cx, &key, summary.to_string().into(), LEASE));
+        if let Some(seed) = seed.filter(|_| is_first) {
+            // Other newcomers query the seed, and the directory may have no other cell yet.
+            self.compare_with_seed(cx, seed);
+        }
+        RENEW_AFTER
+    }
+}

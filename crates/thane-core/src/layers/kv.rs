@@ -1,0 +1,232 @@
+//! A replicated key-value store, built on CRDTs: always writable, eventually consistent.
+//!
+//! [`Kv`] is a layer of the core. Every member has a replica of all keys, which it can read and write at any time, even
+//! during a partition.
+//!
+//! * A write is identified by a [`Dot`]: its writer and a sequence number. It replaces the writes that its author saw.
+//! * Each replica has a version vector of the dots that it has seen (`version_vector`), so deletions need no
+//!   tombstones: if a replica has seen a write but no longer has it, the write was deleted.
+//! * Changes are gossiped until a [stop rule](crate::stop) ends their spread. Large values are fetched instead.
+//!   Anti-entropy repairs anything that gossip missed (`anti_entropy`) by comparing hash trees of the keys.
+//! * A replica knows whether it is loading, current or stale (`freshness`).
+//! * With storage, replicas survive restarts (`persistence`).
+//!
+//! Applications write with [commands](command), and read through a [`View`].
+
+mod anti_entropy;
+pub mod command;
+mod contents;
+mod entry;
+mod execute;
+mod freshness;
+#[cfg(test)]
+mod golden;
+mod hash_tree;
+mod identity;
+pub mod limits;
+mod messages;
+mod persistence;
+mod replica;
+mod shared;
+mod version_vector;
+mod view;
+mod watches;
+mod write;
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+
+use self::command::KvCommand;
+use self::contents::Contents;
+pub use self::entry::{Entry, Value};
+use self::identity::Identity;
+pub(crate) use self::messages::Digests;
+use self::replica::Replica;
+pub use self::shared::DIRECTORY_PREFIX;
+use self::shared::Scope;
+use self::version_vector::VersionVector;
+pub use self::view::{Update, View, Watch};
+pub use self::write::{Dot, Kind};
+use crate::api::event::Event;
+use crate::api::output::StreamId;
+use crate::layer::{Heard, Layer, LayerContext, Talk};
+use crate::layers::command::execute_encoded;
+pub use crate::layers::replication::expect_join;
+use crate::layers::replication::{PeerState, handle_expect_join};
+
+/// The layer's number on the wire.
+pub const NUMBER: u8 = 18;
+/// The layer number of the [shared store](Kv::shared).
+pub const SHARED_NUMBER: u8 = 20;
+/// The number of the [system store](Kv::system).
+pub const SYSTEM_NUMBER: u8 = 22;
+
+/// Timers of this layer.
+mod timer {
+    pub(super) use crate::layers::replication::timer::{COMPARE, DISK, ROUND};
+
+    pub(super) const END: u64 = crate::layers::replication::timer::OWN;
+    pub(super) const IDENTITY: u64 = END + 1;
+    pub(super) const FRESHNESS: u64 = END + 2;
+}
+
+/// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Memory {
+    contents: Contents,
+    seen: VersionVector,
+    identity: Identity,
+    latest: u64,
+}
+
+/// The key-value store of one member.
+#[derive(Debug, Default)]
+pub struct Kv {
+    view: View,
+    replica: Replica,
+}
+
+impl Kv {
+    /// The system store: a separate instance for the records that Thane itself keeps for the whole cluster, such as
+    /// external services. A node runs it if its [capabilities](crate::Config::abilities) include this layer.
+    pub fn system() -> Self {
+        let mut kv = Self::default();
+        kv.replica.scope = Scope::System;
+        kv
+    }
+
+    /// A view of the store that any thread can read.
+    pub fn view(&self) -> View {
+        self.view.clone()
+    }
+
+    /// Creates a store that uses the given writer ID and never detects that another member shares it. The store loses
+    /// writes, so tests can use it to verify their checker.
+    #[doc(hidden)]
+    pub fn writing_as(writer: u64) -> Self {
+        let mut kv = Self::default();
+        kv.replica.identity.author.writer = writer;
+        kv.blind();
+        kv
+    }
+
+    /// Returns a copy of the replica's in-memory state.
+    #[doc(hidden)]
+    pub fn memory(&self) -> Memory {
+        let Replica { seen, identity, latest, .. } = &self.replica;
+        let (seen, identity, latest) = (seen.clone(), identity.clone(), *latest);
+        Memory { contents: self.view.read().clone(), seen, identity, latest }
+    }
+
+    /// Restores the replica in memory, as when a virtual machine is restored from a snapshot.
+    #[doc(hidden)]
+    pub fn set_back(&mut self, memory: Memory) {
+        let mut contents = self.view.change();
+        let watches = std::mem::take(&mut contents.watches);
+        *contents = memory.contents;
+        contents.watches = watches;
+        let Replica { seen, identity, latest, .. } = &mut self.replica;
+        (*seen, *identity, *latest) = (memory.seen, memory.identity, memory.latest);
+        self.replica.anti_entropy.break_off();
+        self.replica.forget_news();
+    }
+
+    /// Starts with the contents of another replica, and shares their memory until they change.
+    #[doc(hidden)]
+    pub fn start_from(&mut self, memory: &Memory) {
+        *self.view.change() = memory.contents.clone();
+        (self.replica.seen, self.replica.latest) = (memory.seen.clone(), memory.latest);
+        self.replica.anti_entropy.complete();
+        self.replica.judge.compared("", PeerState::Current);
+    }
+
+    /// Disables the detection of reused dots, to verify that a checker finds the resulting lost writes.
+    #[doc(hidden)]
+    pub fn blind(&mut self) {
+        self.replica.identity.is_blind = true;
+    }
+
+    /// Runs a closure on the replica, and persists its changes.
+    fn with<R>(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        run: impl FnOnce(&mut Replica, &mut LayerContext<'_>, &mut Contents) -> R,
+    ) -> R {
+        let contents = &mut self.view.change();
+        contents.place();
+        contents.now = cx.now();
+        let result = run(&mut self.replica, cx, contents);
+        self.replica.correct_counters(cx, contents);
+        contents.epoch = self.replica.epoch;
+        self.replica.forget_oldest_writers(cx);
+        self.replica.keep(cx, contents);
+        self.replica.review_comparisons(cx);
+        self.view.publish(contents, self.replica.judge.verdict());
+        result
+    }
+}
+
+impl Layer for Kv {
+    crate::layer::forward_deprecated!(hear, talk, kept);
+
+    fn number(&self) -> u8 {
+        self.replica.scope.terms().layer
+    }
+
+    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+        self.with(cx, |replica, cx, contents| replica.hear(cx, contents, message))
+    }
+
+    fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
+        self.with(cx, |replica, cx, contents| replica.exchange(cx, contents, heard))
+    }
+
+    fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
+        self.with(cx, |replica, cx, contents| match timer {
+            timer::ROUND => replica.round(cx),
+            timer::DISK => replica.retry_disk(),
+            timer::IDENTITY => replica.ask_for_fingerprints(cx, contents),
+            timer::FRESHNESS => replica.freshness_round(cx, contents),
+            timer::END => {
+                replica.end(cx, contents);
+                Replica::schedule_expiry(cx, contents);
+            }
+            _ => replica.compare(cx, contents),
+        });
+    }
+
+    fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        if handle_expect_join(cx, command) {
+            return Ok(Bytes::new());
+        }
+        execute_encoded::<KvCommand>(self, cx, command)
+    }
+
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
+        self.with(cx, |replica, cx, _| replica.record_written(cx, result));
+        self.replica.wake_sessions(cx, &self.view.read());
+    }
+
+    fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
+        if matches!(event, Event::Joined(_)) {
+            self.replica.members_joined(cx);
+        }
+        self.replica.judge.member_changed(cx, self.replica.judged(), event);
+        self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
+    }
+
+    fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
+        self.replica.judge.review(cx, self.replica.judged());
+        self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
+    }
+
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+        self.with(cx, |replica, cx, contents| {
+            replica.imports.begin_message(stream);
+            replica.talk(cx, contents, stream, what);
+            replica.gossip_imports(cx);
+        });
+    }
+}

@@ -1,0 +1,295 @@
+//! Execution of commands from the application.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Kv;
+use super::command::{Action, Edit, KvAnswer, KvCommand, Status};
+use super::contents::{Contents, milliseconds};
+use super::entry::version;
+use super::limits::{COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PARTS_MAX, WRITE_COST};
+use super::messages::{Change, is_key};
+use super::replica::Replica;
+use super::shared::{DIRECTORY_PREFIX, Scope, Terms};
+use super::write::{Dot, Kind, Payload, Write};
+use crate::Error;
+use crate::layer::LayerContext;
+use crate::layers::command::Command;
+use crate::layers::replication::Verdict;
+use crate::util::digest::mix;
+use crate::util::time::Time;
+
+const DAY: u64 = 86_400_000;
+/// Minimum duration of a lease.
+const LASTS_MIN: Duration = Duration::from_millis(1);
+
+impl Command for KvCommand {
+    type Layer = Kv;
+    type Answer = KvAnswer;
+
+    fn execute(self, kv: &mut Kv, cx: &mut LayerContext<'_>) -> Result<KvAnswer, Error> {
+        if matches!(self, Self::Restore { .. }) {
+            // More rows may follow. The index is built once, after the last of them.
+            kv.replica.execute(cx, &mut kv.view.change(), self)
+        } else {
+            kv.with(cx, |replica, cx, contents| replica.execute(cx, contents, self))
+        }
+    }
+}
+
+impl Replica {
+    fn execute(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        command: KvCommand,
+    ) -> Result<KvAnswer, Error> {
+        Ok(match command {
+            KvCommand::Begin { epoch } => {
+                self.set_clock(Time::ZERO, epoch);
+                KvAnswer::Done
+            }
+            KvCommand::Restore { rows } => {
+                self.judge.has_own_data |= !rows.is_empty();
+                self.restore(cx, contents, &rows).map_err(Error::internal)?;
+                KvAnswer::Done
+            }
+            KvCommand::Keep => {
+                self.enable_persistence();
+                Self::schedule_expiry(cx, contents);
+                KvAnswer::Done
+            }
+            KvCommand::Write { now, edits } => {
+                self.set_clock(cx.now(), now);
+                self.edit(cx, contents, edits)?
+            }
+            KvCommand::Status => KvAnswer::Status(self.status(cx, contents)),
+        })
+    }
+
+    fn status(&self, cx: &LayerContext<'_>, contents: &Contents) -> Status {
+        Status {
+            keys: contents.len() as u64,
+            bytes: contents.bytes(),
+            conflicts: contents.clashes() as u64,
+            writers: self.seen.writers() as u64,
+            watches: contents.watches.len() as u64,
+            spreading: self.rumors.len() as u64,
+            is_complete: self.anti_entropy.is_complete(cx) && self.judge.verdict() != Verdict::Loading,
+            to_come: self.anti_entropy.to_come(),
+            differs: self.anti_entropy.differs(cx.now()).as_secs(),
+            is_kept: self.persistence.is_well(),
+        }
+    }
+
+    /// Applies all edits, or none.
+    fn edit(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        edits: Vec<Edit>,
+    ) -> Result<KvAnswer, Error> {
+        if edits.len() > EDITS_MAX {
+            return Err(Error::invalid(format!(
+                "the request has {} edits, but the limit is {EDITS_MAX}",
+                edits.len()
+            )));
+        }
+        for (at, edit) in (0..).zip(&edits) {
+            let present = contents.get(&edit.key);
+            let found = if present.is_empty() { 0 } else { version(present) };
+            if edit.expects.is_some_and(|expected: u64| expected != found) {
+                return Ok(KvAnswer::Differs { edit: at });
+            }
+        }
+        self.check(contents, &edits)?;
+        let mut sums = Vec::new();
+        let mut has_changed = false;
+        for Edit { key, action, lasts, .. } in edits {
+            if let Some(change) = self.change(cx, contents, &key, action, lasts, &mut sums) {
+                self.write(cx, contents, change);
+                has_changed = true;
+            }
+        }
+        let number = self.persistence.number_of(has_changed);
+        if let Some(failure) = self.persistence.failure() {
+            cx.tell(&failure.encode());
+        }
+        Ok(KvAnswer::Written { number, sums })
+    }
+
+    /// Checks that the edits can be applied in sequence.
+    fn check(&self, contents: &Contents, edits: &[Edit]) -> Result<(), Error> {
+        let Terms { name: store, keys_max, bytes_max, value_bytes_max, .. } = self.scope.terms();
+        // The kind and the number of parts of each key, after the edits so far.
+        let mut keys = BTreeMap::new();
+        let (mut count, mut bytes) = (contents.len(), contents.bytes());
+        for Edit { key, action, lasts, .. } in edits {
+            if lasts.is_some_and(|lasts| lasts < LASTS_MIN) {
+                return Err(Error::invalid(format!(
+                    "{key:?} would expire too soon: its lifetime must be at least {LASTS_MIN:?}"
+                )));
+            }
+            if !is_key(key) {
+                return Err(Error::invalid(format!(
+                    "{key:?} is not a valid key: it must have 1 to {KEY_BYTES_MAX} bytes and no control characters"
+                )));
+            }
+            if self.scope == Scope::Fleet && key.starts_with(DIRECTORY_PREFIX) && *action != Action::Delete {
+                return Err(Error::invalid(format!(
+                    "{key:?} is reserved for the directory of cells; choose a key that does not begin with {DIRECTORY_PREFIX:?}"
+                )));
+            }
+            let (name, value): (&str, &[u8]) = match action {
+                Action::Put(value) => ("", value),
+                Action::Insert(name) | Action::Remove(name) | Action::RemoveField(name) => (name, &[]),
+                Action::PutField(name, value) => (name, value),
+                Action::Delete | Action::Count(_) => ("", &[]),
+            };
+            if value.len() > value_bytes_max {
+                return Err(Error::invalid(format!(
+                    "the value of {key:?} has {} bytes, but the limit is {value_bytes_max}",
+                    value.len()
+                )));
+            }
+            if name.len() > NAME_BYTES_MAX {
+                return Err(Error::invalid(format!(
+                    "an element or field of {key:?} has {} bytes, but the limit is {NAME_BYTES_MAX}",
+                    name.len()
+                )));
+            }
+            let present = contents.get(key);
+            let before = keys.entry(key).or_insert_with(|| {
+                (present.iter().max_by_key(|it| it.age()).and_then(|it| it.what.kind()), present.len())
+            });
+            let needed = match action {
+                Action::Put(_) | Action::Delete => None,
+                Action::Count(_) => Some(Kind::Counter),
+                Action::Insert(_) | Action::Remove(_) => Some(Kind::Set),
+                Action::PutField(..) | Action::RemoveField(_) => Some(Kind::Map),
+            };
+            if let (Some(is), Some(needed)) = (before.0, needed)
+                && is != needed
+            {
+                return Err(Error::conflict(format!(
+                    "{key:?} is a {is}, not a {needed}; delete it first, or use another key"
+                )));
+            }
+            let adds = matches!(
+                action,
+                Action::Put(_) | Action::Count(_) | Action::Insert(_) | Action::PutField(..)
+            );
+            if adds {
+                count += usize::from(before.0.is_none());
+                bytes += (key.len() + name.len() + value.len()) as u64 + WRITE_COST;
+                let parts_max = if needed == Some(Kind::Counter) { COUNTER_PARTS_MAX } else { PARTS_MAX };
+                if needed.is_some()
+                    && before.1 >= parts_max
+                    && !has_place(present, action, self.identity.author.writer)
+                {
+                    return Err(Error::conflict(format!(
+                        "{key:?} already has the maximum of {parts_max} parts"
+                    )));
+                }
+            }
+            *before = match action {
+                Action::Put(_) => (Some(Kind::Register), 1),
+                Action::Delete => (None, 0),
+                Action::Remove(_) | Action::RemoveField(_) => *before,
+                _ => (needed, before.1 + 1),
+            };
+            if adds && (count > keys_max || bytes > bytes_max && bytes > contents.bytes() + 64) {
+                return Err(Error::overloaded(format!(
+                    "{store} is full: {} of {keys_max} keys, and {} of {} MiB; delete keys that are no longer needed",
+                    contents.len(),
+                    contents.bytes() >> 20,
+                    bytes_max >> 20
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the change that an edit makes to a key, or `None` if it changes nothing.
+    pub(super) fn change(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        key: &str,
+        action: Action,
+        lasts: Option<Duration>,
+        sums: &mut Vec<i64>,
+    ) -> Option<Change> {
+        let present = contents.get(key);
+        let at_place = |what: &Payload| -> Vec<Dot> {
+            let same = present.iter().filter(|write: &&Write| write.what.place() == what.place());
+            same.map(|write| write.dot).collect()
+        };
+        let all = || present.iter().map(|write| write.dot).collect::<Vec<Dot>>();
+        let (what, replaces) = match action {
+            Action::Put(value) => (Some(Payload::register(&value)), all()),
+            Action::Delete => (None, all()),
+            Action::Count(by) => {
+                // A PN-counter: each writer has its own subtotal, and the value is their sum.
+                let writer = self.identity.author.writer;
+                let ours = present.iter().find(|write| write.dot.writer == writer);
+                let before = ours.map_or(0, |write| write.what.count());
+                let others = present.iter().filter(|write| Some(*write) != ours);
+                let sum = before.saturating_add(by);
+                sums.push(others.map(|write| write.what.count()).fold(sum, i64::saturating_add));
+                (Some(Payload::counter(sum)), ours.map(|write| write.dot).into_iter().collect())
+            }
+            Action::Insert(text) => {
+                let what = Payload::element(&text);
+                let replaces = at_place(&what);
+                (Some(what), replaces)
+            }
+            Action::Remove(text) => (None, at_place(&Payload::element(&text))),
+            Action::PutField(name, value) => {
+                let what = Payload::field(&name, &value);
+                let replaces = at_place(&what);
+                (Some(what), replaces)
+            }
+            Action::RemoveField(name) => (None, at_place(&Payload::field(&name, &[]))),
+        };
+        if what.is_none() && replaces.is_empty() {
+            return None;
+        }
+        let write = what.map(|what| {
+            let time = self.next_time(cx.now());
+            // Measured from the write's timestamp, so that every replica knows the duration regardless of its own
+            // clock.
+            let until = lasts.map_or(0, |lasts| (time / 1000).saturating_add(milliseconds(lasts)));
+            Write { dot: self.next_dot(cx), time, until, what }
+        });
+        Some(Change { key: Arc::from(key), write, replaces, prints: Vec::new() })
+    }
+
+    /// Allocates the dot for a new write. Each process is a separate writer, so no dot repeats even if the disk is
+    /// lost.
+    pub(super) fn next_dot(&mut self, cx: &mut LayerContext<'_>) -> Dot {
+        if self.identity.author.writer == 0 {
+            let day = self.clock(cx.now()) / DAY;
+            let random = u64::from(cx.random()) << 32 | u64::from(cx.random());
+            // Clones of one memory image draw the same random number, but are unlikely to do so at the same time.
+            let chance =
+                mix(random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)) >> 16;
+            self.identity.author.writer = day.min(u64::from(u16::MAX)) << 48 | chance;
+        }
+        self.judge.has_own_data = true;
+        let author = &mut self.identity.author;
+        author.last += 1;
+        Dot { writer: author.writer, number: author.last }
+    }
+}
+
+/// Whether the slot that the action writes to exists.
+fn has_place(present: &[Write], action: &Action, writer: u64) -> bool {
+    match action {
+        Action::Count(_) => present.iter().any(|write| write.dot.writer == writer),
+        Action::Insert(name) => present.iter().any(|write| write.what.name() == name),
+        Action::PutField(name, _) => present.iter().any(|write| write.what.name() == name),
+        _ => false,
+    }
+}

@@ -1,0 +1,134 @@
+//! Pins the encoding of the store's messages and commands with hashes, because other releases and recordings depend on
+//! it.
+
+use std::time::Duration;
+
+use super::command::{Action, Edit, KvCommand, OnDisk};
+use super::hash_tree::HashRange;
+use super::messages::{Change, ChangeId, Digests, Message, Part, SHORT, WriteRef, read};
+use super::version_vector::PARTS;
+use super::write::{Dot, Payload, Write};
+use crate::util::drawn::{Drawn, hash_of};
+
+impl Drawn {
+    fn dot(&mut self) -> Dot {
+        Dot { writer: self.number(), number: 1 + self.below(1 << 55) }
+    }
+
+    fn payload(&mut self) -> Payload {
+        match self.below(4) {
+            0 => Payload::register(&self.bytes()),
+            1 => Payload::counter(self.number() as i64),
+            2 => Payload::element(&self.text()),
+            _ => Payload::field(&self.text(), &self.bytes()),
+        }
+    }
+
+    fn write(&mut self) -> Write {
+        Write { dot: self.dot(), time: self.below(1 << 57), until: self.number(), what: self.payload() }
+    }
+
+    fn change(&mut self) -> Change {
+        let replaces = self.list(Self::dot);
+        let has_prints = !replaces.is_empty() && self.flag();
+        let prints = replaces.iter().filter(|_| has_prints).map(|_| self.number() as u32).collect();
+        Change { key: self.name(), write: self.option(Self::write), replaces, prints }
+    }
+
+    fn change_id(&mut self) -> ChangeId {
+        ChangeId { dot: self.dot(), deletes: self.flag() }
+    }
+
+    fn digests(&mut self) -> Digests {
+        Digests { contents: self.number(), seen: self.number() }
+    }
+
+    fn refs(&mut self) -> Vec<WriteRef> {
+        self.list(|it| WriteRef { hash: it.number(), dot: it.dot() })
+    }
+
+    fn prints(&mut self) -> Vec<(u64, u64)> {
+        self.list(|it| (it.number(), it.number()))
+    }
+
+    fn sums(&mut self) -> Vec<u64> {
+        (0..PARTS).map(|_| self.number() & SHORT).collect()
+    }
+
+    fn span(&mut self) -> HashRange {
+        (0..self.below(11)).fold(HashRange::ALL, |span, _| span.part(self.below(64) as usize))
+    }
+
+    fn store_part(&mut self) -> Part {
+        match self.below(19) {
+            0 => Part::Change { hops: self.number() as u32, change: self.change() },
+            1 => {
+                let (id, hash) = (self.change_id(), self.option(Self::number));
+                Part::Notice { hops: self.number() as u32, id, hash }
+            }
+            2 => Part::Ask(self.change_id()),
+            3 => Part::Compare(self.digests()),
+            4 => Part::Same,
+            5 => Part::Differ(self.digests()),
+            6 => Part::Fingerprints { writer: self.number(), prints: self.prints() },
+            7 => Part::Known { writer: self.number(), prints: self.prints() },
+            8 => Part::VersionVectorHashes(self.sums()),
+            9 => Part::VersionVector(self.list(|it| (it.number(), it.intervals()))),
+            10 => Part::Hashes { span: self.span(), sums: self.sums() },
+            11 => Part::Dots { span: self.span(), refs: self.refs() },
+            12 => Part::Copy { from: self.number(), until: self.number() },
+            13 => Part::Left { from: self.number(), until: self.number(), keys: self.number() },
+            14 => Part::Later(self.span()),
+            15 => Part::Want(self.refs()),
+            16 => Part::Offer(self.refs()),
+            17 => Part::Dead(self.refs()),
+            _ => {
+                let (key, writes) = (self.name(), self.list(Self::write));
+                Part::Writes { key, writes, left: self.list(Self::number) }
+            }
+        }
+    }
+
+    fn edit(&mut self) -> Edit {
+        let action = match self.below(7) {
+            0 => Action::Put(self.bytes()),
+            1 => Action::Delete,
+            2 => Action::Count(self.number() as i64),
+            3 => Action::Insert(self.text()),
+            4 => Action::Remove(self.text()),
+            5 => Action::PutField(self.text(), self.bytes()),
+            _ => Action::RemoveField(self.text()),
+        };
+        let (expects, lasts) = (self.option(Self::number), self.option(Self::number));
+        Edit { key: self.text(), action, expects, lasts: lasts.map(Duration::from_millis) }
+    }
+}
+
+#[test]
+fn messages_keep_their_bytes() {
+    let draw = |it: &mut Drawn| (it.text(), vec![it.store_part(), it.store_part()]);
+    let write = |(by, parts): &(String, Vec<Part>)| {
+        let mut message = Message::by(by);
+        for part in parts {
+            message.push(part);
+        }
+        message.into_bytes().into()
+    };
+    let hash = hash_of(draw, write, |bytes| read(bytes).map(|(by, parts)| (by.to_owned(), parts)));
+    assert_eq!(hash, 0xd242_f025_ce37_5bbd);
+}
+
+#[test]
+fn commands_keep_their_bytes() {
+    let draw = |it: &mut Drawn| match it.below(5) {
+        0 => KvCommand::Begin { epoch: it.number() },
+        1 => KvCommand::Restore { rows: it.list(|it| (it.bytes(), it.bytes())) },
+        2 => KvCommand::Keep,
+        3 => KvCommand::Status,
+        _ => KvCommand::Write { now: it.number(), edits: it.list(Drawn::edit) },
+    };
+    assert_eq!(hash_of(draw, KvCommand::encode, KvCommand::decode), 0x7c0b_23de_d732_db93);
+    let draw = |it: &mut Drawn| OnDisk { number: it.number(), failed: it.number(), reason: it.text() };
+    let hash = hash_of(draw, |it| it.encode().into(), |bytes| OnDisk::decode(bytes));
+    assert_eq!(hash, 0x8c0e_818b_c8fc_308c);
+}

@@ -1,0 +1,536 @@
+//! Detection of and recovery from reused dots.
+//!
+//! A virtual machine that is restored to a memory snapshot reuses sequence numbers, and so does a clone that runs
+//! alongside the original. Other replicas have already seen these dots, and would ignore the new writes.
+//!
+//! * Replicas remember a [fingerprint](print_of) of each recent write. In a comparison, each replica sends a sample of
+//!   its own fingerprints, and the peer reports any that it knows with different contents.
+//! * A writer that learns of such a dot, or of a sequence number beyond its latest, switches to a new writer ID. It
+//!   requests the fingerprints that other members know for the old ID, which show where the two histories diverge.
+//! * It then repeats the writes that it made after that point, and forgets the old dots, so that it receives the writes
+//!   that other replicas have under those dots.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::anti_entropy::Purpose;
+use super::command::Action;
+use super::contents::{Contents, hash_of};
+use super::messages::{Change, Message, Part, WriteRef};
+use super::replica::Replica;
+use super::timer;
+use super::write::{Dot, Kind, Write};
+use crate::api::notice::{self, Level};
+use crate::layer::LayerContext;
+use crate::util::digest::mix;
+
+/// Maximum number of local writes that are retained so that they can be repeated if their dots were reused.
+const OWN_MAX: usize = 8192;
+/// Maximum total size of the retained values, in bytes.
+const OWN_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of recent writes, from all members, whose fingerprints are kept.
+const PRINTS_MAX: usize = 1 << 15;
+/// The number of local fingerprints in each comparison.
+const SAMPLE: usize = 6;
+/// The number of members that must report their fingerprints, if the cluster has enough. Each may have missed writes.
+const WITNESSES: usize = 3;
+/// Maximum number of request rounds. Earlier releases keep no fingerprints, so the writer then relies on the reports
+/// that it has received.
+const ASKED_MAX: u32 = 3;
+/// Time between two rounds.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// The number of replicas that must match before the correction of counters is complete.
+const SAME_MIN: u32 = 3;
+
+/// Placeholder for a write that was seen, but whose fingerprint is unknown.
+const UNKNOWN: u64 = 0;
+/// The bits of a fingerprint that come from the key.
+const KEY: u64 = 0xffff_ffff_0000_0000;
+
+/// Computes a fingerprint that distinguishes writes with the same dot. `hash` is the hash of the key.
+pub(super) fn print_of(hash: u64, write: &Write) -> u64 {
+    let what = write.what.bytes();
+    let beginning = thane_wire::gossip::digest(&what[..what.len().min(64)]);
+    hash & KEY | mix(mix(write.time) ^ beginning ^ what.len() as u64) & !KEY
+}
+
+/// The bits of a fingerprint that come from the value and its time.
+pub(super) fn short(print: u64) -> u32 {
+    (print & !KEY) as u32
+}
+
+/// Fingerprints of recent writes of all members.
+#[derive(Debug, Clone, Default)]
+struct Fingerprints {
+    all: BTreeMap<Dot, u64>,
+    order: VecDeque<Dot>,
+}
+
+impl Fingerprints {
+    fn add(&mut self, dot: Dot, print: u64) {
+        if self.all.insert(dot, print).is_none() {
+            self.order.push_back(dot);
+        }
+        if self.order.len() > PRINTS_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.all.remove(&oldest);
+        }
+    }
+
+    fn of(&self, writer: u64) -> Vec<(u64, u64)> {
+        let all = self.all.range(Dot { writer, number: 0 }..=Dot { writer, number: u64::MAX });
+        all.map(|(dot, print)| (dot.number, *print)).collect()
+    }
+}
+
+/// A recent write by this member.
+#[derive(Debug, Clone)]
+struct OwnWrite {
+    key: Arc<str>,
+    print: u64,
+    /// `None` once it was replaced.
+    write: Option<Write>,
+    /// For a counter, the number of the write that it continues, and its sum.
+    before: Option<(u64, i64)>,
+}
+
+/// A writer ID, and the writes made under it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Author {
+    /// The writer id; 0 before the first write.
+    pub(super) writer: u64,
+    /// The sequence number of the last write.
+    pub(super) last: u64,
+    recent: BTreeMap<u64, OwnWrite>,
+    bytes: usize,
+    /// Up to this number, other replicas are known to have the writes.
+    shared: u64,
+    /// The number of the last write when digests were last sent.
+    compared: u64,
+    /// Live writes that another replica has reported as deleted. It may have meant a different write with the same dot.
+    accused: BTreeSet<u64>,
+}
+
+impl Author {
+    /// Records that these writes were replaced or deleted.
+    fn replaced(&mut self, dots: &[Dot]) {
+        for dot in dots.iter().filter(|dot| dot.writer == self.writer) {
+            let replaced = self.recent.get_mut(&dot.number).and_then(|own| own.write.take());
+            self.bytes -= replaced.map_or(0, |write| write.what.len());
+        }
+    }
+
+    fn wrote(&mut self, present: &[Write], Change { key, write, replaces, .. }: &Change) {
+        self.replaced(replaces);
+        let Some(write) = write else { return };
+        let ours = replaces.iter().filter(|dot| dot.writer == self.writer);
+        let continued = present
+            .iter()
+            .find(|it| it.what.kind() == Some(Kind::Counter) && ours.clone().any(|dot| *dot == it.dot));
+        let own = OwnWrite {
+            key: Arc::clone(key),
+            print: print_of(hash_of(key), write),
+            write: Some(write.clone()),
+            before: continued.map(|it| (it.dot.number, it.what.count())),
+        };
+        self.bytes += write.what.len();
+        self.recent.insert(write.dot.number, own);
+        while (self.recent.len() > OWN_MAX || self.bytes > OWN_BYTES_MAX)
+            && let Some((_, oldest)) = self.recent.pop_first()
+        {
+            self.bytes -= oldest.write.map_or(0, |write| write.what.len());
+        }
+    }
+
+    /// Whether a dot has this writer's ID but is not one of its writes. `print` is the known fingerprint, with a mask
+    /// of the bits to compare.
+    fn is_foreign(&self, dot: Dot, print: Option<(u64, u64)>) -> bool {
+        let differs =
+            |(print, known)| self.recent.get(&dot.number).is_some_and(|own| (own.print ^ print) & known != 0);
+        dot.writer == self.writer && (dot.number > self.last || print.is_some_and(differs))
+    }
+
+    /// The numbers in a part of a message that another process has used under this writer id.
+    fn foreign_in(&self, part: &Part) -> Vec<u64> {
+        let refs = |refs: &[WriteRef]| {
+            let foreign = refs.iter().filter(|it| self.is_foreign(it.dot, Some((it.hash, KEY))));
+            foreign.map(|it| it.dot.number).collect()
+        };
+        let write = |key: &str, write: &Write| {
+            let is_ours = write.dot.writer == self.writer;
+            let print = is_ours.then(|| (print_of(hash_of(key), write), u64::MAX));
+            self.is_foreign(write.dot, print).then_some(write.dot.number)
+        };
+        match part {
+            Part::Change { change, .. } => {
+                let replaced = change.replaced().filter(|(dot, print)| {
+                    self.is_foreign(*dot, (*print != 0).then_some((u64::from(*print), !KEY)))
+                });
+                let written = change.write.iter().filter_map(|it| write(&change.key, it));
+                written.chain(replaced.map(|(dot, _)| dot.number)).collect()
+            }
+            Part::Writes { key, writes, .. } => writes.iter().filter_map(|it| write(key, it)).collect(),
+            Part::Notice { id, .. } if self.is_foreign(id.dot, None) => vec![id.dot.number],
+            Part::Dots { refs: it, .. } | Part::Offer(it) | Part::Dead(it) | Part::Want(it) => refs(it),
+            Part::VersionVector(writers) => {
+                let ours = writers.iter().filter(|(writer, _)| *writer == self.writer);
+                ours.map(|(_, seen)| seen.end() - 1).filter(|highest| *highest > self.last).collect()
+            }
+            Part::Known { writer, prints } => {
+                let dot = |number| Dot { writer: *writer, number };
+                let print = |print| (print != UNKNOWN).then_some((print, u64::MAX));
+                let foreign = prints.iter().filter(|(at, it)| self.is_foreign(dot(*at), print(*it)));
+                foreign.map(|(number, _)| *number).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// The write that a counter continued before the histories diverged, and its sum.
+    fn base(&self, number: u64, parted: u64) -> Option<(u64, i64)> {
+        let mut before = self.recent.get(&number)?.before;
+        while let Some((number, _)) = before.filter(|(number, _)| *number > parted) {
+            before = self.recent.get(&number).and_then(|own| own.before);
+        }
+        before
+    }
+}
+
+/// A writer id that another process has used too.
+#[derive(Debug, Clone)]
+struct ReusedWriter {
+    author: Author,
+    /// Sequence numbers that identify different writes on other replicas.
+    foreign: BTreeSet<u64>,
+    /// Sequence numbers and fingerprints that other members have reported.
+    known: BTreeSet<(u64, u64)>,
+    /// The members that have reported.
+    heard: BTreeSet<Arc<str>>,
+    asked: u32,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Identity {
+    pub(super) author: Author,
+    reused: Option<ReusedWriter>,
+    /// Local writes whose dots were reused, with short fingerprints. In-flight deletions of these writes must not
+    /// remove the other process's writes.
+    given_up: BTreeMap<Dot, u32>,
+    prints: Fingerprints,
+    /// Counters that were rewritten in full, with the part of the sum that both histories share.
+    twice: BTreeMap<Arc<str>, (u64, i64)>,
+    /// The number of replicas that have matched since then.
+    same: u32,
+    /// Disables the detection: a planted bug.
+    pub(super) is_blind: bool,
+}
+
+impl Identity {
+    /// Whether a dot is ambiguous: it may identify several writes, and the reuse is not resolved yet.
+    pub(super) fn is_reused(&self, dot: Dot) -> bool {
+        self.reused.as_ref().is_some_and(|ReusedWriter { author, .. }| {
+            dot.writer == author.writer && dot.number > author.shared && dot.number <= author.last
+        })
+    }
+
+    /// Whether a peer should send its write with this dot although the dot was deleted here, since the write may
+    /// differ.
+    pub(super) fn may_be_another(&self, dot: Dot) -> bool {
+        let Author { writer, shared, recent, .. } = &self.author;
+        let is_replaced = || recent.get(&dot.number).is_some_and(|own| own.write.is_none());
+        !self.is_blind && dot.writer == *writer && dot.number > *shared && is_replaced()
+    }
+
+    /// Whether to accept a report that a write was deleted. The first report is ignored for a local write that peers
+    /// may have confused with a different write.
+    pub(super) fn accepts_end_of(&mut self, dot: Dot) -> bool {
+        let Author { writer, shared, recent, accused, .. } = &mut self.author;
+        let is_ours = dot.writer == *writer && dot.number > *shared;
+        let is_here = || recent.get(&dot.number).is_some_and(|own| own.write.is_some());
+        self.is_blind || !is_ours || !is_here() || !accused.insert(dot.number)
+    }
+
+    /// Whether this writer id was used twice, and that is not resolved yet.
+    pub(super) fn is_reused_writer(&self, writer: u64) -> bool {
+        self.reused.as_ref().is_some_and(|reused| reused.author.writer == writer)
+    }
+
+    pub(super) fn took(&mut self, hash: u64, write: &Write) {
+        self.prints.add(write.dot, print_of(hash, write));
+    }
+
+    /// Like [`Self::took`], but for a write that was replaced before it arrived. `print` is its short fingerprint.
+    pub(super) fn took_replaced(&mut self, hash: u64, dot: Dot, print: u32) {
+        if print != 0 && self.print(dot).is_none() {
+            self.prints.add(dot, hash & KEY | u64::from(print));
+        }
+    }
+
+    /// Like [`Self::took`], but for persisted writes, and only while there is capacity.
+    pub(super) fn restored(&mut self, hash: u64, write: &Write) {
+        if self.prints.order.len() < PRINTS_MAX {
+            self.took(hash, write);
+        }
+    }
+
+    /// The known fingerprint of a dot.
+    pub(super) fn print(&self, dot: Dot) -> Option<u64> {
+        self.prints.all.get(&dot).copied()
+    }
+
+    /// Records that another member replaced local writes, which therefore need not be repeated.
+    pub(super) fn replaced(&mut self, change: &Change) {
+        let authors = [Some(&mut self.author), self.reused.as_mut().map(|reused| &mut reused.author)];
+        for author in authors.into_iter().flatten() {
+            let is_ours = |(dot, print): &(Dot, u32)| {
+                let own = author.recent.get(&dot.number).filter(|_| dot.writer == author.writer);
+                *print != 0 && own.is_some_and(|own| own.key == change.key && short(own.print) == *print)
+            };
+            let ours: Vec<_> = change.replaced().filter(is_ours).map(|(dot, _)| dot).collect();
+            author.replaced(&ours);
+        }
+    }
+
+    /// Whether this dot and fingerprint identify a local write whose dot was reused.
+    pub(super) fn is_given_up(&self, dot: Dot, print: u32) -> bool {
+        print != 0 && self.given_up.get(&dot) == Some(&print)
+    }
+
+    /// Whether this write matches the known write with the same dot.
+    pub(super) fn took_this(&self, hash: u64, write: &Write) -> bool {
+        self.is_blind || self.print(write.dot) == Some(print_of(hash, write))
+    }
+
+    /// Returns a sample of local fingerprints for another replica to check: the latest, and some chosen at random.
+    pub(super) fn sample(&self, cx: &mut LayerContext<'_>) -> Option<Part> {
+        let Author { writer, recent, accused, .. } = &self.author;
+        let (first, last) = (*recent.first_key_value()?.0, *recent.last_key_value()?.0);
+        let mut numbers: BTreeSet<_> = recent.keys().rev().take(SAMPLE / 2).copied().collect();
+        numbers.extend(accused.iter().take(SAMPLE));
+        numbers.extend((0..SAMPLE / 2).map(|_| first + u64::from(cx.random()) % (last - first + 1)));
+        let prints = numbers.iter().filter_map(|number| Some((*number, recent.get(number)?.print)));
+        Some(Part::Fingerprints { writer: *writer, prints: prints.collect() })
+    }
+
+    /// Returns the fingerprints that differ on this replica, and the highest sequence number if it exceeds the given
+    /// numbers.
+    pub(super) fn objection(&self, writer: u64, prints: &[(u64, u64)]) -> Option<Part> {
+        let known = |number| Some((number, *self.prints.all.get(&Dot { writer, number })?));
+        let mut others: Vec<_> =
+            prints.iter().filter_map(|it| known(it.0).filter(|known| known != it)).collect();
+        let highest = prints.last().map_or(0, |(number, _)| *number);
+        let beyond = Dot { writer, number: highest.saturating_add(1) }..=Dot { writer, number: u64::MAX };
+        others.extend(self.prints.all.range(beyond).next_back().map(|(dot, print)| (dot.number, *print)));
+        (!self.is_blind && !others.is_empty()).then_some(Part::Known { writer, prints: others })
+    }
+
+    /// Returns all known fingerprints of a writer. `highest` is its highest number in the version vector.
+    pub(super) fn known(&self, writer: u64, highest: u64) -> Part {
+        let mut prints = self.prints.of(writer);
+        if prints.last().is_none_or(|(number, _)| *number < highest) {
+            prints.push((highest, UNKNOWN));
+        }
+        Part::Known { writer, prints }
+    }
+
+    /// Records that digests of the current state were sent.
+    pub(super) fn compares(&mut self) {
+        self.author.compared = self.author.last;
+    }
+
+    /// Records that another replica had the same digests.
+    pub(super) fn is_same(&mut self) {
+        self.author.shared = self.author.shared.max(self.author.compared);
+        self.author.accused.clear();
+        self.same += 1;
+        if self.same >= SAME_MIN {
+            self.twice.clear();
+        }
+    }
+}
+
+impl Replica {
+    /// Applies a local change.
+    pub(super) fn write(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, mut change: Change) {
+        let (hash, present) = (hash_of(&change.key), contents.get(&change.key));
+        let print = |(dot, print)| match present.iter().find(|it| it.dot == dot) {
+            Some(write) => short(print_of(hash, write)),
+            None => print,
+        };
+        change.prints = change.replaced().map(print).collect();
+        if let Some(reused) = &mut self.identity.reused {
+            reused.author.replaced(&change.replaces);
+        }
+        self.identity.author.wrote(contents.get(&change.key), &change);
+        self.apply(cx, contents, &change, None);
+    }
+
+    /// Looks for dots with this writer's ID that it did not write.
+    pub(super) fn check_identity(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        parts: &[Part],
+    ) {
+        let Identity { author, is_blind, .. } = &self.identity;
+        if author.writer == 0 || *is_blind {
+            return;
+        }
+        let foreign: BTreeSet<_> = parts.iter().flat_map(|part| author.foreign_in(part)).collect();
+        if foreign.is_empty() {
+            return;
+        }
+        // Resolve an earlier reuse first, using the information available.
+        self.rewrite_reused(cx, contents);
+        cx.counters().kv_identities_renewed += 1;
+        cx.notice(Level::Warn, notice::Subsystem::Serf, "kv_identity", || {
+            "other members have store writes from this member that it did not make: its memory was rolled back, or a \
+             copy of it is running elsewhere; switching to a new identity and repeating its writes since then".to_owned()
+        });
+        let mut author = std::mem::take(&mut self.identity.author);
+        // Equal digests prove little here, since they cover dots and not contents.
+        author.shared = author.shared.min(foreign.first().map_or(0, |first| first - 1));
+        self.identity.reused =
+            Some(ReusedWriter { author, foreign, known: BTreeSet::new(), heard: BTreeSet::new(), asked: 0 });
+        // The number of timers is far below the limit.
+        _ = cx.set_timer(timer::IDENTITY, Duration::ZERO);
+    }
+
+    /// Requests the fingerprints that random members know for the reused ID.
+    pub(super) fn ask_for_fingerprints(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
+        let Some(reused) = &mut self.identity.reused else { return };
+        if reused.asked >= ASKED_MAX {
+            self.rewrite_reused(cx, contents);
+            return;
+        }
+        let (writer, witnesses) = (reused.author.writer, cx.choose(WITNESSES));
+        reused.asked += u32::from(!witnesses.is_empty());
+        for other in &witnesses {
+            let mut first = Message::by(&cx.own_name());
+            first.push(&Part::Fingerprints { writer, prints: Vec::new() });
+            self.open(cx, contents, other, first, VecDeque::new(), Purpose::Identity);
+        }
+        _ = cx.set_timer(timer::IDENTITY, PATIENCE);
+    }
+
+    /// Handles a member's report of the fingerprints that it knows.
+    pub(super) fn handle_fingerprints(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        by: &Arc<str>,
+        parts: &[Part],
+    ) {
+        // A single member may have missed the other process's writes, and know only this process's writes.
+        let enough = WITNESSES.min(cx.members().len().saturating_sub(1));
+        for part in parts {
+            let Part::Known { writer, prints } = part else { continue };
+            let Some(reused) = self.identity.reused.as_mut().filter(|it| it.author.writer == *writer) else {
+                continue;
+            };
+            reused.known.extend(prints);
+            reused.heard.insert(Arc::clone(by));
+            if reused.heard.len() >= enough {
+                self.rewrite_reused(cx, contents);
+            }
+        }
+    }
+
+    /// Repeats, under the new ID, the writes made since the histories diverged.
+    fn rewrite_reused(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
+        let Some(ReusedWriter { author, mut foreign, known, .. }) = self.identity.reused.take() else {
+            return;
+        };
+        let Author { writer, last, shared, .. } = author;
+        let is_ours = |number: u64, own: &OwnWrite| known.contains(&(number, own.print));
+        let is_foreign = |(number, print): &(u64, u64)| match author.recent.get(number) {
+            _ if *number > last => true,
+            Some(own) if *print == UNKNOWN => !is_ours(*number, own),
+            Some(own) => own.print != *print,
+            None => false,
+        };
+        foreign.extend(known.iter().filter(|it| is_foreign(it)).map(|(number, _)| *number));
+        let (Some(first), Some(end)) = (foreign.first().copied(), foreign.last().copied()) else { return };
+        // Both histories contain everything up to the last write on which they agree.
+        let agreed = author.recent.range(..first).rev().find(|(number, own)| is_ours(**number, own));
+        let parted = agreed.map_or(0, |(at, _)| *at).max(if shared < first { shared } else { 0 });
+        let since: Vec<_> = author.recent.range(parted + 1..).map(|(at, own)| (*at, own)).collect();
+        let was_there: Vec<_> = since
+            .iter()
+            .map(|(number, own)| contents.has(&own.key, Dot { writer, number: *number }))
+            .collect();
+        // Numbers that both processes have used. Replicas that missed the other write may have accepted ours, while the
+        // rest would report it as deleted.
+        let is_taken = |number: u64| number <= end;
+        // Forget these dots, so that other replicas can send their writes.
+        for (number, own) in since.iter().filter(|(number, _)| is_taken(*number)) {
+            let dot = Dot { writer, number: *number };
+            if contents.remove(&own.key, dot).is_some() {
+                self.persistence.write_changed(&own.key, dot);
+            }
+        }
+        self.seen.forget(writer, parted + 1..end.min(last) + 1);
+        self.persistence.writer_changed(writer);
+        let given_up = since.iter().filter(|(number, _)| is_taken(*number));
+        self.identity.given_up =
+            given_up.map(|(number, own)| (Dot { writer, number: *number }, short(own.print))).collect();
+        self.identity.same = 0;
+        for ((number, own), was_there) in since.into_iter().zip(was_there) {
+            let Some(write) = &own.write else { continue };
+            let (dot, is_counter) = (Dot { writer, number }, write.what.kind() == Some(Kind::Counter));
+            let is_taken = is_taken(number);
+            // It was removed because another write with this dot was replaced or deleted.
+            let is_displaced = foreign.contains(&number) && write.until == 0;
+            let is_lost = if is_taken { was_there || is_displaced } else { is_counter && was_there };
+            if !is_lost {
+                continue;
+            }
+            let is_elsewhere = !is_taken || is_ours(number, own);
+            let mut replaces: Vec<_> = is_elsewhere.then_some(dot).into_iter().collect();
+            let prints = replaces.iter().map(|_| short(own.print)).collect();
+            if let Some((number, sum)) = author.base(number, parted) {
+                replaces.push(Dot { writer, number });
+                if sum != 0 {
+                    self.identity.twice.insert(Arc::clone(&own.key), (writer, sum));
+                }
+            }
+            let write = Write { dot: self.next_dot(cx), ..write.clone() };
+            let change = Change { key: Arc::clone(&own.key), write: Some(write), replaces, prints };
+            self.write(cx, contents, change);
+        }
+        // Running sessions have skipped the reused dots.
+        self.anti_entropy.break_off();
+        self.anti_entropy.has_news(cx);
+    }
+
+    /// Subtracts from counters the amounts that both histories have counted.
+    pub(super) fn correct_counters(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
+        if self.identity.twice.is_empty() {
+            return;
+        }
+        let is_by = |writes: &[Write], writer| {
+            writes.iter().any(|it| it.dot.writer == writer && it.what.kind() == Some(Kind::Counter))
+        };
+        let twice = std::mem::take(&mut self.identity.twice);
+        let (found, open) =
+            twice.into_iter().partition(|(key, (writer, _))| is_by(contents.get(key), *writer));
+        self.identity.twice = open;
+        for (key, (_, sum)) in found {
+            // If the counter was deleted meanwhile, there is nothing to correct.
+            if is_by(contents.get(&key), self.identity.author.writer)
+                && let Some(change) = self.change(
+                    cx,
+                    contents,
+                    &key,
+                    Action::Count(sum.saturating_neg()),
+                    None,
+                    &mut Vec::new(),
+                )
+            {
+                self.write(cx, contents, change);
+            }
+        }
+    }
+}

@@ -1,0 +1,359 @@
+//! The wire format of the store: messages in packets, in state exchanges, and in anti-entropy sessions.
+//!
+//! A message consists of the sender's name and a list of parts. Unknown parts are skipped, so later releases can add
+//! new kinds.
+
+use std::sync::Arc;
+
+use thane_wire::DecodeError;
+use thane_wire::msgpack::Kind;
+use thane_wire::wire::{self, Flat, Form, Last, Reader, Unbounded, Wire, Writer, wire};
+
+use super::hash_tree::{self, HashRange};
+use super::limits::{KEY_BYTES_MAX, TURN_BYTES_MAX};
+use super::version_vector;
+use super::write::{Dot, Write};
+use crate::util::interval_set::IntervalSet;
+
+/// Hashes of ranges are truncated on the wire. The root digest is not.
+pub(crate) const SHORT: u64 = (1 << 48) - 1;
+const SHORT_BYTES: usize = 6;
+/// A message smaller than this accepts one more part of any size.
+const BEGINNING: usize = 16 << 10;
+
+/// Digests of a replica: of its contents, and of its version vector.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Digests {
+    pub(crate) contents: u64,
+    pub(crate) seen: u64,
+}
+
+/// Identifies a change in gossip: the dot of its write, or of the first write that it deletes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ChangeId {
+    pub(crate) dot: Dot,
+    pub(crate) deletes: bool,
+}
+
+/// A change of one key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Change {
+    pub(crate) key: Arc<str>,
+    /// `None` for a deletion.
+    pub(crate) write: Option<Write>,
+    /// The writes that it replaces or deletes.
+    pub(crate) replaces: Vec<Dot>,
+    /// A short [fingerprint](super::identity) of each replaced write, or 0. Earlier releases leave this empty. The dot
+    /// alone is ambiguous if its writer was rolled back and reused it.
+    pub(crate) prints: Vec<u32>,
+}
+
+/// Refers to a write by the hash of its key, and its dot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WriteRef {
+    pub(crate) hash: u64,
+    pub(crate) dot: Dot,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Part {
+    // ---- in packets ----
+    /// A change, and the number of hops that it has traveled.
+    Change { hops: u32, change: Change },
+    /// The sender has this change. If it is too large for a packet, `hash` is the hash of its key.
+    Notice { hops: u32, id: ChangeId, hash: Option<u64> },
+    /// Requests a change.
+    Ask(ChangeId),
+    /// The digests of the sender, to be compared.
+    Compare(Digests),
+    /// The digests are equal.
+    Same,
+    /// The digests differ, and these are the sender's.
+    Differ(Digests),
+    /// Fingerprints of the sender's own writes, by number. The receiver objects to any that differ from its records. In
+    /// a session, it returns all fingerprints that it knows for this writer.
+    Fingerprints { writer: u64, prints: Vec<(u64, u64)> },
+    /// Fingerprints of a writer's writes, as the sender knows them.
+    Known { writer: u64, prints: Vec<(u64, u64)> },
+    /// The sender is loading or stale. If it has no original data, it has only copied from other members.
+    Behind { has_own_data: bool },
+    // ---- in sessions ----
+    /// Hashes of the parts of the version vector. The reply has the parts that differ.
+    VersionVectorHashes(Vec<u64>),
+    /// Parts of the version vector.
+    VersionVector(Vec<(u64, IntervalSet)>),
+    /// The hashes of the child ranges of a range.
+    Hashes { span: HashRange, sums: Vec<u64> },
+    /// All writes in a range.
+    Dots { span: HashRange, refs: Vec<WriteRef> },
+    /// Requests all keys between two hashes.
+    Copy { from: u64, until: u64 },
+    /// The number of keys remaining between two hashes.
+    Left { from: u64, until: u64, keys: u64 },
+    /// The range did not fit, and must be compared again.
+    Later(HashRange),
+    /// Requests writes.
+    Want(Vec<WriteRef>),
+    /// Offers writes.
+    Offer(Vec<WriteRef>),
+    /// These writes were deleted: the sender has seen them, and no longer has them.
+    Dead(Vec<WriteRef>),
+    /// Writes of one key. If some are leases, `left` has the remaining time of each in milliseconds, or 0.
+    /// Clocks differ between members, but time passes at the same rate.
+    Writes { key: Arc<str>, writes: Vec<Write>, left: Vec<u64> },
+}
+
+wire! {
+    struct Digests { contents, seen }
+    struct ChangeId { dot, deletes }
+    struct WriteRef { hash, dot }
+    enum Part {
+        1 Change { hops, change },
+        2 Notice { hops, id, hash: Last },
+        3 Ask(change),
+        4 Compare(digests),
+        5 Same,
+        6 VersionVectorHashes(sums: ShortHashes<{ version_vector::PARTS }>),
+        7 VersionVector(writers: Flat<2>),
+        8 Hashes { span, sums: ShortHashes<{ hash_tree::PARTS }> },
+        9 Dots { span, refs: Flat<3> },
+        10 Copy { from, until },
+        11 Left { from, until, keys },
+        12 Later(span),
+        13 Want(refs: Flat<3>),
+        14 Offer(refs: Flat<3>),
+        15 Dead(refs: Flat<3>),
+        16 Writes { key: Key, writes: Unbounded, left: Last<Unbounded> },
+        17 Differ(digests),
+        18 Fingerprints { writer, prints: Flat<2> },
+        19 Known { writer, prints: Flat<2> },
+        20 Behind { has_own_data }
+    }
+}
+
+impl Change {
+    /// The writes that it replaces or deletes, with short fingerprints, or 0 if unknown.
+    pub(crate) fn replaced(&self) -> impl Iterator<Item = (Dot, u32)> {
+        self.replaces.iter().copied().zip(self.prints.iter().copied().chain(std::iter::repeat(0)))
+    }
+
+    pub(crate) fn id(&self) -> Option<ChangeId> {
+        match &self.write {
+            Some(write) => Some(ChangeId { dot: write.dot, deletes: false }),
+            None => Some(ChangeId { dot: *self.replaces.first()?, deletes: true }),
+        }
+    }
+}
+
+/// A change is the last field of its part. Earlier releases read pairs there, and ignore the unpaired trailing field
+/// that holds the fingerprints.
+impl Wire for Change {
+    fn values(&self) -> usize {
+        2 + 2 * self.replaces.len() + usize::from(!self.prints.is_empty())
+    }
+
+    fn write(&self, w: &mut Writer<'_>) {
+        let Self { key, write, replaces, prints } = self;
+        write.write(w.str(key));
+        for dot in replaces {
+            dot.write(w);
+        }
+        if !prints.is_empty() {
+            w.bytes(&prints.iter().flat_map(|print| print.to_le_bytes()).collect::<Vec<u8>>());
+        }
+    }
+
+    fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
+        let (key, write) = (Key::read(r, "key")?, Wire::read(r, "write")?);
+        let (mut replaces, mut prints) = (Vec::new(), Vec::new());
+        while !r.is_empty() {
+            if r.kind()? == Kind::Integer {
+                replaces.push(Dot::read(r, "replaces")?);
+                continue;
+            }
+            match r.bytes("prints")?.unwrap_or_default().as_chunks() {
+                (all, []) if all.len() == replaces.len() && r.is_empty() => {
+                    prints = all.iter().copied().map(u32::from_le_bytes).collect();
+                }
+                _ => {
+                    return Err(DecodeError::Malformed(
+                        "there must be a fingerprint for each replaced write",
+                    ));
+                }
+            }
+        }
+        Ok(Self { key, write, replaces, prints })
+    }
+}
+
+/// A [valid](is_key) key.
+struct Key;
+
+impl Form<Arc<str>> for Key {
+    fn write(key: &Arc<str>, w: &mut Writer<'_>) {
+        w.str(key);
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Arc<str>, DecodeError> {
+        let key = r.str(field)?;
+        if is_key(key) { Ok(key.into()) } else { Err(DecodeError::Malformed("invalid key")) }
+    }
+}
+
+/// `N` [truncated](SHORT) hashes.
+struct ShortHashes<const N: usize>;
+
+impl<const N: usize> Form<Vec<u64>> for ShortHashes<N> {
+    fn write(sums: &Vec<u64>, w: &mut Writer<'_>) {
+        let bytes = sums.iter().flat_map(|sum| sum.to_le_bytes().into_iter().take(SHORT_BYTES));
+        w.bytes(&bytes.collect::<Vec<u8>>());
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Vec<u64>, DecodeError> {
+        let (sums, rest) = r.bytes(field)?.unwrap_or_default().as_chunks::<SHORT_BYTES>();
+        if sums.len() != N || !rest.is_empty() {
+            return Err(DecodeError::Malformed("there must be a hash for each part"));
+        }
+        let number =
+            |sum: &[u8; SHORT_BYTES]| sum.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        Ok(sums.iter().map(number).collect())
+    }
+}
+
+/// An encoder for messages.
+#[derive(Debug)]
+pub(crate) struct Message {
+    bytes: Vec<u8>,
+}
+
+impl Message {
+    pub(crate) fn by(name: &str) -> Self {
+        let mut bytes = Vec::new();
+        Writer::rpc(&mut bytes).str(name);
+        Self { bytes }
+    }
+
+    /// Appends a part, regardless of its size.
+    pub(crate) fn push(&mut self, part: &Part) {
+        wire::write_part(part, &mut self.bytes);
+    }
+
+    /// Whether the message has reached the size limit for one turn.
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes.len() >= TURN_BYTES_MAX
+    }
+
+    /// Appends a part if it fits.
+    pub(crate) fn try_push(&mut self, part: &Part) -> bool {
+        let before = self.bytes.len();
+        wire::write_part(part, &mut self.bytes);
+        let fits = before < BEGINNING || self.bytes.len() <= TURN_BYTES_MAX;
+        if !fits {
+            self.bytes.truncate(before);
+        }
+        fits
+    }
+
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        self.bytes
+    }
+}
+
+/// Decodes a message into its sender and its parts.
+pub(crate) fn read(message: &[u8]) -> Result<(&str, Vec<Part>), DecodeError> {
+    let r = &mut Reader::new(message);
+    let by = r.str("by")?;
+    Ok((by, wire::read_parts(r)?))
+}
+
+/// Whether a string is a valid key.
+pub(crate) fn is_key(key: &str) -> bool {
+    (1..=KEY_BYTES_MAX).contains(&key.len()) && !key.chars().any(char::is_control)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layers::kv::write::Payload;
+
+    #[test]
+    fn messages_are_read_as_they_are_written() {
+        let dot = Dot { writer: u64::MAX, number: 7 };
+        let write = Write { dot, time: 1, until: 0, what: Payload::register(b"blue") };
+        let id = ChangeId { dot, deletes: true };
+        let refs = vec![WriteRef { hash: 9, dot }];
+        let span = HashRange::ALL.part(7);
+        let numbers = [1..4, 6..9].into_iter().collect();
+        let change = |write, replaces: &[Dot], prints: &[u32]| Part::Change {
+            hops: 3,
+            change: Change { key: "key".into(), write, replaces: replaces.to_vec(), prints: prints.to_vec() },
+        };
+        let parts = vec![
+            change(Some(write.clone()), &[], &[]),
+            Part::Behind { has_own_data: true },
+            change(None, &[dot, dot], &[]),
+            change(None, &[dot, dot], &[0, u32::MAX]),
+            Part::Notice { hops: 1, id, hash: None },
+            Part::Notice { hops: 1, id, hash: Some(5) },
+            Part::Ask(id),
+            Part::Compare(Digests { contents: 1, seen: u64::MAX }),
+            Part::Same,
+            Part::Differ(Digests { contents: 3, seen: 4 }),
+            Part::Fingerprints { writer: 5, prints: vec![(1, u64::MAX), (2, 0)] },
+            Part::Known { writer: 5, prints: vec![] },
+            Part::VersionVectorHashes(vec![SHORT; version_vector::PARTS]),
+            Part::VersionVector(vec![(3, numbers)]),
+            Part::Hashes { span, sums: (0..hash_tree::PARTS as u64).collect() },
+            Part::Dots { span, refs: refs.clone() },
+            Part::Copy { from: 0, until: u64::MAX },
+            Part::Left { from: 1, until: 2, keys: 3 },
+            Part::Later(span),
+            Part::Want(refs.clone()),
+            Part::Offer(refs.clone()),
+            Part::Dead(refs),
+            Part::Writes { key: "key".into(), writes: vec![write.clone()], left: vec![] },
+            Part::Writes { key: "key".into(), writes: vec![write], left: vec![5000] },
+        ];
+        let mut message = Message::by("ada");
+        for part in &parts {
+            message.push(part);
+        }
+        let mut bytes = message.into_bytes();
+        // A part from a later release.
+        Writer::rpc(&mut bytes).array(2).uint(200_u8).str("news");
+        assert_eq!(read(&bytes), Ok(("ada", parts)));
+        for cut in 0..bytes.len() {
+            // Whole parts may be missing, but a truncated part must not decode.
+            let _may_be_shorter = read(&bytes[..cut]);
+        }
+    }
+
+    #[test]
+    fn a_message_takes_one_long_part_or_many_short_ones() {
+        let part = |bytes: usize| Part::Writes {
+            key: "key".into(),
+            writes: vec![Write {
+                dot: Dot { writer: 1, number: 1 },
+                time: 0,
+                until: 0,
+                what: Payload::register(&vec![0; bytes]),
+            }],
+            left: vec![],
+        };
+        let mut message = Message::by("ada");
+        assert!(message.try_push(&part(1 << 20)) && message.is_full() && !message.try_push(&part(1)));
+        let mut message = Message::by("ada");
+        assert!((0..4).all(|_| message.try_push(&part(100_000))) && !message.try_push(&part(200_000)));
+        assert!(message.into_bytes().len() < TURN_BYTES_MAX);
+    }
+
+    #[test]
+    fn keys_are_texts_that_can_be_shown() {
+        for (key, is_good) in
+            [("config/color", true), ("é ü", true), ("", false), ("a\nb", false), ("a\0", false)]
+        {
+            assert_eq!(is_key(key), is_good, "{key:?}");
+        }
+        assert!(is_key(&"k".repeat(KEY_BYTES_MAX)) && !is_key(&"k".repeat(KEY_BYTES_MAX + 1)));
+    }
+}

@@ -1,0 +1,236 @@
+//! Persistence of a replica: a row for each write, and one for each entry of the version vector.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use thane_wire::DecodeError;
+use thane_wire::wire::{Reader, Wire};
+
+use super::command::OnDisk;
+use super::contents::Contents;
+use super::replica::Replica;
+use super::write::{Dot, Write};
+use crate::api::notice::{self, Level};
+use crate::layer::LayerContext;
+use crate::layers::replication::{Commits, Journal, Notices, VERSION_ROW};
+use crate::util::interval_set::IntervalSet;
+
+/// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has failed.
+const BEHIND: usize = 8192;
+const NOTICES: Notices = Notices { what: "the store", failed: "kv_disk", recovered: "kv_disk_again" };
+
+/// The first byte of each row's key. Rows are restored in this order, after the version.
+mod row {
+    /// The entry of one writer in the version vector.
+    pub(super) const SEEN: u8 = b's';
+    pub(super) const WRITE: u8 = b'w';
+}
+
+/// The version vector is written after all writes that it covers, so a replica that crashed never mistakes an
+/// unpersisted write for a deleted write.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Item {
+    /// All writes of this key. Individual writes would pile up in the backlog if a key changes often while the disk
+    /// fails.
+    Writes(Arc<str>),
+    /// One write of this key, which may since have been removed. A set may have thousands of other, unchanged writes.
+    Write(Arc<str>, Dot),
+    /// This writer's entry in the version vector.
+    Seen(u64),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Persistence {
+    journal: Journal<Item>,
+    commits: Commits,
+}
+
+impl Persistence {
+    pub(super) fn write_changed(&mut self, key: &str, dot: Dot) {
+        let piles_up = !self.journal.is_healthy() || self.journal.backlog() > BEHIND;
+        let item = || if piles_up { Item::Writes(key.into()) } else { Item::Write(key.into(), dot) };
+        self.journal.changed(item);
+    }
+
+    /// Marks a restored row as obsolete.
+    pub(super) fn is_over(&mut self, key: &str, dot: Dot) {
+        self.journal.restored_outdated(Item::Writes(key.into()));
+        self.journal.restored_outdated(Item::Seen(dot.writer));
+    }
+
+    pub(super) fn writer_changed(&mut self, writer: u64) {
+        self.journal.changed(|| Item::Seen(writer));
+    }
+
+    /// Returns the record number at which a command is durable. A command without changes does not advance it, since no
+    /// record would follow.
+    pub(super) fn number_of(&mut self, has_changed: bool) -> u64 {
+        self.commits.number_of(self.journal.is_on() && has_changed)
+    }
+
+    /// The failure to report until the write is retried, so that callers do not wait for the retry.
+    pub(super) fn failure(&self) -> Option<OnDisk> {
+        Some(self.commits.progress(Some(self.journal.failure()?)))
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        self.journal.is_healthy() && self.journal.backlog() > BEHIND
+    }
+
+    /// Whether the disk accepts writes.
+    pub(super) fn is_well(&self) -> bool {
+        self.journal.is_healthy()
+    }
+}
+
+/// The prefix of the rows of a key's writes. Keys contain no control characters, so a zero byte terminates them.
+fn writes_prefix(key: &str) -> Vec<u8> {
+    [&[row::WRITE], key.as_bytes(), &[0]].concat()
+}
+
+fn write_key(key: &str, Dot { writer, number }: Dot) -> Vec<u8> {
+    [&writes_prefix(key)[..], &writer.to_be_bytes(), &number.to_be_bytes()].concat()
+}
+
+fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
+    let (key, dot): (&[u8], &[u8; 17]) = key.split_last_chunk()?;
+    let ([0, writer @ ..], rest): (&[u8; 9], &[u8]) = dot.split_first_chunk()? else { return None };
+    let dot = Dot { writer: u64::from_be_bytes(*writer), number: u64::from_be_bytes(rest.try_into().ok()?) };
+    Some((str::from_utf8(key).ok()?, dot))
+}
+
+impl Replica {
+    /// Persists changes from now on.
+    pub(super) fn enable_persistence(&mut self) {
+        self.persistence.journal.turn_on();
+    }
+
+    /// Starts the next record, unless one is in flight.
+    pub(super) fn keep(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
+        let Self { persistence, seen, .. } = self;
+        let has_all = persistence.journal.flush(cx, |item, changes| {
+            match item {
+                Item::Writes(key) => {
+                    changes.remove_all(&writes_prefix(key));
+                    for write in contents.get(key) {
+                        changes.put_with(&write_key(key, write.dot), |w| write.write(w));
+                    }
+                }
+                Item::Write(key, dot) => {
+                    let row = write_key(key, *dot);
+                    match contents.get(key).iter().find(|write| write.dot == *dot) {
+                        Some(write) => changes.put_with(&row, |w| write.write(w)),
+                        None => changes.remove_one(&row),
+                    }
+                }
+                Item::Seen(writer) => {
+                    let row = [&[row::SEEN][..], &writer.to_be_bytes()].concat();
+                    match seen.of(*writer) {
+                        Some(numbers) => changes.put_with(&row, |w| numbers.write(w)),
+                        None => changes.remove_one(&row),
+                    }
+                }
+            }
+            true
+        });
+        if has_all {
+            persistence.commits.flushed();
+        }
+    }
+
+    /// Handles the result of writing a record.
+    pub(super) fn record_written(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
+        let persistence = &mut self.persistence;
+        if persistence.journal.written(cx, result, &NOTICES).is_some() {
+            persistence.commits.written();
+        } else {
+            cx.counters().kv_disk_failures += 1;
+        }
+        cx.tell(&persistence.commits.progress(persistence.journal.failure()).encode());
+    }
+
+    pub(super) fn retry_disk(&mut self) {
+        self.persistence.journal.retry();
+    }
+
+    /// Restores persisted rows.
+    pub(super) fn restore(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        rows: &[(Bytes, Bytes)],
+    ) -> Result<(), String> {
+        rows.iter().try_for_each(|(key, value)| self.restore_row(cx, contents, key, value))
+    }
+
+    fn restore_row(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        key: &[u8],
+        value: &Bytes,
+    ) -> Result<(), String> {
+        let Some((kind, rest)) = key.split_first() else { return Ok(()) };
+        let r = &mut Reader::new(value);
+        let damaged = match *kind {
+            VERSION_ROW => match self.persistence.journal.restore_version(value, NOTICES.what)? {
+                Ok(()) => return Ok(()),
+                Err(damaged) => damaged,
+            },
+            row::SEEN => match (rest.try_into().map(u64::from_be_bytes), IntervalSet::read(r, "numbers")) {
+                (Ok(writer), Ok(numbers)) => {
+                    self.seen.add_all(writer, &numbers);
+                    return Ok(());
+                }
+                (_, numbers) => numbers.err().unwrap_or(DecodeError::Truncated),
+            },
+            row::WRITE => match (read_write_key(rest), Write::read(r, "write")) {
+                (Some((key, dot)), Ok(write)) if write.dot == dot => {
+                    self.restore_write(cx.now(), contents, key, write);
+                    return Ok(());
+                }
+                (found, write) => {
+                    // Forget its dot. Otherwise this replica would report the write as deleted, and its peers would
+                    // delete it too.
+                    match found {
+                        Some((_, Dot { writer, number })) => self.seen.forget(writer, number..number + 1),
+                        None => self.seen.clear(),
+                    }
+                    write.err().unwrap_or(DecodeError::Malformed("its key does not match its row"))
+                }
+            },
+            // A row from a later release, which this release can ignore.
+            _ => return Ok(()),
+        };
+        let row = String::from_utf8_lossy(key).into_owned();
+        cx.notice(Level::Warn, notice::Subsystem::Serf, "kv_row_damaged", || {
+            format!("skipped the damaged row {row:?} of the persisted store: {damaged}; other members may still have it")
+        });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_are_found_by_key_and_write() {
+        let dot = Dot { writer: 5, number: u64::MAX };
+        for key in ["a", "config/color", "é"] {
+            let row = write_key(key, dot);
+            assert_eq!(read_write_key(&row[1..]), Some((key, dot)));
+        }
+        assert_eq!(read_write_key(b"short"), None);
+    }
+
+    #[test]
+    fn a_key_that_changes_often_while_the_disk_fails_is_written_once() {
+        let mut persistence = Persistence::default();
+        persistence.journal.turn_on();
+        for number in 0..5 * BEHIND as u64 {
+            persistence.write_changed("counter", Dot { writer: 1, number });
+        }
+        assert_eq!(persistence.journal.backlog(), BEHIND + 2);
+    }
+}

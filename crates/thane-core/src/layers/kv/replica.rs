@@ -1,0 +1,479 @@
+//! A replica of the store: its version vector, the merging of changes, and gossip.
+//!
+//! A write is applied unless the version vector contains its dot. A write that was seen but is no longer present was
+//! replaced or deleted, and is never applied again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane_wire::wire;
+
+use super::anti_entropy::AntiEntropy;
+use super::contents::{Contents, hash_of, milliseconds};
+use super::identity::{Identity, print_of, short};
+use super::limits::WRITERS_MAX;
+use super::messages::{self, Change, ChangeId, Digests, Message, Part};
+use super::persistence::Persistence;
+use super::shared::{Imports, Scope, Terms};
+use super::timer;
+use super::version_vector::VersionVector;
+use super::write::{Dot, TIME_MAX, Write};
+use crate::api::notice::{self, Level};
+use crate::layer::{Heard, LayerContext};
+use crate::layers::replication::{Encoded, Judge, PATIENCE, Rumor, Rumors};
+use crate::layers::stop::{self, Turn};
+use crate::util::interval_set::GAPS_MAX;
+use crate::util::time::Time;
+
+/// Maximum size of a change that is gossiped in full. Larger changes are announced, and then fetched.
+const WHOLE_MAX: usize = 1024;
+/// A packet's overhead in addition to the change, in bytes.
+const BESIDE: usize = 24 + crate::config::NAME_BYTES_MAX;
+/// Timestamps that are further ahead than this do not advance the clock. In microseconds.
+const AHEAD_MAX: u64 = 3600 * 1_000_000;
+/// Maximum number of leases that expire in one input.
+const ENDED_MAX: usize = 4096;
+
+/// A change that is being gossiped.
+#[derive(Debug)]
+pub(super) struct News {
+    id: ChangeId,
+    hash: u64,
+    /// `None` if the change is too large for gossip.
+    change: Option<Change>,
+    size: usize,
+}
+
+impl Rumor for News {
+    type Id = ChangeId;
+
+    fn id(&self) -> &ChangeId {
+        &self.id
+    }
+
+    fn size(&self) -> usize {
+        self.size
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Replica {
+    pub(super) scope: Scope,
+    pub(super) imports: Imports,
+    pub(super) seen: VersionVector,
+    pub(super) identity: Identity,
+    /// The latest timestamp that was seen, in microseconds since 1970.
+    pub(super) latest: u64,
+    /// The wall-clock time of time zero, in milliseconds since 1970.
+    pub(super) epoch: u64,
+    pub(super) rumors: Rumors<News>,
+    pub(super) anti_entropy: AntiEntropy,
+    pub(super) judge: Judge,
+    pub(super) persistence: Persistence,
+    /// Some writes were rejected because the store is full.
+    pub(super) leaves_out: bool,
+}
+
+impl Replica {
+    // ---- time ----
+
+    /// The wall clock, in milliseconds since 1970.
+    pub(super) fn clock(&self, now: Time) -> u64 {
+        self.epoch.saturating_add(milliseconds(now.since_start()))
+    }
+
+    /// Sets the wall clock.
+    pub(super) fn set_clock(&mut self, now: Time, shown: u64) {
+        self.epoch = shown.saturating_sub(milliseconds(now.since_start()));
+    }
+
+    /// Returns the timestamp for a new write: a hybrid of wall clock and logical clock, later than any seen so far.
+    pub(super) fn next_time(&mut self, now: Time) -> u64 {
+        self.latest = (self.latest + 1).max(self.clock(now).saturating_mul(1000)).min(TIME_MAX);
+        self.latest
+    }
+
+    /// The duration of a lease, from its write's timestamp to its expiry. Both come from the writer's clock, so that
+    /// clock does not need to be correct.
+    pub(super) fn lasts(&self, now: Time, write: &Write) -> Duration {
+        let whole = write.until.saturating_sub(write.time / 1000);
+        // Earlier releases derive the expiry from the wall clock, but the timestamp from the logical clock.
+        Duration::from_millis(if whole > 0 { whole } else { write.until.saturating_sub(self.clock(now)) })
+    }
+
+    /// Sets the timer for the next lease that expires.
+    pub(super) fn schedule_expiry(cx: &mut LayerContext<'_>, contents: &Contents) {
+        if let Some(at) = contents.next_end() {
+            // The number of timers is far below the limit.
+            _ = cx.set_timer(timer::END, at.since(cx.now()));
+        }
+    }
+
+    /// Removes expired leases. Each replica does this independently, since time passes at the same rate for all.
+    pub(super) fn end(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
+        let ended = contents.ended(cx.now(), ENDED_MAX);
+        if !ended.is_empty() {
+            self.anti_entropy.have_ended(cx);
+        }
+        for (key, dot) in ended {
+            self.remove(contents, &key, dot);
+        }
+    }
+
+    // ---- merging ----
+
+    /// Whether a write was applied before.
+    pub(super) fn has_seen(&self, contents: &Contents, key: &str, dot: Dot) -> bool {
+        self.seen.has(dot) || contents.has(key, dot)
+    }
+
+    /// Removes a write that was replaced or deleted. Returns true if this replica did not know that yet.
+    pub(super) fn remove(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> bool {
+        let was_there = contents.remove(key, dot).is_some();
+        if was_there {
+            self.persistence.write_changed(key, dot);
+        }
+        self.mark_seen(dot) || was_there
+    }
+
+    /// Adds a dot to the version vector. Returns true if it is new.
+    pub(super) fn mark_seen(&mut self, dot: Dot) -> bool {
+        let is_news = self.seen.add(dot);
+        if is_news {
+            self.persistence.writer_changed(dot.writer);
+        }
+        is_news
+    }
+
+    /// Applies a write unless it was seen before, and returns true if it is new. `is_covered` means that a version
+    /// vector containing its dot is merged later. `left` is the remaining time of a lease, if the sender provided it.
+    pub(super) fn add(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        key: &str,
+        write: Write,
+        is_covered: bool,
+        left: Option<Duration>,
+    ) -> bool {
+        let dot = write.dot;
+        if self.has_seen(contents, key, dot) {
+            return false;
+        }
+        let lasts = (write.until > 0).then(|| {
+            let whole = self.lasts(cx.now(), &write);
+            left.map_or(whole, |left| left.min(whole))
+        });
+        if lasts.is_some_and(|lasts| lasts.is_zero()) {
+            return self.mark_seen(dot);
+        }
+        let Terms { keys_max, bytes_max, .. } = self.scope.terms();
+        if contents.bytes() > 2 * bytes_max || contents.len() > 2 * keys_max {
+            self.refuse(cx);
+            return false;
+        }
+        if write.time < self.clock(cx.now()).saturating_mul(1000).saturating_add(AHEAD_MAX) {
+            self.latest = self.latest.max(write.time);
+        }
+        self.identity.took(hash_of(key), &write);
+        let what = write.what.clone();
+        contents.add(key, write);
+        self.persistence.write_changed(key, dot);
+        if !is_covered {
+            self.mark_seen(dot);
+        }
+        if let Some(oldest) = contents.surplus(key, &what) {
+            cx.counters().kv_conflicts_dropped += 1;
+            self.remove(contents, key, oldest);
+        }
+        if let Some(lasts) = lasts {
+            contents.end_at(key, dot, cx.now() + lasts);
+            Self::schedule_expiry(cx, contents);
+        }
+        true
+    }
+
+    fn refuse(&mut self, cx: &mut LayerContext<'_>) {
+        cx.counters().kv_refused += 1;
+        let Terms { name, keys_max, bytes_max, .. } = self.scope.terms();
+        if !std::mem::replace(&mut self.leaves_out, true) {
+            cx.notice(Level::Error, notice::Subsystem::Serf, "kv_full", || {
+                format!(
+                    "{name} has reached twice its capacity ({keys_max} keys, {} MiB), so writes from other \
+                    members are dropped here; delete some keys",
+                    bytes_max >> 20
+                )
+            });
+        }
+    }
+
+    /// Restores a persisted write.
+    pub(super) fn restore_write(&mut self, now: Time, contents: &mut Contents, key: &str, write: Write) {
+        let dot = write.dot;
+        if contents.has(key, dot) {
+            return;
+        }
+        if write.until > 0 {
+            // Only the wall clock shows how much time has passed. Even if it is wrong, the lease lasts no longer than
+            // its full duration.
+            let left = Duration::from_millis(write.until.saturating_sub(self.clock(now)));
+            if left.is_zero() {
+                self.expired_while_down(key, dot);
+                return;
+            }
+            let at = now + left.min(self.lasts(now, &write));
+            self.latest = self.latest.max(write.time);
+            contents.restore(key, write);
+            contents.end_at(key, dot, at);
+            return;
+        }
+        self.latest = self.latest.max(write.time);
+        self.identity.restored(hash_of(key), &write);
+        contents.restore(key, write);
+    }
+
+    /// Handles a lease that, by this member's clock, expired while it was down. If the clock is wrong, other replicas
+    /// still have the lease, so it must not be reported to them as deleted.
+    fn expired_while_down(&mut self, key: &str, dot: Dot) {
+        self.persistence.is_over(key, dot);
+        // With too many gaps in the version vector, its first entries would be forgotten.
+        if self.seen.of(dot.writer).is_some_and(|seen| seen.ranges().len() < GAPS_MAX / 2) {
+            self.seen.forget(dot.writer, dot.number..dot.number + 1);
+        }
+    }
+
+    /// Bounds the version vector: each process that has ever written adds an entry.
+    pub(super) fn forget_oldest_writers(&mut self, cx: &mut LayerContext<'_>) {
+        while self.seen.writers() > WRITERS_MAX
+            && let Some(writer) = self.seen.give_up_oldest()
+        {
+            self.persistence.writer_changed(writer);
+            cx.counters().kv_writers_given_up += 1;
+            cx.notice(Level::Warn, notice::Subsystem::Serf, "kv_writers", || {
+                format!("more than {WRITERS_MAX} member processes have written to the store; deleted values from the \
+                    oldest writers may reappear when a member that was offline returns")
+            });
+        }
+    }
+
+    /// Applies a change, and gossips it if it is new. `by` is the sender and the number of hops traveled.
+    pub(super) fn apply(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        change: &Change,
+        by: Option<(&str, u32)>,
+    ) {
+        let Some(id) = change.id() else { return };
+        if let Some(write) = change.write.as_ref().filter(|write| self.seen.has(write.dot))
+            && !self.identity.took_this(hash_of(&change.key), write)
+        {
+            // The dot was seen with another write, or the write was deleted before it arrived.
+            let Dot { writer, number } = write.dot;
+            if let (Some(print), Some((author, 1))) = (self.identity.print(write.dot), by) {
+                // The author has reused a dot. Once it learns that, it repeats the change.
+                send_part(cx, author, &Part::Known { writer, prints: vec![(number, print)] });
+            }
+            return;
+        }
+        contents.watches.is_first_copy =
+            self.anti_entropy.is_new() && change.write.as_ref().is_some_and(|write| self.is_older(write));
+        let mut is_news = false;
+        self.identity.replaced(change);
+        for (dot, print) in change.replaced() {
+            let here = contents.get(&change.key).iter().find(|write| write.dot == dot);
+            let is_meant = match here {
+                Some(here) => print == 0 || print == short(print_of(hash_of(&change.key), here)),
+                None => !self.identity.is_given_up(dot, print),
+            };
+            if is_meant {
+                self.identity.took_replaced(hash_of(&change.key), dot, print);
+                is_news |= self.remove(contents, &change.key, dot);
+            }
+        }
+        if let Some(write) = &change.write {
+            is_news |= self.add(cx, contents, &change.key, write.clone(), false, None);
+        }
+        contents.watches.is_first_copy = false;
+        let announced = self.rumors.arrived(&id);
+        let teller = by.map(|(name, _)| name);
+        if !is_news {
+            self.rumors.heard_again(&id, teller);
+            return;
+        }
+        cx.counters().kv_changes_taken += 1;
+        let hops = announced.or(by.map(|(_, hops)| hops)).unwrap_or_default();
+        self.gossip(cx, change, teller, hops);
+    }
+
+    // ---- gossip ----
+
+    /// Spreads a change that was new to this replica.
+    pub(super) fn gossip(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        change: &Change,
+        teller: Option<&str>,
+        hops: u32,
+    ) {
+        let Some(id) = change.id() else { return };
+        let mut whole = Vec::new();
+        wire::write_part(&Part::Change { hops, change: change.clone() }, &mut whole);
+        let is_short = whole.len() <= WHOLE_MAX.min(cx.room().saturating_sub(BESIDE));
+        let (hash, size) = (hash_of(&change.key), whole.len());
+        self.spread(cx, News { id, hash, change: is_short.then(|| change.clone()), size }, teller, hops);
+        self.anti_entropy.has_news(cx);
+    }
+
+    /// Drops pending gossip, which belongs to the state from before the machine was rolled back.
+    pub(super) fn forget_news(&mut self) {
+        self.rumors = Rumors::default();
+    }
+
+    fn spread(&mut self, cx: &mut LayerContext<'_>, news: News, by: Option<&str>, hops: u32) {
+        let rule = stop::named("push-offer").unwrap_or(stop::RULES[0]);
+        self.rumors.begin(cx, &Arc::new(news), rule, by, hops);
+    }
+
+    /// Whether a write was made before this member started. Gossip may still be spreading it.
+    pub(super) fn is_older(&self, write: &Write) -> bool {
+        write.time / 1000 < self.epoch
+    }
+
+    /// Whether a large write was announced and is being fetched.
+    pub(super) fn is_asked_for(&self, dot: Dot) -> bool {
+        self.rumors.is_requested(&ChangeId { dot, deletes: false })
+    }
+
+    /// Announces a large write to other members once it has been fetched.
+    pub(super) fn was_fetched(&mut self, cx: &mut LayerContext<'_>, hash: u64, dot: Dot, size: usize) {
+        let id = ChangeId { dot, deletes: false };
+        if let Some(hops) = self.rumors.arrived(&id) {
+            self.spread(cx, News { id, hash, change: None, size }, None, hops);
+        }
+    }
+
+    /// Runs a round of gossip to a few random members.
+    pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
+        let header = Message::by(&cx.own_name()).into_bytes();
+        let copies = self.rumors.round(cx, header, |news, turn, hops| {
+            let News { id, hash, change, .. } = news;
+            let part = match change {
+                // A deletion is as short as its announcement.
+                Some(change) if id.deletes || matches!(turn, Turn::Send(_)) => {
+                    Part::Change { hops, change: change.clone() }
+                }
+                _ => Part::Notice { hops, id: *id, hash: change.is_none().then_some(*hash) },
+            };
+            let mut bytes = Vec::new();
+            wire::write_part(&part, &mut bytes);
+            Encoded { bytes, is_whole: matches!(part, Part::Change { .. }), known_by: &[] }
+        });
+        cx.counters().kv_changes_sent += copies;
+    }
+
+    pub(super) fn digests(&self, contents: &Contents) -> Digests {
+        Digests { contents: contents.digest(), seen: self.seen.digest() }
+    }
+
+    /// Handles a packet.
+    pub(super) fn hear(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        message: &[u8],
+    ) -> Heard {
+        let Ok((by, parts)) = messages::read(message) else { return Heard::Malformed };
+        self.check_identity(cx, contents, &parts);
+        let state = self.peer_state(by, &parts);
+        for part in parts {
+            match part {
+                Part::Change { hops, change } => {
+                    self.apply(cx, contents, &change, Some((by, hops.saturating_add(1))));
+                }
+                Part::Notice { hops, id, hash } => {
+                    self.handle_notice(cx, contents, by, (hops.saturating_add(1), id, hash));
+                }
+                Part::Ask(id) => {
+                    let Some((news, hops)) = self.rumors.get(&id) else { continue };
+                    if let Some(change) = &news.change {
+                        let part = Part::Change { hops, change: change.clone() };
+                        cx.counters().kv_changes_sent += 1;
+                        send_part(cx, by, &part);
+                    }
+                }
+                Part::Compare(theirs) => self.handle_compare(cx, contents, (by, state), theirs),
+                Part::Differ(theirs) => self.begin(cx, contents, by, theirs),
+                Part::Same => self.is_same(by, state),
+                Part::Fingerprints { writer, prints } => {
+                    if let Some(objection) = self.identity.objection(writer, &prints) {
+                        send_part(cx, by, &objection);
+                    }
+                }
+                Part::Known { .. } | Part::Behind { .. } => {}
+                _ => return Heard::Malformed,
+            }
+        }
+        Heard::ForUsAlone
+    }
+
+    /// Requests an announced change, unless it is present or was already requested.
+    fn handle_notice(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        by: &str,
+        (hops, id, hash): (u32, ChangeId, Option<u64>),
+    ) {
+        let is_here = |hash: u64| {
+            contents.within(hash..=hash).any(|(_, _, writes)| writes.iter().any(|it| it.dot == id.dot))
+        };
+        let is_known = if id.deletes {
+            self.seen.has(id.dot) && !hash.is_some_and(is_here)
+        } else {
+            self.seen.has(id.dot)
+        };
+        if is_known {
+            self.rumors.heard_again(&id, Some(by));
+            return;
+        }
+        if !self.rumors.request(id, hops, cx.now(), PATIENCE) {
+            return;
+        }
+        match hash {
+            None => send_part(cx, by, &Part::Ask(id)),
+            Some(hash) => self.fetch(cx, contents, by, hash, id),
+        }
+    }
+}
+
+/// Sends one part to one member.
+pub(super) fn send_part(cx: &mut LayerContext<'_>, to: &str, part: &Part) {
+    let mut message = Message::by(&cx.own_name());
+    message.push(part);
+    // The member may be gone, or this input's packet limit may be reached. The request is repeated later.
+    _ = cx.send(to, &message.into_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layers::kv::write::Payload;
+
+    #[test]
+    fn a_lease_lasts_as_long_as_its_writer_says_whatever_clocks_show() {
+        let mut replica = Replica::default();
+        let now = Time::from_start(Duration::from_secs(100));
+        replica.set_clock(now, 5_000_000);
+        for (name, written_ms, until, lasts_ms) in [
+            ("by a clock that is right", 5_000_000, 5_003_000, 3_000),
+            ("by one that is ahead", 9_000_000, 9_003_000, 3_000),
+            ("by one that is behind", 1_000, 4_000, 3_000),
+            ("by an earlier version, after it has seen a later time", 9_000_000, 5_002_000, 2_000),
+        ] {
+            let dot = Dot { writer: 1, number: 1 };
+            let write = Write { dot, time: written_ms * 1000, until, what: Payload::register(b"") };
+            assert_eq!(replica.lasts(now, &write), Duration::from_millis(lasts_ms), "{name}");
+        }
+    }
+}

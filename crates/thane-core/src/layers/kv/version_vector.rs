@@ -1,0 +1,206 @@
+//! The version vector of a replica: the dots (writer, number) that it has seen.
+//!
+//! It makes tombstones unnecessary: if a peer has a write whose dot was seen here but which is no longer present, the
+//! write was deleted.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::messages::SHORT;
+use super::write::Dot;
+use crate::util::copy_on_write::CopyOnWrite;
+use crate::util::digest::mix;
+use crate::util::interval_set::{GAPS_MAX, IntervalSet};
+
+/// The number of parts in which replicas compare their vectors.
+pub(crate) const PARTS: usize = 64;
+
+#[derive(Debug, Clone)]
+pub(crate) struct VersionVector {
+    by_writer: CopyOnWrite<BTreeMap<u64, IntervalSet>>,
+    /// A hash of each part.
+    sums: [u64; PARTS],
+}
+
+impl Default for VersionVector {
+    fn default() -> Self {
+        Self { by_writer: CopyOnWrite::default(), sums: [0; PARTS] }
+    }
+}
+
+/// Hashes a range of one writer's numbers. Hashes of adjacent ranges add up to the hash of their union, so adding a dot
+/// changes the sum by that dot's hash.
+fn digest(writer: u64, range: &Range<u64>) -> u64 {
+    let bound = |number: u64| mix(mix(writer) ^ number);
+    bound(range.end).wrapping_sub(bound(range.start))
+}
+
+fn digest_of_all(writer: u64, numbers: &IntervalSet) -> u64 {
+    let digests = numbers.ranges().iter().map(|range| digest(writer, range));
+    digests.fold(0, u64::wrapping_add)
+}
+
+fn part_of(writer: u64) -> usize {
+    mix(writer) as usize % PARTS
+}
+
+impl VersionVector {
+    pub(crate) fn has(&self, dot: Dot) -> bool {
+        let numbers = dot.number..dot.number + 1;
+        self.by_writer.get(&dot.writer).is_some_and(|seen| seen.has_all(&numbers))
+    }
+
+    /// Changes a writer's entry. Returns true if it is different afterward.
+    fn change(&mut self, writer: u64, change: impl FnOnce(&mut IntervalSet)) -> bool {
+        let seen = self.by_writer.entry(writer).or_default();
+        let before = digest_of_all(writer, seen);
+        change(seen);
+        let after = digest_of_all(writer, seen);
+        self.has_changed(writer, after.wrapping_sub(before))
+    }
+
+    /// Updates the hashes after a writer's entry has changed by `by`. Returns false if the change was undone because
+    /// the entry had too many gaps.
+    fn has_changed(&mut self, writer: u64, mut by: u64) -> bool {
+        if let Some(seen) = self.by_writer.get_mut(&writer) {
+            // Forgotten dots count as unseen, and their writes are accepted again.
+            while seen.ranges().len() > GAPS_MAX
+                && let Some(given_up) = seen.remove_first()
+            {
+                by = by.wrapping_sub(digest(writer, &given_up));
+            }
+            if seen.ranges().is_empty() {
+                self.by_writer.remove(&writer);
+            }
+        }
+        let sum = &mut self.sums[part_of(writer)];
+        *sum = sum.wrapping_add(by);
+        by != 0
+    }
+
+    /// Adds a dot. Returns true if it is new.
+    pub(crate) fn add(&mut self, dot: Dot) -> bool {
+        if self.has(dot) {
+            return false;
+        }
+        let one = dot.number..dot.number + 1;
+        let by = digest(dot.writer, &one);
+        self.by_writer.entry(dot.writer).or_default().add(one);
+        self.has_changed(dot.writer, by)
+    }
+
+    /// Adds a set of a writer's numbers. Returns true if any of them is new.
+    pub(crate) fn add_all(&mut self, writer: u64, numbers: &IntervalSet) -> bool {
+        self.change(writer, |seen| numbers.ranges().iter().cloned().for_each(|it| seen.add(it)))
+    }
+
+    /// Marks dots as unseen.
+    pub(crate) fn forget(&mut self, writer: u64, numbers: Range<u64>) {
+        let numbers = std::iter::once(numbers).collect();
+        self.change(writer, |seen| *seen = seen.without(&numbers).into_iter().collect());
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    pub(crate) fn writers(&self) -> usize {
+        self.by_writer.len()
+    }
+
+    /// Forgets the writer that started first. All replicas choose the same one.
+    pub(crate) fn give_up_oldest(&mut self) -> Option<u64> {
+        let writer = *self.by_writer.first_key_value()?.0;
+        self.change(writer, |seen| *seen = IntervalSet::NONE);
+        Some(writer)
+    }
+
+    pub(crate) fn of(&self, writer: u64) -> Option<&IntervalSet> {
+        self.by_writer.get(&writer)
+    }
+
+    /// The hashes of the parts, truncated as on the wire.
+    pub(crate) fn short_sums(&self) -> Vec<u64> {
+        self.sums.iter().map(|sum| sum & SHORT).collect()
+    }
+
+    /// A digest of the vector.
+    pub(crate) fn digest(&self) -> u64 {
+        self.sums.iter().copied().fold(0, u64::wrapping_add)
+    }
+
+    /// Returns the entries of the parts whose hashes differ, adding whole parts until there are `many` entries.
+    pub(crate) fn others(&self, sums: &[u64], many: usize) -> Vec<(u64, IntervalSet)> {
+        let differs = |part: usize| sums.get(part) != Some(&(self.sums[part] & SHORT));
+        let mut count = [0; PARTS];
+        self.by_writer.keys().for_each(|writer| count[part_of(*writer)] += 1);
+        let mut taken = [false; PARTS];
+        let mut all = 0;
+        for part in (0..PARTS).filter(|part| differs(*part)) {
+            if all < many {
+                (taken[part], all) = (true, all + count[part]);
+            }
+        }
+        let writers = self.by_writer.iter().filter(|(writer, _)| taken[part_of(**writer)]);
+        writers.map(|(writer, seen)| (*writer, seen.clone())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// The hashes depend only on the dots, not on the order in which they were added.
+        #[test]
+        fn the_same_writes_give_the_same_numbers(
+            mut dots in prop::collection::vec((0_u64..5, 1_u64..40), 1..60),
+            turn in 0_usize..60,
+        ) {
+            let mut seen = VersionVector::default();
+            let all: Vec<_> = dots.iter().map(|(writer, number)| Dot { writer: *writer, number: *number }).collect();
+            for (at, dot) in all.iter().enumerate() {
+                prop_assert_eq!(seen.add(*dot), !all[..at].contains(dot));
+            }
+            let at = turn % dots.len();
+            dots.rotate_left(at);
+            let mut other = VersionVector::default();
+            for (writer, number) in &dots {
+                other.add_all(*writer, &std::iter::once(*number..*number + 1).collect());
+            }
+            prop_assert_eq!(seen.short_sums(), other.short_sums());
+            prop_assert!(seen.others(&other.short_sums(), 99).is_empty());
+            let gone = all[at];
+            other.forget(gone.writer, gone.number..gone.number + 1);
+            prop_assert!(!other.has(gone) && seen.digest() != other.digest());
+            prop_assert_eq!(seen.others(&other.short_sums(), 99).iter().any(|(writer, _)| *writer == gone.writer), true);
+            other.add(gone);
+            prop_assert_eq!(seen.digest(), other.digest());
+        }
+    }
+
+    /// Otherwise replicas would compare forever.
+    #[test]
+    fn what_there_is_no_room_for_is_never_news() {
+        let mut seen = VersionVector::default();
+        for number in 1..=GAPS_MAX as u64 {
+            assert!(seen.add(Dot { writer: 1, number: 2 * number + 1 }));
+        }
+        let before = seen.digest();
+        assert!(!seen.add(Dot { writer: 1, number: 1 }));
+        assert!(!seen.add_all(1, &std::iter::once(1..2).collect()));
+        assert_eq!(seen.digest(), before);
+    }
+
+    #[test]
+    fn the_oldest_writer_is_given_up_first() {
+        let mut seen = VersionVector::default();
+        for writer in [3, 1, 2] {
+            seen.add(Dot { writer, number: 1 });
+        }
+        assert_eq!((seen.give_up_oldest(), seen.writers()), (Some(1), 2));
+        assert!(!seen.has(Dot { writer: 1, number: 1 }) && seen.has(Dot { writer: 2, number: 1 }));
+    }
+}

@@ -1,0 +1,300 @@
+//! Lock-based read access to the store from any thread.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use super::contents::Contents;
+use super::entry::Entry;
+use super::limits::WATCHES_MAX;
+use super::watches::{Changed, Wanted};
+use crate::api::freshness::Freshness;
+use crate::layers::replication::{Published, Verdict};
+use crate::util::time::Time;
+
+/// Maximum number of entries read while holding the lock once.
+const AT_ONCE: usize = 256;
+
+/// Read access to one member's replica. Clones are cheap.
+///
+/// Only [`super::Kv`] writes to it. Readers briefly block the writer, so no method holds the lock for long.
+#[derive(Debug, Clone, Default)]
+pub struct View {
+    contents: Arc<RwLock<Contents>>,
+    freshness: Published,
+    loads: Arc<AtomicU64>,
+}
+
+impl View {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Contents> {
+        self.contents.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn change(&self) -> RwLockWriteGuard<'_, Contents> {
+        self.contents.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether this replica is loading, current or stale. `now` is on the node's clock.
+    pub fn freshness(&self, now: Time) -> Freshness {
+        self.freshness.at(now)
+    }
+
+    /// Returns how often this replica has finished loading. Every [`Watch`] is woken when the number increases, so a
+    /// reader with its own copy can tell when that copy is complete.
+    pub fn loads(&self) -> u64 {
+        self.loads.load(Ordering::Acquire)
+    }
+
+    pub(super) fn publish(&self, contents: &mut Contents, verdict: Verdict) {
+        if verdict != Verdict::Loading && !self.freshness(Time::ZERO).is_loaded() {
+            self.loads.fetch_add(1, Ordering::Release);
+            contents.watches.wake_all();
+        }
+        self.freshness.set(verdict);
+    }
+
+    /// The value of a key.
+    pub fn get(&self, key: &str) -> Option<Entry> {
+        self.read().entry(key)
+    }
+
+    /// The number of keys.
+    pub fn len(&self) -> usize {
+        self.read().len()
+    }
+
+    /// Whether there are no keys.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns up to `most` entries with this prefix, ordered by key, starting after the key `after`.
+    pub fn list(&self, prefix: &str, after: Option<&str>, most: usize) -> Vec<Entry> {
+        let start = match after {
+            Some(after) if after >= prefix => Bound::Excluded(after),
+            _ => Bound::Included(prefix),
+        };
+        let contents = self.read();
+        let entries = contents.from(start).take_while(|(key, _)| key.starts_with(prefix)).take(most);
+        entries.map(|(key, writes)| contents.shown(key, writes)).collect()
+    }
+
+    /// Returns all entries with this prefix, ordered by key. They are read in batches, so concurrent changes may or may
+    /// not be included.
+    pub fn all(&self, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
+        let (view, prefix) = (self.clone(), prefix.to_owned());
+        let mut read = VecDeque::new();
+        let mut after = None;
+        let mut is_over = false;
+        std::iter::from_fn(move || {
+            if read.is_empty() && !is_over {
+                read = view.list(&prefix, after.as_deref(), AT_ONCE).into();
+                is_over = read.len() < AT_ONCE;
+                after = read.back().map(|entry| Arc::clone(&entry.key));
+            }
+            read.pop_front()
+        })
+    }
+
+    /// The number of keys with this prefix.
+    pub(crate) fn count(&self, prefix: &str) -> usize {
+        self.read().from(Bound::Included(prefix)).take_while(|(key, _)| key.starts_with(prefix)).count()
+    }
+
+    /// The entry at this index among those with this prefix.
+    pub(crate) fn nth(&self, prefix: &str, index: usize) -> Option<Entry> {
+        let contents = self.read();
+        let (key, writes) = contents.from(Bound::Included(prefix)).nth(index)?;
+        key.starts_with(prefix).then(|| contents.shown(key, writes))
+    }
+
+    /// The time until a key expires. Zero if it has no lease.
+    pub(crate) fn lease_left(&self, key: &str, now: Time) -> Duration {
+        let contents = self.read();
+        let ends = contents.entry(key).and_then(|entry| entry.ends).unwrap_or_default();
+        Duration::from_millis(ends.saturating_sub(contents.epoch)).saturating_sub(now.since_start())
+    }
+
+    /// Watches the current entries with this prefix, and then each change. Returns `None` if there are too many
+    /// watches.
+    pub fn watch(&self, prefix: &str) -> Option<Watch> {
+        self.begin_watch(prefix, Wanted::All)
+    }
+
+    /// Watches only the changes to keys with this prefix, omitting the current entries and the entries that this member
+    /// copies when it joins. Returns `None` if there are too many watches.
+    pub fn watch_changes(&self, prefix: &str) -> Option<Watch> {
+        self.begin_watch(prefix, Wanted::News)
+    }
+
+    fn begin_watch(&self, prefix: &str, wanted: Wanted) -> Option<Watch> {
+        let mut contents = self.change();
+        let has_room = contents.watches.len() < WATCHES_MAX;
+        let number = has_room.then(|| contents.watches.add(prefix, wanted));
+        drop(contents);
+        let (view, prefix) = (self.clone(), prefix.to_owned());
+        number.map(|number| Watch {
+            view,
+            number,
+            prefix,
+            read: VecDeque::new(),
+            tells_state: wanted == Wanted::All,
+            after: None,
+        })
+    }
+
+    /// Ends all watches, because the node has stopped.
+    pub fn close(&self) {
+        self.change().watches.end();
+    }
+}
+
+/// An update from a [`Watch`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Update {
+    /// The current value of a key.
+    Is(Entry),
+    /// The key was deleted, or has expired.
+    Gone(Arc<str>),
+    /// All current entries have been sent. Changes follow.
+    Complete,
+    /// The watch was too slow, and missed changes. All current entries follow again, up to [`Update::Complete`]; any
+    /// key that is not among them was deleted.
+    Again,
+}
+
+/// A stream of the current entries, followed by changes.
+#[derive(Debug)]
+pub struct Watch {
+    view: View,
+    number: u64,
+    prefix: String,
+    read: VecDeque<Update>,
+    /// The current entries are still being sent.
+    tells_state: bool,
+    /// The key of the last such entry that was sent.
+    after: Option<Arc<str>>,
+}
+
+impl Watch {
+    /// Polls for the next update, which is `None` once the node has stopped. If no update is ready, the task is woken
+    /// later.
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
+        loop {
+            if let Some(update) = self.read.pop_front() {
+                return Poll::Ready(Some(update));
+            }
+            if self.tells_state {
+                let entries = self.view.list(&self.prefix, self.after.as_deref(), AT_ONCE);
+                self.tells_state = entries.len() == AT_ONCE;
+                self.after = entries.last().map(|entry| Arc::clone(&entry.key));
+                self.read.extend(entries.into_iter().map(Update::Is));
+                if !self.tells_state {
+                    self.read.push_back(Update::Complete);
+                }
+                continue;
+            }
+            let mut contents = self.view.change();
+            match contents.watches.take(self.number, AT_ONCE) {
+                Changed::TooMany => {
+                    (self.tells_state, self.after) = (true, None);
+                    return Poll::Ready(Some(Update::Again));
+                }
+                Changed::Keys(keys) if keys.is_empty() => {
+                    if contents.watches.are_over {
+                        return Poll::Ready(None);
+                    }
+                    contents.watches.wait(self.number, context.waker());
+                    return Poll::Pending;
+                }
+                Changed::Keys(keys) => {
+                    let update = |key: Arc<str>| contents.entry(&key).map_or(Update::Gone(key), Update::Is);
+                    self.read.extend(keys.into_iter().map(update));
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.view.change().watches.remove(self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+    use crate::layers::kv::write::{Dot, Payload, Write};
+
+    fn put(view: &View, key: &str, number: u64) {
+        let what = Payload::register(number.to_string().as_bytes());
+        view.change().add(key, Write { dot: Dot { writer: 1, number }, time: number, until: 0, what });
+    }
+
+    fn next(watch: &mut Watch) -> String {
+        match watch.poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Some(Update::Is(entry))) => {
+                format!("{}={:?}", entry.key, entry.value.bytes().unwrap())
+            }
+            Poll::Ready(Some(Update::Gone(key))) => format!("{key} is gone"),
+            Poll::Ready(other) => format!("{other:?}"),
+            Poll::Pending => "nothing".to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_watch_tells_the_state_and_then_each_change() {
+        let view = View::default();
+        put(&view, "config/a", 1);
+        put(&view, "other", 2);
+        let mut watch = view.watch("config/").unwrap();
+        assert_eq!(
+            [next(&mut watch), next(&mut watch), next(&mut watch)],
+            ["config/a=b\"1\"", "Some(Complete)", "nothing"]
+        );
+        put(&view, "other", 3);
+        assert_eq!(next(&mut watch), "nothing");
+        put(&view, "config/b", 4);
+        view.change().remove("config/a", Dot { writer: 1, number: 1 });
+        assert_eq!([next(&mut watch), next(&mut watch)], ["config/a is gone", "config/b=b\"4\""]);
+        view.close();
+        assert_eq!(next(&mut watch), "None");
+        drop(watch);
+        assert_eq!(view.read().watches.len(), 0);
+    }
+
+    #[test]
+    fn the_end_of_a_conflict_is_no_news_to_those_who_want_changes() {
+        let view = View::default();
+        put(&view, "a", 1);
+        let (mut all, mut news) = (view.watch("").unwrap(), view.watch_changes("").unwrap());
+        assert_eq!([next(&mut all), next(&mut all)], ["a=b\"1\"", "Some(Complete)"]);
+        put(&view, "a", 2);
+        assert_eq!([next(&mut all), next(&mut news)], ["a=b\"2\"", "a=b\"2\""]);
+        view.change().remove("a", Dot { writer: 1, number: 1 });
+        assert_eq!([next(&mut all), next(&mut news)], ["a=b\"2\"", "nothing"]);
+        view.change().remove("a", Dot { writer: 1, number: 2 });
+        assert_eq!([next(&mut all), next(&mut news)], ["a is gone", "a is gone"]);
+    }
+
+    #[test]
+    fn long_lists_come_whole_and_in_order() {
+        let view = View::default();
+        let count = 2 * AT_ONCE as u64 + 7;
+        (1..=count).for_each(|number| put(&view, &format!("key/{number:05}"), number));
+        put(&view, "kez", count + 1);
+        let keys: Vec<_> = view.all("key/").map(|entry| entry.key).collect();
+        assert!(keys.len() as u64 == count && keys.is_sorted());
+        assert_eq!(view.list("key/", Some("key/00003"), 1)[0].key, "key/00004".into());
+        assert_eq!(view.list("key/", Some("a"), 1)[0].key, "key/00001".into());
+        let mut watch = view.watch("key/").unwrap();
+        let told = std::iter::from_fn(|| Some(next(&mut watch)).filter(|it| it != "Some(Complete)")).count();
+        assert_eq!(told as u64, count);
+    }
+}

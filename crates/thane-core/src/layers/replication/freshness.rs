@@ -1,0 +1,430 @@
+//! The freshness of a replica: whether it is loading, current or stale.
+//!
+//! A replica has caught up once it has completed a comparison with a replica that is current. A comparison with
+//! one that is behind proves nothing, because two new members are equally empty. When a whole cluster starts, every
+//! replica is behind, so a replica has also caught up once it has compared with all of them.
+//!
+//! The store and the directory of services each have a [`Judge`]. They report their comparisons to it, and send the
+//! requests that it asks for.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::wire::{self, wire};
+
+use crate::api::event::Event;
+use crate::api::freshness::Freshness;
+use crate::api::notice::{Level, Subsystem};
+use crate::context::search::Placing;
+use crate::layer::LayerContext;
+use crate::util::time::Time;
+
+/// Maximum number of peers to compare with if all of them are behind.
+const PEERS_MAX: usize = 64;
+/// The number of peers that are queried concurrently. Some may have failed without being detected yet.
+const PEERS_PER_ROUND: usize = 3;
+/// The interval between rounds of comparisons while this replica is behind.
+const ROUND_INTERVAL: Duration = Duration::from_millis(250);
+/// The delay before the next round when a comparison was inconclusive.
+const NEXT_PEER_DELAY: Duration = Duration::from_millis(10);
+/// Live peers count as unreachable if no copy has begun after this long.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Members that failed within this time of each other were probably lost to the same partition. Counting older
+/// failures would make a cluster look partitioned whose machines are routinely replaced without leaving.
+const OUTAGE_WINDOW: Duration = Duration::from_secs(300);
+
+/// Commands of the driver, which every layer with a [`Judge`] accepts. They are numbered apart from the layer's own.
+#[derive(Debug)]
+enum DriverCommand {
+    ExpectJoin { patience_ms: u64 },
+}
+
+wire! {
+    enum DriverCommand { 64 ExpectJoin { patience_ms } }
+}
+
+/// Encodes the command which announces that the application is about to join a cluster. The store and the directory
+/// of services are loading until that join has ended or `patience` has passed, as if the node had seeds. Send it to
+/// any one of these layers.
+pub fn expect_join(patience: Duration) -> Bytes {
+    let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
+    wire::encode(&DriverCommand::ExpectJoin { patience_ms }).into()
+}
+
+/// Executes `command` if it is the result of [`expect_join`], and returns whether it was.
+pub(crate) fn handle_expect_join(cx: &mut LayerContext<'_>, command: &[u8]) -> bool {
+    let Ok(DriverCommand::ExpectJoin { patience_ms }) = wire::decode(&Bytes::copy_from_slice(command)) else {
+        return false;
+    };
+    let deadline = cx.now() + Duration::from_millis(patience_ms);
+    cx.cx.search.seeds.begin(deadline);
+    true
+}
+
+/// The replica that a [`Judge`] is responsible for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Judged {
+    /// Its name in the log.
+    pub(crate) name: &'static str,
+    /// The kinds of the notices that it has become stale, and current again.
+    pub(crate) stale_notice: &'static str,
+    pub(crate) current_notice: &'static str,
+    /// The layer's timer for [`Judge::begin_round`].
+    pub(crate) timer: u64,
+    /// Whether its data may have to come from other cells.
+    pub(crate) spans_cells: bool,
+}
+
+/// [`Freshness`] in a form that does not change as time passes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Verdict {
+    Loading,
+    #[default]
+    Current,
+    StaleSince(Time),
+}
+
+/// The latest verdict, which any thread can read without a lock.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Published(Arc<AtomicU64>);
+
+impl Published {
+    const CURRENT: u64 = 0;
+    const LOADING: u64 = 1;
+    /// Higher values add the time in microseconds.
+    const STALE: u64 = 2;
+
+    pub(crate) fn set(&self, verdict: Verdict) {
+        let encoded = match verdict {
+            Verdict::Current => Self::CURRENT,
+            Verdict::Loading => Self::LOADING,
+            Verdict::StaleSince(since) => Self::STALE + since.since_start().as_micros() as u64,
+        };
+        self.0.store(encoded, Ordering::Release);
+    }
+
+    pub(crate) fn at(&self, now: Time) -> Freshness {
+        match self.0.load(Ordering::Acquire) {
+            Self::CURRENT => Freshness::Current,
+            Self::LOADING => Freshness::Loading,
+            stale => Freshness::Stale {
+                age: now.since(Time::from_start(Duration::from_micros(stale - Self::STALE))),
+            },
+        }
+    }
+}
+
+/// The state of the other replica in a comparison.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PeerState {
+    /// Earlier releases do not report their state, and count as current.
+    Current,
+    Behind,
+}
+
+/// The report that a replica adds to its messages while it is not current.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Behind {
+    /// Whether it may have data that no other replica has.
+    pub(crate) has_own_data: bool,
+}
+
+/// The node's connection to the other replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    /// No other replica is known or expected.
+    Alone,
+    /// The first attempt to find the cluster is in progress.
+    Searching,
+    /// The other replicas have failed, or were never reached.
+    Isolated,
+    /// There are live peers, but at least half of the replicas were lost.
+    Minority,
+    Connected,
+}
+
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each flag is a separate piece of evidence")]
+pub(crate) struct Judge {
+    verdict: Verdict,
+    /// This replica has caught up at least once since the process started.
+    has_loaded: bool,
+    /// A comparison with a current replica has completed since the last decision.
+    has_matched: bool,
+    /// The peers that were behind, and had nothing that this replica is missing.
+    exhausted: BTreeSet<Arc<str>>,
+    /// Since when this replica has had live peers without receiving anything from them.
+    waiting_since: Option<Time>,
+    is_copying: bool,
+    /// This replica has writes that did not come from a peer during this run.
+    pub(crate) has_own_data: bool,
+    next_round: Option<Time>,
+    /// The input in which the last decision was made, unless a comparison has completed since.
+    decided_in: Option<u64>,
+    has_comparison: bool,
+}
+
+impl Judge {
+    pub(crate) fn verdict(&self) -> Verdict {
+        self.verdict
+    }
+
+    /// Whether this replica has caught up, and has not been cut off since.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.has_loaded && self.verdict == Verdict::Current
+    }
+
+    /// Records that this replica has everything that `peer` had.
+    pub(crate) fn compared(&mut self, peer: &str, state: PeerState) {
+        if self.is_settled() {
+            return;
+        }
+        self.has_comparison |= match state {
+            PeerState::Current => !std::mem::replace(&mut self.has_matched, true),
+            PeerState::Behind => self.exhausted.len() < PEERS_MAX && self.exhausted.insert(peer.into()),
+        };
+    }
+
+    /// Records that a peer is sending its data. From then on the contents are partial, however long it takes.
+    pub(crate) fn copy_began(&mut self) {
+        self.is_copying = true;
+    }
+
+    /// Records that the last failed peer was removed on purpose, so that no replica is missing.
+    fn peers_removed(&mut self) {
+        if self.has_loaded {
+            self.verdict = Verdict::Current;
+        }
+    }
+
+    /// `has_caught_up`: whether the comparisons since the last decision are conclusive.
+    fn decide(&mut self, now: Time, reach: Reach, has_caught_up: bool) {
+        let has_peers = matches!(reach, Reach::Minority | Reach::Connected);
+        if has_caught_up {
+            self.has_loaded = true;
+            self.exhausted.clear();
+        }
+        self.waiting_since = has_peers.then(|| self.waiting_since.unwrap_or(now));
+        let is_ignored =
+            !self.is_copying && self.waiting_since.is_some_and(|at| now.since(at) >= SILENCE_MAX);
+        self.verdict = match (reach, self.verdict) {
+            (Reach::Alone, _) if !self.has_loaded => Verdict::Current,
+            (Reach::Isolated, _) if !self.has_loaded => Verdict::StaleSince(Time::ZERO),
+            _ if !self.has_loaded && is_ignored => Verdict::StaleSince(Time::ZERO),
+            _ if !self.has_loaded => Verdict::Loading,
+            (Reach::Isolated | Reach::Minority, Verdict::Loading | Verdict::Current) => {
+                Verdict::StaleSince(now)
+            }
+            (Reach::Isolated | Reach::Minority, stale) => {
+                // Comparisons from before the partition heals say nothing about the other side.
+                self.exhausted.clear();
+                stale
+            }
+            _ if has_caught_up => Verdict::Current,
+            (_, verdict) => verdict,
+        };
+    }
+
+    fn needs_comparison(&self, reach: Reach) -> bool {
+        match reach {
+            Reach::Connected => !self.is_settled(),
+            Reach::Minority => !self.has_loaded,
+            Reach::Alone | Reach::Searching | Reach::Isolated => false,
+        }
+    }
+}
+
+/// Returns how many of these failures belong to the latest outage.
+fn lost_together(failures: &[Time]) -> usize {
+    let Some(latest) = failures.iter().max() else { return 0 };
+    failures.iter().filter(|at| latest.since(**at) <= OUTAGE_WINDOW).count()
+}
+
+/// The methods that connect the decisions to the node.
+impl Judge {
+    /// Returns what to tell other replicas while this one is not current.
+    pub(crate) fn report(&self) -> Option<Behind> {
+        let has_own_data = self.has_own_data || self.has_loaded;
+        (self.verdict != Verdict::Current).then_some(Behind { has_own_data })
+    }
+
+    /// Returns the state of a peer whose message carried `report`.
+    pub(crate) fn peer_state(&mut self, peer: &str, report: Option<Behind>) -> PeerState {
+        let Some(Behind { has_own_data }) = report else { return PeerState::Current };
+        if !has_own_data {
+            // Everything that it has is also elsewhere. A seed must not wait for a newcomer to finish its copy.
+            self.compared(peer, PeerState::Behind);
+        }
+        PeerState::Behind
+    }
+
+    /// Reviews the freshness if a comparison has completed.
+    pub(crate) fn review_comparisons(&mut self, cx: &mut LayerContext<'_>, judged: Judged) {
+        if std::mem::take(&mut self.has_comparison) {
+            self.next_round = Some(cx.now() + NEXT_PEER_DELAY);
+            self.review(cx, judged);
+        }
+    }
+
+    /// Reviews the freshness after a change of the membership.
+    pub(crate) fn member_changed(&mut self, cx: &mut LayerContext<'_>, judged: Judged, event: &Event) {
+        match event {
+            // One state exchange can add thousands of members.
+            Event::Joined(_) | Event::Updated(_)
+                if self.is_settled() || self.decided_in == Some(cx.cx.inputs) =>
+            {
+                return;
+            }
+            Event::Left(_) if !self.is_settled() && self.reach(cx, judged) == Reach::Alone => {
+                self.peers_removed();
+            }
+            _ => {}
+        }
+        self.review(cx, judged);
+    }
+
+    pub(crate) fn review(&mut self, cx: &mut LayerContext<'_>, judged: Judged) {
+        let (now, reach, before) = (cx.now(), self.reach(cx, judged), self.verdict);
+        let has_caught_up = std::mem::take(&mut self.has_matched) || self.has_exhausted_peers(cx, judged);
+        self.decide(now, reach, has_caught_up);
+        self.decided_in = Some(cx.cx.inputs);
+        self.log_change(cx, judged, before);
+
+        self.next_round =
+            self.needs_comparison(reach).then(|| self.next_round.unwrap_or(now + ROUND_INTERVAL));
+        let deadline = cx.cx.search_progress().deadline.filter(|at| *at > now && !self.has_loaded);
+        match self.next_round.or(deadline) {
+            // The layer has far fewer timers than the limit.
+            Some(at) => _ = cx.set_timer(judged.timer, at.since(now)),
+            None => cx.cancel_timer(judged.timer),
+        }
+    }
+
+    /// Handles the timer, and returns whether a round of comparisons is due. Call [`Judge::review`] afterwards.
+    pub(crate) fn begin_round(&mut self) -> bool {
+        self.next_round.take().is_some()
+    }
+
+    /// Returns the peers to compare with in this round.
+    pub(crate) fn choose_peers(&self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
+        let candidates = cx.choose(self.exhausted.len() + PEERS_PER_ROUND);
+        candidates.into_iter().filter(|peer| !self.exhausted.contains(peer)).take(PEERS_PER_ROUND).collect()
+    }
+
+    fn has_exhausted_peers(&self, cx: &LayerContext<'_>, judged: Judged) -> bool {
+        let exhausted = &self.exhausted;
+        // A slower seed may yet lead to the members that have the data.
+        !exhausted.is_empty()
+            && !is_searching(cx, judged)
+            && (exhausted.len() >= PEERS_MAX || cx.peers().all(|peer| exhausted.contains(&peer.name)))
+    }
+
+    fn reach(&self, cx: &LayerContext<'_>, judged: Judged) -> Reach {
+        let lost = lost_together(&cx.peer_failures());
+        let peers = cx.peers().take(lost + 1).count();
+        if peers > 0 {
+            return if peers < lost { Reach::Minority } else { Reach::Connected };
+        }
+        if !self.has_loaded && is_searching(cx, judged) {
+            return Reach::Searching;
+        }
+        let progress = cx.cx.search_progress();
+        let found_nobody =
+            (progress.has_failed || progress.deadline.is_some()) && !cx.cx.detector_has_company();
+        if lost > 0 || found_nobody && !self.has_loaded { Reach::Isolated } else { Reach::Alone }
+    }
+
+    fn log_change(&self, cx: &mut LayerContext<'_>, judged: Judged, before: Verdict) {
+        let name = judged.name;
+        match (before, self.verdict) {
+            (Verdict::Loading | Verdict::Current, Verdict::StaleSince(_)) => {
+                cx.notice(Level::Info, Subsystem::Serf, judged.stale_notice, || {
+                    format!("{name} is stale: the other replicas are unreachable; serving the local copy")
+                });
+            }
+            (Verdict::StaleSince(_), Verdict::Current) => {
+                cx.notice(Level::Info, Subsystem::Serf, judged.current_notice, || {
+                    format!("{name} is current again")
+                });
+            }
+            _ => {}
+        }
+    }
+}
+
+fn is_searching(cx: &LayerContext<'_>, judged: Judged) -> bool {
+    let progress = cx.cx.search_progress();
+    let is_placing = progress.placing.is_some_and(|step| judged.spans_cells || step == Placing::FindingCell);
+    is_placing || progress.deadline.is_some_and(|deadline| cx.now() < deadline)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Time {
+        Time::from_start(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn the_verdict_follows_reach_and_comparisons() {
+        use Reach::{Alone, Connected, Isolated, Minority, Searching};
+        use Verdict::{Current, Loading, StaleSince};
+        let never = StaleSince(Time::ZERO);
+        for (name, steps) in [
+            ("a lone member joins", vec![(0, Alone, false, Current), (5, Connected, false, Loading)]),
+            (
+                "the seeds come late",
+                vec![
+                    (0, Searching, false, Loading),
+                    (1, Isolated, false, never),
+                    (9, Connected, false, Loading),
+                    (10, Connected, true, Current),
+                ],
+            ),
+            ("peers never respond", vec![(1, Connected, false, Loading), (31, Connected, false, never)]),
+            (
+                "a partition heals",
+                vec![
+                    (0, Connected, true, Current),
+                    (7, Minority, false, StaleSince(at(7))),
+                    (8, Minority, true, StaleSince(at(7))),
+                    (9, Connected, false, StaleSince(at(7))),
+                    (10, Connected, true, Current),
+                ],
+            ),
+            (
+                "the failed members are reaped",
+                vec![
+                    (0, Connected, true, Current),
+                    (7, Isolated, false, StaleSince(at(7))),
+                    (99, Alone, false, StaleSince(at(7))),
+                ],
+            ),
+        ] {
+            let mut judge = Judge::default();
+            for (second, reach, has_caught_up, expected) in steps {
+                judge.decide(at(second), reach, has_caught_up);
+                assert_eq!(judge.verdict, expected, "{name}, after {second} s");
+            }
+        }
+    }
+
+    #[test]
+    fn a_slow_copy_is_never_served() {
+        let mut judge = Judge::default();
+        judge.decide(at(0), Reach::Connected, false);
+        judge.copy_began();
+        judge.decide(at(600), Reach::Connected, false);
+        assert_eq!(judge.verdict, Verdict::Loading);
+    }
+
+    #[test]
+    fn old_failures_are_not_part_of_an_outage() {
+        assert_eq!(lost_together(&[]), 0);
+        assert_eq!(lost_together(&[at(10), at(1000), at(20), at(990)]), 2);
+    }
+}

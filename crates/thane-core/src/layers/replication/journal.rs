@@ -1,0 +1,318 @@
+//! A write-behind journal with group commit.
+//!
+//! One record is written at a time, and changes that arrive in the meantime share the next record. A slow disk
+//! therefore gets larger records, not more of them. A record contains each row's value at the time of writing, however
+//! often the row has changed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::DecodeError;
+use thane_wire::wire::Reader;
+
+use super::timer;
+use crate::api::notice::{Level, Subsystem};
+use crate::layer::LayerContext;
+use crate::layer::rows::Changes;
+
+/// The format version of all rows.
+const VERSION: u32 = 1;
+/// The key of the version row. It sorts before all other keys, so it is restored first.
+pub(crate) const VERSION_ROW: u8 = b'0';
+/// Approximate maximum size of a record. Anything that does not fit goes into the next record.
+pub(crate) const RECORD_BYTES_MAX: usize = 4 << 20;
+/// Delay before a failed write is retried.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// Writes changes to disk. An `Item` is a unit of state that can change independently. Items are written in sort order,
+/// so an item that depends on others must sort after them.
+#[derive(Debug)]
+pub(crate) struct Journal<Item> {
+    /// Whether the application has a disk.
+    is_on: bool,
+    version_is_written: bool,
+    /// Items that have changed since they were last written.
+    dirty: BTreeSet<Item>,
+    /// The items of the record that is being written.
+    in_flight: Option<BTreeSet<Item>>,
+    disk: Disk,
+}
+
+#[derive(Debug, Default)]
+enum Disk {
+    #[default]
+    Healthy,
+    /// The last write failed for this reason. Retry when the timer fires.
+    Failed(String),
+    Retrying,
+}
+
+/// The name of the journal's contents in log messages, and the kinds of its notices.
+#[derive(Debug)]
+pub(crate) struct Notices {
+    pub(crate) what: &'static str,
+    pub(crate) failed: &'static str,
+    pub(crate) recovered: &'static str,
+}
+
+impl<Item> Default for Journal<Item> {
+    fn default() -> Self {
+        Self {
+            is_on: false,
+            version_is_written: false,
+            dirty: BTreeSet::new(),
+            in_flight: None,
+            disk: Disk::default(),
+        }
+    }
+}
+
+impl<Item: Ord + Clone> Journal<Item> {
+    /// Starts persisting changes.
+    pub(crate) fn turn_on(&mut self) {
+        self.is_on = true;
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    /// Whether the last write succeeded.
+    pub(crate) fn is_healthy(&self) -> bool {
+        matches!(self.disk, Disk::Healthy)
+    }
+
+    /// The reason the last write failed, until it is retried.
+    pub(crate) fn failure(&self) -> Option<&str> {
+        if let Disk::Failed(reason) = &self.disk { Some(reason) } else { None }
+    }
+
+    /// Marks an item as dirty. Without a disk, the item is not even constructed.
+    pub(crate) fn changed(&mut self, item: impl FnOnce() -> Item) {
+        if self.is_on {
+            self.dirty.insert(item());
+        }
+    }
+
+    /// Marks an item whose restored row is outdated as dirty, even though the journal is not on yet.
+    pub(crate) fn restored_outdated(&mut self, item: Item) {
+        self.dirty.insert(item);
+    }
+
+    /// The number of items waiting for the next record.
+    pub(crate) fn backlog(&self) -> usize {
+        self.dirty.len()
+    }
+
+    /// Writes the next record, unless one is already in flight, and returns whether it contains all changes. `write`
+    /// adds an item's current rows, or removes them if the item is gone, and returns false if the record filled up
+    /// before the item's last row.
+    pub(crate) fn flush(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        mut write: impl FnMut(&Item, &mut Changes) -> bool,
+    ) -> bool {
+        if !self.is_on || self.in_flight.is_some() || self.failure().is_some() {
+            return false;
+        }
+        let mut changes = Changes::default();
+        let mut written = BTreeSet::new();
+        while changes.len() < RECORD_BYTES_MAX
+            && let Some(item) = self.dirty.pop_first()
+        {
+            if !write(&item, &mut changes) {
+                self.dirty.insert(item.clone());
+            }
+            written.insert(item);
+        }
+        // Each record costs a disk sync, so skip empty records.
+        if !changes.is_empty() {
+            if !self.version_is_written {
+                changes.put_with(&[VERSION_ROW], |w| _ = w.uint(VERSION));
+            }
+            // The layer has only one record at a time, which always fits the node's queue.
+            self.in_flight = cx.keep(changes.record()).ok().map(|_record| written);
+        }
+        self.dirty.is_empty()
+    }
+
+    /// Handles [`Layer::on_persisted`](crate::layer::Layer::on_persisted). Returns the items that are now on disk, or `None` if the
+    /// write failed and will be retried later.
+    pub(crate) fn written(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        result: Result<(), String>,
+        notices: &Notices,
+    ) -> Option<BTreeSet<Item>> {
+        let items = self.in_flight.take()?;
+        let (was_healthy, what) = (self.is_healthy(), notices.what);
+        let Err(reason) = result else {
+            (self.disk, self.version_is_written) = (Disk::Healthy, true);
+            if !was_healthy {
+                cx.notice(Level::Info, Subsystem::Serf, notices.recovered, || {
+                    format!("{what} can be written to disk again")
+                });
+            }
+            return Some(items);
+        };
+        self.dirty.extend(items);
+        if was_healthy {
+            cx.notice(Level::Error, Subsystem::Serf, notices.failed, || {
+                format!("{what} cannot be written to disk: {reason}; changes stay in memory, and the write is retried \
+                    every {RETRY:?}")
+            });
+        }
+        self.disk = Disk::Failed(reason);
+        // The number of timers is far below the limit.
+        _ = cx.set_timer(timer::DISK, RETRY);
+        None
+    }
+
+    /// Handles the retry timer, so that the next flush tries the disk again.
+    pub(crate) fn retry(&mut self) {
+        self.disk = Disk::Retrying;
+    }
+
+    /// Restores the version row. The inner error means that the row is corrupt.
+    ///
+    /// # Errors
+    /// Fails if this release cannot read the rows, in which case the member must not start.
+    pub(crate) fn restore_version(
+        &mut self,
+        value: &Bytes,
+        what: &str,
+    ) -> Result<Result<(), DecodeError>, String> {
+        match Reader::new(value).u32("version") {
+            Ok(VERSION) => {
+                self.version_is_written = true;
+                Ok(Ok(()))
+            }
+            Ok(later) => Err(format!(
+                "a later version of thane wrote {what} (format version {later}; this version reads {VERSION}); run \
+                 that version, or give this member a different data directory"
+            )),
+            Err(damaged) => Ok(Err(damaged)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layer::rows::{Change, changes};
+    use crate::layer::{APPLICATIONS, Layer};
+    use crate::{Config, Node, Output, Seed, Time};
+
+    const NUMBER: u8 = *APPLICATIONS.start();
+    const NOTICES: Notices = Notices { what: "numbers", failed: "failed", recovered: "recovered" };
+
+    /// Persists numbers. Each number except 0 has a row keyed by itself. A command lists the numbers that changed.
+    #[derive(Debug)]
+    struct Numbers {
+        journal: Journal<u8>,
+        value: Vec<u8>,
+    }
+
+    impl Numbers {
+        fn flush(&mut self, cx: &mut LayerContext<'_>) -> bool {
+            self.journal.flush(cx, |number, changes| {
+                if *number > 0 {
+                    changes.put(&[*number], &self.value);
+                }
+                true
+            })
+        }
+    }
+
+    impl Layer for Numbers {
+        fn number(&self) -> u8 {
+            NUMBER
+        }
+
+        fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+            for number in command {
+                self.journal.changed(|| *number);
+            }
+            let has_all = self.flush(cx);
+            Ok(vec![u8::from(has_all)].into())
+        }
+
+        fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
+            self.journal.retry();
+            self.flush(cx);
+        }
+
+        fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
+            if let Some(items) = self.journal.written(cx, result, &NOTICES) {
+                cx.tell(&items.into_iter().collect::<Vec<_>>());
+            }
+            self.flush(cx);
+        }
+    }
+
+    fn node(value_bytes: usize) -> Node {
+        let mut numbers = Numbers { journal: Journal::default(), value: vec![0; value_bytes] };
+        numbers.journal.turn_on();
+        let config = Config::lan("a", "127.0.0.1:7946".parse().unwrap());
+        Node::with_layers(config, Seed::from(7), Time::ZERO, vec![Box::new(numbers)]).unwrap()
+    }
+
+    /// Changes numbers, and returns whether the next record has all of them.
+    fn change(node: &mut Node, now: Time, numbers: &[u8]) -> bool {
+        node.command_layer(now, NUMBER, numbers).unwrap() == [1][..]
+    }
+
+    /// The number of the next record, if there is one, and its keys.
+    fn record(node: &mut Node) -> Option<(u64, Vec<u8>)> {
+        let key = |change: &Change| match change {
+            Change::Put { key, .. } | Change::Remove { from: key, .. } => key[0],
+        };
+        std::iter::from_fn(|| node.poll_output()).find_map(|output| match output {
+            Output::Keep { record, bytes, .. } => {
+                Some((record, changes(&bytes).unwrap().iter().map(key).collect()))
+            }
+            _ => None,
+        })
+    }
+
+    fn told(node: &mut Node) -> Option<Bytes> {
+        std::iter::from_fn(|| node.poll_output()).find_map(|output| match output {
+            Output::Told { what, .. } => Some(what),
+            _ => None,
+        })
+    }
+
+    #[test]
+    fn what_a_disk_refuses_is_written_again_with_what_changed_since() {
+        let (mut node, now) = (node(1), Time::ZERO);
+        assert!(change(&mut node, now, &[2, 1]));
+        let (first, keys) = record(&mut node).unwrap();
+        assert_eq!(keys, [1, 2, VERSION_ROW]);
+        assert!(!change(&mut node, now, &[3, 2]));
+        assert_eq!(record(&mut node), None, "one record at a time");
+        node.handle_kept(now, NUMBER, first, Err("full".to_owned()));
+        assert!(!change(&mut node, now, &[4]));
+        assert_eq!(record(&mut node), None, "the disk rests");
+        let now = now + RETRY;
+        node.handle_timeout(now);
+        let (second, keys) = record(&mut node).unwrap();
+        assert_eq!(keys, [1, 2, 3, 4, VERSION_ROW]);
+        node.handle_kept(now, NUMBER, second, Ok(()));
+        assert_eq!(told(&mut node).unwrap(), [1, 2, 3, 4][..]);
+        assert!(change(&mut node, now, &[0]));
+        assert_eq!(record(&mut node), None, "no rows, no record");
+        change(&mut node, now, &[5]);
+        assert!(matches!(record(&mut node), Some((_, keys)) if keys == [5]));
+    }
+
+    #[test]
+    fn what_does_not_fit_a_record_goes_into_the_next_one() {
+        let (mut node, now) = (node(RECORD_BYTES_MAX / 2), Time::ZERO);
+        assert!(!change(&mut node, now, &[1, 2, 3]));
+        let (first, keys) = record(&mut node).unwrap();
+        assert_eq!(keys, [1, 2, VERSION_ROW]);
+        node.handle_kept(now, NUMBER, first, Ok(()));
+        assert!(matches!(record(&mut node), Some((_, keys)) if keys == [3]));
+    }
+}

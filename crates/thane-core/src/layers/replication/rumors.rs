@@ -1,0 +1,369 @@
+//! Rumor mongering with push and pull (Demers et al., 1987). Each round sends an update to a few random members, until
+//! a [rule](crate::stop) stops it. A large update is only announced, and members that do not have it request it.
+//!
+//! A round packs all rumors into as few packets as possible. Members that a rumor misses catch up by anti-entropy.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::timer;
+use crate::layer::LayerContext;
+use crate::layers::stop::{Progress, Rule, Turn};
+use crate::util::time::Time;
+
+/// Maximum number of rumors that a member spreads concurrently. Beyond that, the oldest are left to anti-entropy.
+pub(crate) const HOT_MAX: usize = 4096;
+/// Fan-out: the number of members that one round reaches.
+const TARGETS: usize = 3;
+/// Time between rounds, as a fraction of the gossip interval.
+const GAP: f64 = 0.1;
+/// Minimum time before an [expedited](Rumors::hurry) round, as a fraction of the usual time between rounds.
+const HURRY: f64 = 0.1;
+/// Maximum number of rumors in an expedited round.
+const HURRIED_MAX: usize = 4;
+/// Maximum number of packets to one member per round. The rest wait for the next round.
+pub(crate) const ROUND_PACKETS_MAX: usize = 16;
+/// Maximum number of members tracked as already having the newest rumor.
+const AWARE_MAX: usize = 32;
+/// Maximum number of outstanding requests.
+const REQUESTS_MAX: usize = 4096;
+/// How long to wait for a requested rumor before requesting it from another member.
+pub(crate) const PATIENCE: Duration = Duration::from_millis(500);
+
+/// An update that members forward to each other.
+pub(crate) trait Rumor: fmt::Debug {
+    type Id: Ord + Clone + fmt::Debug;
+
+    fn id(&self) -> &Self::Id;
+
+    /// The rumor's size in bytes.
+    fn size(&self) -> usize;
+}
+
+#[derive(Debug)]
+pub(crate) struct Rumors<R: Rumor> {
+    /// The rumors that this member is spreading, oldest first.
+    hot: BTreeMap<u64, Hot<R>>,
+    by_id: BTreeMap<R::Id, u64>,
+    next: u64,
+    /// The count and total bytes of the rumors that originated at this member.
+    ours: (usize, usize),
+    /// Members that have the newest rumor, because they sent it or were sent it.
+    aware: Vec<Arc<str>>,
+    last_round: Option<Time>,
+    round_is_set: bool,
+    /// Announced rumors that this member has requested, with the time of the request and the hop count.
+    requests: BTreeMap<R::Id, (Time, u32)>,
+}
+
+#[derive(Debug)]
+struct Hot<R> {
+    rumor: Arc<R>,
+    rule: &'static dyn Rule,
+    progress: Progress,
+    is_ours: bool,
+}
+
+/// A rumor encoded as a packet part.
+#[derive(Debug)]
+pub(crate) struct Encoded<'a> {
+    pub(crate) bytes: Vec<u8>,
+    /// Whether this is the rumor itself, not its announcement.
+    pub(crate) is_whole: bool,
+    /// Members that already have the rumor.
+    pub(crate) known_by: &'a [String],
+}
+
+impl<R: Rumor> Default for Rumors<R> {
+    fn default() -> Self {
+        Self {
+            hot: BTreeMap::new(),
+            by_id: BTreeMap::new(),
+            next: 0,
+            ours: (0, 0),
+            aware: Vec::new(),
+            last_round: None,
+            round_is_set: false,
+            requests: BTreeMap::new(),
+        }
+    }
+}
+
+impl<R: Rumor> Rumors<R> {
+    pub(crate) fn len(&self) -> usize {
+        self.hot.len()
+    }
+
+    /// The count and total bytes of the rumors that originated at this member.
+    pub(crate) fn ours(&self) -> (usize, usize) {
+        self.ours
+    }
+
+    /// Returns a rumor that is still spreading, with its hop count.
+    pub(crate) fn get(&self, id: &R::Id) -> Option<(&Arc<R>, u32)> {
+        let Hot { rumor, progress, .. } = self.hot.get(self.by_id.get(id)?)?;
+        Some((rumor, progress.hops))
+    }
+
+    /// Starts spreading a rumor that took `hops` hops to get here, the last one from `by`. Zero hops means that it
+    /// originated here.
+    pub(crate) fn begin(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        rumor: &Arc<R>,
+        rule: &'static dyn Rule,
+        by: Option<&str>,
+        hops: u32,
+    ) {
+        if self.hot.len() >= HOT_MAX
+            && let Some(oldest) = self.hot.first_key_value().map(|(number, _)| *number)
+        {
+            self.end(oldest);
+        }
+        let is_ours = hops == 0;
+        if is_ours {
+            self.ours = (self.ours.0 + 1, self.ours.1 + rumor.size());
+        }
+        self.by_id.insert(rumor.id().clone(), self.next);
+        let progress = Progress { hops, ..Progress::default() };
+        self.hot.insert(self.next, Hot { rumor: Arc::clone(rumor), rule, progress, is_ours });
+        self.next += 1;
+        self.aware.clear();
+        self.informed(by.map(Arc::from));
+        self.schedule(cx);
+    }
+
+    /// Stops spreading a rumor that has been superseded.
+    pub(crate) fn replaced(&mut self, id: &R::Id) {
+        if let Some(number) = self.by_id.get(id).copied() {
+            self.end(number);
+        }
+    }
+
+    fn end(&mut self, number: u64) {
+        let Some(Hot { rumor, is_ours, .. }) = self.hot.remove(&number) else { return };
+        self.by_id.remove(rumor.id());
+        if is_ours {
+            self.ours = (self.ours.0 - 1, self.ours.1 - rumor.size());
+        }
+    }
+
+    /// Counts a duplicate of a rumor, which some stopping rules take into account.
+    pub(crate) fn heard_again(&mut self, id: &R::Id, by: Option<&str>) {
+        let Some(number) = self.by_id.get(id).copied() else { return };
+        if let Some(hot) = self.hot.get_mut(&number) {
+            hot.progress.heard_again += 1;
+        }
+        if number + 1 == self.next {
+            self.informed(by.map(Arc::from));
+        }
+    }
+
+    /// Records members that have the newest rumor.
+    fn informed(&mut self, members: impl IntoIterator<Item = Arc<str>>) {
+        self.aware.extend(members);
+        let surplus = self.aware.len().saturating_sub(AWARE_MAX);
+        self.aware.drain(..surplus);
+    }
+
+    // ---- requests ----
+
+    /// Handles the announcement of a missing rumor. Returns whether to request it, which is not the case if it was
+    /// already requested within `patience`.
+    pub(crate) fn request(&mut self, id: R::Id, hops: u32, now: Time, patience: Duration) -> bool {
+        let is_requested = self.requests.get(&id).is_some_and(|(at, _)| now.since(*at) < patience);
+        if is_requested || self.requests.len() >= REQUESTS_MAX {
+            self.requests.retain(|_, (at, _)| now.since(*at) < PATIENCE);
+            return false;
+        }
+        self.requests.insert(id, (now, hops));
+        true
+    }
+
+    pub(crate) fn is_requested(&self, id: &R::Id) -> bool {
+        self.requests.contains_key(id)
+    }
+
+    /// Notes that a rumor has arrived. If it was requested, returns the hop count of its announcement.
+    pub(crate) fn arrived(&mut self, id: &R::Id) -> Option<u32> {
+        self.requests.remove(id).map(|(_, hops)| hops)
+    }
+
+    // ---- rounds ----
+
+    /// Schedules the next round immediately, or once the gap since the last round has passed.
+    fn schedule(&mut self, cx: &mut LayerContext<'_>) {
+        let gap = cx.config().gossip_interval.mul_f64(GAP);
+        if self.round_is_set || self.hot.is_empty() || gap.is_zero() {
+            return;
+        }
+        let due = self.last_round.map_or(cx.now(), |last| last + gap);
+        // A zero timer fires at the end of this input, so one round carries everything the input produced.
+        self.round_is_set = cx.set_timer(timer::ROUND, due.since(cx.now())).is_ok();
+    }
+
+    /// Starts a round early if there is little to spread, so that a single change does not wait for the previous
+    /// change's rounds.
+    pub(crate) fn hurry(&mut self, cx: &mut LayerContext<'_>) {
+        let least = cx.config().gossip_interval.mul_f64(GAP * HURRY);
+        let is_rested = self.last_round.is_none_or(|last| cx.now().since(last) >= least);
+        if self.round_is_set && is_rested && self.hot.len() <= HURRIED_MAX {
+            // This replaces the pending timer.
+            _ = cx.set_timer(timer::ROUND, Duration::ZERO);
+        }
+    }
+
+    fn choose_targets(&self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
+        // With several rumors, any member may be missing one.
+        let aware = if self.hot.len() == 1 { &self.aware[..] } else { &[] };
+        let drawn = cx.choose(TARGETS + aware.len());
+        let (mut targets, others): (Vec<_>, Vec<_>) =
+            drawn.into_iter().partition(|member| !aware.contains(member));
+        // Informed members come last instead of being excluded, since a packet to them may have been lost.
+        targets.extend(others);
+        targets.truncate(TARGETS);
+        targets
+    }
+
+    /// Runs a round, giving each rumor a turn, oldest first, until the packets are full. `encode` receives a rumor, its
+    /// turn and its hop count. Returns the number of full copies sent.
+    pub(crate) fn round<'a>(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        header: Vec<u8>,
+        mut encode: impl FnMut(&R, Turn, u32) -> Encoded<'a>,
+    ) -> u64 {
+        (self.round_is_set, self.last_round) = (false, Some(cx.now()));
+        let targets = self.choose_targets(cx);
+        if targets.is_empty() {
+            // There are no peers, so leave the rest to anti-entropy. Requested rumors may still arrive.
+            *self = Self { requests: std::mem::take(&mut self.requests), ..Self::default() };
+            return 0;
+        }
+        let members = cx.live();
+        let mut packets = Packets::new(targets, header, cx.room());
+        let mut chances: Vec<_> =
+            self.hot.iter().map(|_| f64::from(cx.random()) / f64::from(u32::MAX)).collect();
+        let (mut copies, mut ended) = (0, Vec::new());
+        for (number, Hot { rumor, rule, progress, .. }) in &mut self.hot {
+            let turn = rule.turn(*progress, members, chances.pop().unwrap_or_default());
+            let (Turn::Send(count) | Turn::Offer(count)) = turn else {
+                ended.push(*number);
+                continue;
+            };
+            let part = encode(rumor, turn, progress.hops);
+            let Some(sent) = packets.add(&part, count) else { break };
+            copies += u64::from(sent) * u64::from(part.is_whole);
+            progress.rounds += 1;
+            progress.sent += sent;
+        }
+        for number in ended {
+            self.end(number);
+        }
+        let reached = packets.send(cx);
+        self.informed(reached);
+        self.schedule(cx);
+        copies
+    }
+}
+
+/// Packets to the targets of one round, filled part by part.
+#[derive(Debug)]
+struct Packets {
+    to: Vec<(Arc<str>, Vec<Vec<u8>>)>,
+    header: Vec<u8>,
+    room: usize,
+}
+
+impl Packets {
+    fn new(targets: Vec<Arc<str>>, header: Vec<u8>, room: usize) -> Self {
+        let to = targets.into_iter().map(|target| (target, vec![header.clone()])).collect();
+        Self { to, header, room }
+    }
+
+    /// Adds a part for up to `most` targets. Returns the number that will have it, or `None` if a target's packets are
+    /// full.
+    fn add(&mut self, part: &Encoded<'_>, most: u32) -> Option<u32> {
+        let count = self.to.len().min(most as usize);
+        for (target, packets) in &mut self.to[..count] {
+            if part.known_by.iter().any(|member| **member == **target) {
+                continue;
+            }
+            if packets.last().is_none_or(|packet| packet.len() + part.bytes.len() > self.room) {
+                if packets.len() == ROUND_PACKETS_MAX {
+                    return None;
+                }
+                packets.push(self.header.clone());
+            }
+            packets.last_mut()?.extend_from_slice(&part.bytes);
+        }
+        Some(count as u32)
+    }
+
+    /// Sends all packets, and returns the targets.
+    fn send(self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
+        for (target, packets) in &self.to {
+            for packet in packets.iter().filter(|packet| packet.len() > self.header.len()) {
+                // A target that has since left no longer needs the packet.
+                _ = cx.send(target, packet);
+            }
+        }
+        self.to.into_iter().map(|(target, _)| target).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::layer::{APPLICATIONS, Layer};
+    use crate::layers::stop;
+    use crate::{Config, Node, Seed};
+
+    #[derive(Debug)]
+    struct News(u8);
+
+    impl Rumor for News {
+        type Id = u8;
+
+        fn id(&self) -> &u8 {
+            &self.0
+        }
+
+        fn size(&self) -> usize {
+            1
+        }
+    }
+
+    /// A layer whose members are never found.
+    #[derive(Debug, Default)]
+    struct Alone(Rumors<News>);
+
+    impl Layer for Alone {
+        fn number(&self) -> u8 {
+            *APPLICATIONS.start()
+        }
+
+        fn command(&mut self, cx: &mut LayerContext<'_>, _command: &[u8]) -> Result<Bytes, String> {
+            let Self(rumors) = self;
+            rumors.begin(cx, &Arc::new(News(1)), stop::RULES[0], None, 0);
+            assert!(rumors.request(2, 5, Time::ZERO, PATIENCE));
+            assert!(!rumors.request(2, 4, Time::ZERO + PATIENCE / 2, PATIENCE));
+            let copies = rumors.round(cx, Vec::new(), |_, _, _| panic!("nobody is there"));
+            assert_eq!((copies, rumors.len(), rumors.ours()), (0, 0, (0, 0)));
+            assert_eq!((rumors.arrived(&2), rumors.arrived(&2)), (Some(5), None));
+            Ok(Bytes::new())
+        }
+    }
+
+    #[test]
+    fn a_member_that_is_alone_ends_its_rumors_and_still_waits_for_what_it_requested() {
+        let config = Config::lan("a", "127.0.0.1:7946".parse().unwrap());
+        let layers: Vec<Box<dyn Layer>> = vec![Box::new(Alone::default())];
+        let mut node = Node::with_layers(config, Seed::from(7), Time::ZERO, layers).unwrap();
+        node.command_layer(Time::ZERO, *APPLICATIONS.start(), b"").unwrap();
+    }
+}

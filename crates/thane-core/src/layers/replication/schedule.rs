@@ -1,0 +1,85 @@
+//! The anti-entropy schedule: when a replica compares its digest with a random member's.
+//!
+//! After a change, a replica compares once a second until three members have had the same digest. Regular state
+//! exchanges do the rest.
+
+use std::time::Duration;
+
+use super::timer;
+use crate::layer::LayerContext;
+use crate::util::time::Time;
+
+/// Time from a change to the first comparison, and between comparisons.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Rumors younger than this may still be in flight, so the comparison is deferred.
+const CALM: Duration = Duration::from_millis(400);
+/// Maximum number of times a comparison is deferred, since some replicas change constantly.
+const PUT_OFF_MAX: u32 = 2;
+/// Number of matching digests that ends the comparisons. With only one, a member that missed the update would too often
+/// go uncontacted.
+const SAME_MIN: u32 = 3;
+/// Maximum number of comparisons after the last change.
+const ASKED_MAX: u32 = 32;
+
+#[derive(Debug, Default)]
+pub(crate) struct AntiEntropySchedule {
+    last_news: Option<Time>,
+    /// The number of matching digests still needed.
+    wanted: u32,
+    is_set: bool,
+    put_off: u32,
+    /// The number of comparisons since the last change.
+    asked: u32,
+}
+
+impl AntiEntropySchedule {
+    /// Restarts the comparisons after this replica has changed.
+    pub(crate) fn restart(&mut self, cx: &mut LayerContext<'_>) {
+        self.last_news = Some(cx.now());
+        self.wanted = SAME_MIN;
+        self.asked = 0;
+        self.schedule(cx);
+    }
+
+    /// Ensures at least one more comparison, because this replica is missing something.
+    pub(crate) fn extend(&mut self, cx: &mut LayerContext<'_>) {
+        self.wanted = self.wanted.max(1);
+        self.schedule(cx);
+    }
+
+    /// Sets the layer's timer for the next comparison, if one is wanted.
+    pub(crate) fn schedule(&mut self, cx: &mut LayerContext<'_>) {
+        if self.wanted > 0 && !self.is_set {
+            // Add jitter, so that members do not compare in lockstep.
+            let share = 0.75 + f64::from(cx.random()) / f64::from(u32::MAX) / 2.0;
+            self.is_set = cx.set_timer(timer::COMPARE, PERIOD.mul_f64(share)).is_ok();
+        }
+    }
+
+    /// Handles the timer. Returns whether to compare now.
+    pub(crate) fn is_due(&mut self, now: Time) -> bool {
+        self.is_set = false;
+        let is_calm = self.last_news.is_none_or(|last| now.since(last) >= CALM);
+        if !is_calm && self.put_off < PUT_OFF_MAX {
+            self.put_off += 1;
+            return false;
+        }
+        self.put_off = 0;
+        self.asked += 1;
+        // Some differences are permanent: peers may hold messages whose signature this member does not trust.
+        if self.asked >= ASKED_MAX {
+            self.wanted = 0;
+        }
+        true
+    }
+
+    /// Stops comparing, because there is no other replica.
+    pub(crate) fn stop(&mut self) {
+        self.wanted = 0;
+    }
+
+    /// Records that another replica had the same digest.
+    pub(crate) fn matched(&mut self) {
+        self.wanted = self.wanted.saturating_sub(1);
+    }
+}

@@ -1,0 +1,210 @@
+//! A directory of records that each member writes about itself: its services and their health.
+//!
+//! [`Services`] is a layer of the core. Every member that has it replicates the records of all others, but only the owner of a record can
+//! change it. The core does not read records: the library `thane` gives them their meaning.
+//!
+//! * A change is identified by a dot: the life of the owner's process, and a sequence number (`owner`). If others claim a change that the
+//!   owner has not made, the owner refutes it, as members do in SWIM: it begins a new life, and rewrites all its records.
+//! * Changes travel by gossip until a [rule](crate::stop) ends it. Long records are fetched (`replica`). Anti-entropy repairs what gossip
+//!   lost (`anti_entropy`).
+//! * With storage, a member's own records survive restarts (`persistence`). Other members' records are copied again.
+//! * A replica knows whether it is loading, current or stale (`freshness`).
+//! * Each member independently forgets the records of members that have left, or that failed long ago.
+//!
+//! Applications write with [commands](command), and read through a [`View`].
+
+mod anti_entropy;
+pub mod command;
+mod contents;
+mod execute;
+mod freshness;
+#[cfg(test)]
+mod golden;
+pub mod limits;
+mod messages;
+mod owner;
+mod pacing;
+mod persistence;
+mod replica;
+mod view;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use self::command::ServicesCommand;
+use self::contents::Contents;
+use self::freshness::CATALOG;
+use self::replica::Replica;
+pub use self::view::{Change, View};
+use crate::api::event::Event;
+use crate::api::output::StreamId;
+use crate::layer::{Heard, Layer, LayerContext, Talk};
+use crate::layers::command::execute_encoded;
+use crate::layers::replication::handle_expect_join;
+
+/// The layer's number on the wire.
+pub const NUMBER: u8 = 19;
+
+/// Restoring records takes no time on the node's clock.
+const BEGIN_AFTER: Duration = Duration::from_millis(1);
+
+/// Timers of this layer.
+mod timer {
+    use crate::layers::replication::timer::OWN;
+    pub(super) use crate::layers::replication::timer::{COMPARE, DISK, ROUND};
+
+    pub(super) const PUBLISH: u64 = OWN;
+    pub(super) const ANNOUNCE: u64 = OWN + 1;
+    pub(super) const REFUTE: u64 = OWN + 2;
+    pub(super) const JOINED: u64 = OWN + 3;
+    pub(super) const BEGIN: u64 = OWN + 4;
+    pub(super) const FRESHNESS: u64 = OWN + 5;
+}
+
+/// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Memory(Contents);
+
+/// One member's services, and its replica of the other members' services.
+#[derive(Debug, Default)]
+pub struct Services {
+    view: View,
+    replica: Replica,
+}
+
+impl Services {
+    /// A view of the directory that any thread can read.
+    pub fn view(&self) -> View {
+        self.view.clone()
+    }
+
+    /// A copy of the replica in memory.
+    #[doc(hidden)]
+    pub fn memory(&self) -> Memory {
+        Memory(self.view.change().clone())
+    }
+
+    /// Restores the replica in memory, as when a virtual machine is restored from a snapshot.
+    #[doc(hidden)]
+    pub fn set_back(&mut self, Memory(mut contents): Memory) {
+        contents.forget_reader();
+        let mut present = self.view.change();
+        // The node itself is not rolled back, and keeps its current member list.
+        contents.take_members_of(&present);
+        *present = contents;
+        drop(present);
+        self.replica.break_off();
+    }
+
+    /// Makes this member falsely claim that another member wrote a record. Anti-entropy spreads the claim.
+    #[doc(hidden)]
+    pub fn claim(&mut self, owner: &str, id: &str, record: Bytes) {
+        self.view.change().claim(&owner.into(), &id.into(), record);
+    }
+
+    /// Makes this member believe every claim about its records, to prove that a checker detects the bug.
+    #[doc(hidden)]
+    pub fn believe_others(&mut self) {
+        self.replica.is_credulous = true;
+    }
+
+    /// Makes this member publish every change without pacing, to prove that a checker detects the flood.
+    #[doc(hidden)]
+    pub fn publish_everything(&mut self) {
+        self.replica.pacing.is_off = true;
+    }
+
+    /// Runs something on the replica, and persists what it changed.
+    fn with<R>(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        run: impl FnOnce(&mut Replica, &mut LayerContext<'_>, &mut Contents) -> R,
+    ) -> R {
+        let contents = &mut self.view.change();
+        self.replica.begin_life(cx, contents);
+        self.replica.judge.has_own_data = !contents.own.is_empty();
+        let result = run(&mut self.replica, cx, contents);
+        self.replica.persistence.flush(cx, contents);
+        self.replica.judge.review_comparisons(cx, CATALOG);
+        self.view.publish(contents, self.replica.judge.verdict());
+        result
+    }
+}
+
+impl Layer for Services {
+    crate::layer::forward_deprecated!(hear, talk, kept);
+
+    fn number(&self) -> u8 {
+        NUMBER
+    }
+
+    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+        self.with(cx, |replica, cx, contents| replica.hear(cx, contents, message))
+    }
+
+    fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
+        self.with(cx, |replica, cx, contents| replica.exchange(cx, contents, heard))
+    }
+
+    fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
+        self.with(cx, |replica, cx, contents| match timer {
+            timer::ROUND => replica.round(cx),
+            timer::DISK => replica.persistence.retry(),
+            timer::PUBLISH => replica.publish_held(cx, contents),
+            timer::ANNOUNCE => replica.announce_again(cx, contents),
+            timer::REFUTE => replica.renew(cx, contents),
+            timer::JOINED => replica.meet_newcomers(cx, contents),
+            timer::COMPARE => replica.compare(cx, contents),
+            timer::FRESHNESS => replica.freshness_round(cx, contents),
+            _ => {}
+        });
+    }
+
+    fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        if handle_expect_join(cx, command) {
+            return Ok(Bytes::new());
+        }
+        execute_encoded::<ServicesCommand>(self, cx, command)
+    }
+
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
+        self.with(cx, |replica, cx, _| replica.persistence.written(cx, result));
+    }
+
+    fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
+        self.replica.judge.member_changed(cx, CATALOG, event);
+        if !self.replica.is_alive() {
+            self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
+            // Records from a previous run may still be restored, so the first life begins only after a short delay.
+            _ = cx.set_timer(timer::BEGIN, BEGIN_AFTER);
+            return;
+        }
+        self.with(cx, |replica, cx, contents| match event {
+            Event::Joined(change) | Event::Failed(change) | Event::Updated(change) => {
+                let name = &change.member.name;
+                if cx.lacks_layer(name) {
+                    contents.forget_records(name);
+                }
+                contents.member_is(change.member.clone());
+                if matches!(event, Event::Joined(_)) && name != contents.own_name() {
+                    replica.member_joined(cx, name);
+                    replica.anti_entropy.member_joined(cx, name);
+                }
+            }
+            Event::Left(change) | Event::Reaped(change) => contents.member_gone(&change.member.name),
+            _ => {}
+        });
+    }
+
+    fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
+        self.replica.judge.review(cx, CATALOG);
+        self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
+    }
+
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+        self.with(cx, |replica, cx, contents| replica.talk(cx, contents, stream, what));
+    }
+}

@@ -1,0 +1,406 @@
+//! Replicates the service directory by gossip, and refutes false claims about this member's records.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane_wire::wire;
+
+use super::anti_entropy::AntiEntropy;
+use super::contents::Contents;
+use super::limits::BYTES_MAX;
+use super::messages::{self, Message, Part};
+use super::owner::{Change, Dot};
+use super::pacing::Pacing;
+use super::persistence::Persistence;
+use super::timer;
+use crate::api::notice::{Level, Subsystem};
+use crate::layer::{Heard, LayerContext};
+use crate::layers::replication::{Encoded, Judge, PATIENCE, Rumor, Rumors};
+use crate::layers::stop::{self, Turn};
+use crate::util::time::Time;
+
+/// Maximum size of a change that is gossiped in full. Larger changes are announced and then fetched.
+const WHOLE_MAX: usize = 1200;
+/// The overhead of a packet in addition to its change: the sender's name.
+const BESIDE: usize = 8 + crate::config::NAME_BYTES_MAX;
+/// Minimum time between refutations, so that two processes with the same name cannot flood the cluster.
+const REFUTE_GAP: Duration = Duration::from_secs(1);
+/// Maximum number of remembered owners that gossip mentioned before they were known as members.
+const EXPECTED_MAX: usize = 1024;
+
+/// A change that is being gossiped.
+#[derive(Debug)]
+pub(super) struct News {
+    id: (Arc<str>, Dot),
+    /// `None` if the change is too long for gossip, or is the start of a new life.
+    change: Option<Change>,
+    size: usize,
+}
+
+impl Rumor for News {
+    type Id = (Arc<str>, Dot);
+
+    fn id(&self) -> &Self::Id {
+        &self.id
+    }
+
+    fn size(&self) -> usize {
+        self.size
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Replica {
+    /// The wall-clock time of time zero, in milliseconds since 1970.
+    epoch: u64,
+    /// Whether this process has begun its life as an owner.
+    is_alive: bool,
+    pub(super) rumors: Rumors<News>,
+    pub(super) anti_entropy: AntiEntropy,
+    pub(super) judge: Judge,
+    pub(super) persistence: Persistence,
+    pub(super) pacing: Pacing,
+    /// Owners that gossip mentioned before they were known as members, each with the sender.
+    expected: BTreeMap<Arc<str>, Arc<str>>,
+    /// The latest change that others ascribe to this member, if it has to refute that.
+    refutes: Option<Dot>,
+    refuted: Option<Time>,
+    /// A planted bug for tests: this member believes every claim about its own records.
+    pub(super) is_credulous: bool,
+}
+
+impl Replica {
+    // ---- this member as an owner ----
+
+    pub(super) fn set_epoch(&mut self, epoch: u64) {
+        self.epoch = epoch;
+    }
+
+    pub(super) fn is_alive(&self) -> bool {
+        self.is_alive
+    }
+
+    fn clock(&self, now: Time) -> u64 {
+        self.epoch.saturating_add(u64::try_from(now.since_start().as_millis()).unwrap_or(u64::MAX)).max(1)
+    }
+
+    /// Begins this process's life as an owner, once the records of the previous run are restored.
+    pub(super) fn begin_life(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
+        if std::mem::replace(&mut self.is_alive, true) {
+            return;
+        }
+        let (own, clock) = (cx.own_name(), self.clock(cx.now()));
+        contents.set_own_name(Arc::clone(&own));
+        contents.change(&own, |owner| owner.begin_life(clock));
+        for member in cx.all_members() {
+            contents.member_is(member);
+        }
+        let ids: Vec<_> = contents.own.keys().cloned().collect();
+        for id in ids {
+            self.publish(cx, contents, &id);
+        }
+    }
+
+    /// Publishes the current version of one of this member's records, unless it has changed too often recently.
+    pub(super) fn publish(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, id: &Arc<str>) {
+        let own = contents.own.get(id).map(|own| own.record.clone());
+        let published = contents.published();
+        if own.as_ref() == published.and_then(|owner| owner.get(id)) || !self.pacing.admits(cx, id) {
+            return;
+        }
+        let replaced = published.and_then(|owner| owner.dot(id));
+        let name = cx.own_name();
+        let change = contents.change(&name, |owner| owner.write(id, own));
+        self.persistence.record_changed(id);
+        if let Some(replaced) = replaced {
+            self.rumors.replaced(&(Arc::clone(&name), replaced));
+        }
+        cx.counters().services_changes_taken += 1;
+        self.spread_change(cx, &name, &change, None, 0);
+        self.rumors.hurry(cx);
+    }
+
+    /// Publishes the changes that had to wait.
+    pub(super) fn publish_held(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
+        for id in self.pacing.take_held(cx) {
+            self.publish(cx, contents, &id);
+        }
+    }
+
+    /// Announces the latest dot of this member's own records, for members that missed it.
+    pub(super) fn announce(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
+        let Some(seen) = contents.published().map(super::owner::Owner::seen) else { return };
+        self.spread_notice(cx, &cx.own_name(), seen, None, 0);
+        self.anti_entropy.has_news(cx);
+    }
+
+    /// Checks another member's report of its copy of this member's records.
+    pub(super) fn check_own(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        seen: Dot,
+        digest: u64,
+    ) {
+        let Some(own) = contents.published() else { return };
+        if digest == own.digest() && seen <= own.seen() {
+            return;
+        }
+        if seen >= own.seen() {
+            self.refute(cx, seen);
+        } else {
+            // The peer may have records from a previous run, which nothing else would remove.
+            self.anti_entropy.announce_soon(cx);
+        }
+    }
+
+    /// Refutes a change to this member's records that it did not make. Either this member was rolled back, a copy of it is
+    /// running elsewhere, or a peer is faulty.
+    fn refute(&mut self, cx: &mut LayerContext<'_>, heard: Dot) {
+        if self.is_credulous {
+            return;
+        }
+        self.refutes = self.refutes.max(Some(heard));
+        let wait = self.refuted.map_or(Duration::ZERO, |last| (last + REFUTE_GAP).since(cx.now()));
+        // The number of timers is far below the limit.
+        _ = cx.set_timer(timer::REFUTE, wait);
+    }
+
+    /// Begins a new life, with new dots for all records.
+    pub(super) fn renew(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
+        let Some(heard) = self.refutes.take() else { return };
+        self.refuted = Some(cx.now());
+        let (own, clock) = (cx.own_name(), self.clock(cx.now()));
+        contents.change(&own, |owner| owner.renew(clock, heard));
+        for id in contents.own.keys() {
+            self.persistence.record_changed(id);
+        }
+        cx.counters().services_refutations += 1;
+        cx.notice(Level::Warn, Subsystem::Serf, "services_refuted", || {
+            "other members list services for this member that it does not have: its memory or disk was rolled back, \
+             or a copy of it is running elsewhere; announcing all its services again".to_owned()
+        });
+        self.announce(cx, contents);
+    }
+
+    // ---- gossip ----
+
+    fn spread(&mut self, cx: &mut LayerContext<'_>, news: News, by: Option<&str>, hops: u32) {
+        let rule = stop::named("push-offer").unwrap_or(stop::RULES[0]);
+        self.rumors.begin(cx, &Arc::new(news), rule, by, hops);
+    }
+
+    fn spread_change(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        owner: &Arc<str>,
+        change: &Change,
+        by: Option<&str>,
+        hops: u32,
+    ) {
+        let mut whole = Vec::new();
+        let part = Part::Update { hops, owner: Arc::clone(owner), change: change.clone() };
+        wire::write_part(&part, &mut whole);
+        let (id, size) = ((Arc::clone(owner), change.dot), whole.len());
+        let is_short = size <= WHOLE_MAX.min(cx.room().saturating_sub(BESIDE));
+        self.spread(cx, News { id, change: is_short.then(|| change.clone()), size }, by, hops);
+        self.anti_entropy.has_news(cx);
+    }
+
+    pub(super) fn spread_notice(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        owner: &Arc<str>,
+        dot: Dot,
+        by: Option<&str>,
+        hops: u32,
+    ) {
+        let id = (Arc::clone(owner), dot);
+        if self.rumors.get(&id).is_none() {
+            self.spread(cx, News { id, change: None, size: 0 }, by, hops);
+        }
+    }
+
+    /// A round of gossip, to a few random members.
+    pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
+        let header = Message::by(&cx.own_name()).into_bytes();
+        let copies = self.rumors.round(cx, header, |News { id, change, .. }, turn, hops| {
+            let (owner, dot) = (Arc::clone(&id.0), id.1);
+            let part = match change {
+                // A removal is as short as its offer.
+                Some(change) if change.record.is_none() || matches!(turn, Turn::Send(_)) => {
+                    Part::Update { hops, owner, change: change.clone() }
+                }
+                Some(_) => Part::Offer { hops, owner, dot },
+                None => Part::Notice { hops, owner, dot },
+            };
+            let mut bytes = Vec::new();
+            wire::write_part(&part, &mut bytes);
+            Encoded { bytes, is_whole: matches!(part, Part::Update { .. }), known_by: &[] }
+        });
+        cx.counters().services_changes_sent += copies;
+    }
+
+    /// Handles a packet.
+    pub(super) fn hear(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        message: &[u8],
+    ) -> Heard {
+        let Ok((by, parts)) = messages::read(message) else { return Heard::Malformed };
+        let state = self.peer_state(by, &parts);
+        for part in parts {
+            match part {
+                Part::Update { hops, owner, change } => {
+                    self.handle_update(cx, contents, by, hops.saturating_add(1), &owner, &change);
+                }
+                Part::Offer { hops, owner, dot } => {
+                    let id = (owner, dot);
+                    if self.wants(cx, contents, by, hops, &id) {
+                        send_part(cx, by, &Part::Ask { owner: id.0, dot });
+                    }
+                }
+                Part::Notice { hops, owner, dot } => {
+                    let id = (owner, dot);
+                    if self.wants(cx, contents, by, hops, &id) {
+                        self.fetch(cx, by, id);
+                    }
+                }
+                Part::Ask { owner, dot } => {
+                    let Some((news, hops)) = self.rumors.get(&(Arc::clone(&owner), dot)) else { continue };
+                    if let Some(change) = news.change.clone() {
+                        cx.counters().services_changes_sent += 1;
+                        send_part(cx, by, &Part::Update { hops, owner, change });
+                    }
+                }
+                Part::Compare(theirs) => self.handle_compare(cx, contents, (by, state), theirs),
+                Part::Differ(theirs) => self.begin(cx, contents, by, theirs, false),
+                Part::Same => self.is_same(contents, by, state),
+                Part::Known { seen, digest } => self.check_own(cx, contents, seen, digest),
+                Part::Behind { .. } => {}
+                _ => return Heard::Malformed,
+            }
+        }
+        Heard::ForUsAlone
+    }
+
+    /// Whether to request a change that a member has offered or announced.
+    fn wants(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        by: &str,
+        hops: u32,
+        id: &(Arc<str>, Dot),
+    ) -> bool {
+        let (owner, dot) = id;
+        if owner == contents.own_name() {
+            if contents.published().is_some_and(|own| *dot > own.seen()) {
+                self.refute(cx, *dot);
+            }
+            return false;
+        }
+        if !contents.is_member(owner) {
+            self.expect(owner, by);
+            return false;
+        }
+        if contents.owner(owner).is_some_and(|known| known.has_seen(*dot)) {
+            self.rumors.heard_again(id, Some(by));
+            return false;
+        }
+        self.rumors.request(id.clone(), hops.saturating_add(1), cx.now(), PATIENCE)
+    }
+
+    fn handle_update(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        by: &str,
+        hops: u32,
+        owner: &Arc<str>,
+        change: &Change,
+    ) {
+        let (id, known) = ((Arc::clone(owner), change.dot), contents.owner(owner));
+        let announced = self.rumors.arrived(&id);
+        if owner == contents.own_name() && !self.is_credulous {
+            let is_foreign = known.is_none_or(|own| {
+                change.dot > own.seen()
+                    || own.dot(&change.id) == Some(change.dot)
+                        && own.get(&change.id) != change.record.as_ref()
+            });
+            if is_foreign {
+                self.refute(cx, change.dot);
+            }
+            return;
+        }
+        if !contents.is_member(owner) {
+            self.expect(owner, by);
+            return;
+        }
+        if let Some(known) = known.filter(|known| known.has_seen(change.dot)) {
+            self.rumors.heard_again(&id, Some(by));
+            if hops == 1 && **owner == *by && known.contradicts(change) {
+                // The owner was rolled back and has reused a dot. Once it learns that, it rewrites its records.
+                send_part(cx, by, &Part::Known { seen: known.seen(), digest: known.digest() });
+            }
+            return;
+        }
+        if !Self::has_room(cx, contents) {
+            return;
+        }
+        if let Some(replaced) = known.and_then(|known| known.dot(&change.id)) {
+            self.rumors.replaced(&(Arc::clone(owner), replaced));
+        }
+        contents.apply(owner, change);
+        cx.counters().services_changes_taken += 1;
+        self.spread_change(cx, owner, change, Some(by), announced.unwrap_or(hops));
+    }
+
+    /// Whether there is enough memory for other members' records.
+    pub(super) fn has_room(cx: &mut LayerContext<'_>, contents: &Contents) -> bool {
+        let has_room = contents.bytes() <= BYTES_MAX;
+        if !has_room {
+            cx.counters().services_refused += 1;
+            cx.notice(Level::Error, Subsystem::Serf, "services_full", || {
+                format!("the catalog exceeds {} MiB, so changes from other members are dropped here; deregister some services", BYTES_MAX >> 20)
+            });
+        }
+        has_room
+    }
+
+    // ---- members ----
+
+    /// Gossip about records can arrive before their owner is known as a member.
+    fn expect(&mut self, owner: &Arc<str>, by: &str) {
+        if self.expected.len() < EXPECTED_MAX {
+            self.expected.insert(Arc::clone(owner), by.into());
+        }
+    }
+
+    /// A member has joined: fetches its records if gossip has named them already.
+    pub(super) fn member_joined(&mut self, cx: &mut LayerContext<'_>, name: &Arc<str>) {
+        if let Some(by) = self.expected.remove(name) {
+            self.fetch(cx, &by, (Arc::clone(name), Dot::default()));
+        }
+        if self.expected.len() == EXPECTED_MAX {
+            self.expected.clear();
+        }
+    }
+
+    /// Discards work in progress, which belongs to the state before the machine was rolled back.
+    pub(super) fn break_off(&mut self) {
+        self.rumors = Rumors::default();
+        self.anti_entropy.break_off();
+        self.pacing = Pacing::default();
+    }
+}
+
+/// Sends one part to one member.
+pub(super) fn send_part(cx: &mut LayerContext<'_>, to: &str, part: &Part) {
+    let mut message = Message::by(&cx.own_name());
+    message.push(part);
+    // The member may have gone, or the limit of this input is reached. Anti-entropy repairs what is missing then.
+    _ = cx.send(to, &message.into_bytes());
+}

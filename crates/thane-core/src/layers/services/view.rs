@@ -1,0 +1,129 @@
+//! Lock-based read access to the directory from any thread.
+
+use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+
+use super::command::OwnRecord;
+use super::contents::Contents;
+use crate::api::freshness::Freshness;
+use crate::api::member::Member;
+use crate::layers::replication::{Published, Verdict};
+use crate::util::time::Time;
+
+/// Read access to the directory of one member. Clones are cheap.
+#[derive(Debug, Clone, Default)]
+pub struct View {
+    contents: Arc<Mutex<Contents>>,
+    freshness: Published,
+    loads: Arc<AtomicU64>,
+}
+
+/// A change since the previous call to [`View::take_changes`].
+#[derive(Debug, Clone, PartialEq)]
+pub enum Change {
+    /// A member has joined, or its address, tags or status have changed.
+    Member(Member),
+    /// A member has left or was forgotten, and its records are removed.
+    MemberGone(Arc<str>),
+    /// A record was written.
+    Written {
+        /// The name of the member that it belongs to.
+        owner: Arc<str>,
+        /// The name of the record.
+        id: Arc<str>,
+        /// Its contents.
+        record: Bytes,
+    },
+    /// A record was removed.
+    Removed {
+        /// The name of the member that it belonged to.
+        owner: Arc<str>,
+        /// The name of the record.
+        id: Arc<str>,
+    },
+}
+
+impl View {
+    pub(super) fn change(&self) -> MutexGuard<'_, Contents> {
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Publishes a verdict. The lock on `contents` keeps the reader from taking changes that it does not cover yet.
+    pub(super) fn publish(&self, contents: &mut Contents, verdict: Verdict) {
+        if verdict != Verdict::Loading && !self.freshness(Time::ZERO).is_loaded() {
+            self.loads.fetch_add(1, Ordering::Release);
+            contents.notify_reader();
+        }
+        self.freshness.set(verdict);
+    }
+
+    /// Returns whether this replica is loading, current or stale. This takes no lock.
+    pub fn freshness(&self, now: Time) -> Freshness {
+        self.freshness.at(now)
+    }
+
+    /// Returns how often this replica has finished loading. A reader with its own copy has caught up once it has
+    /// applied the result of a [`View::take_changes`] that followed the latest increase.
+    pub fn loads(&self) -> u64 {
+        self.loads.load(Ordering::Acquire)
+    }
+
+    /// Returns this member's records with their private data.
+    pub fn own(&self) -> Vec<OwnRecord> {
+        let contents = self.change();
+        let own = contents.own.iter().map(|(id, own)| OwnRecord {
+            id: Arc::clone(id),
+            record: Some(own.record.clone()),
+            private: own.private.clone(),
+        });
+        own.collect()
+    }
+
+    /// Returns the names of this member's records that have this prefix.
+    pub fn own_names(&self, prefix: &str) -> Vec<Arc<str>> {
+        let contents = self.change();
+        let behind = contents.own.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        behind.map(|(id, _)| id).take_while(|id| id.starts_with(prefix)).cloned().collect()
+    }
+
+    /// Returns this replica's records of a member, by name. For the local member, these are the published records.
+    pub fn of(&self, owner: &str) -> Vec<(Arc<str>, Bytes)> {
+        let contents = self.change();
+        let Some(owner) = contents.owner(owner) else { return Vec::new() };
+        owner.ids().filter_map(|id| Some((Arc::clone(id), owner.get(id)?.clone()))).collect()
+    }
+
+    /// Whether this member has caught up with a peer since it started. The reader is woken when this becomes true.
+    pub fn is_compared(&self) -> bool {
+        self.change().is_compared()
+    }
+
+    /// Returns all changes since the last call. The first call returns everything. Intended for a single reader.
+    pub fn take_changes(&self) -> Vec<Change> {
+        self.change().take_news()
+    }
+
+    /// Waits for changes. Returns `None` once the node has stopped.
+    pub fn poll_changed(&self, context: &mut Context<'_>) -> Poll<Option<()>> {
+        let mut contents = self.change();
+        if contents.has_news() {
+            return Poll::Ready(Some(()));
+        }
+        if contents.is_over {
+            return Poll::Ready(None);
+        }
+        contents.wake_later(context.waker());
+        Poll::Pending
+    }
+
+    /// The node has stopped.
+    pub fn close(&self) {
+        let mut contents = self.change();
+        contents.is_over = true;
+        contents.wake();
+    }
+}

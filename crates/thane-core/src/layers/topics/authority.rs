@@ -1,0 +1,673 @@
+//! The authority: a sequencer that gives the messages of some topics a total order.
+//!
+//! The authority runs outside the core as one or more Raft groups, and communicates with it through commands. In topics
+//! with `order=total`, a group is the publisher of every batch it sequences, and the batch names the authors of its
+//! messages. From there on, gossip, signatures and anti-entropy work as for any other batch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::DecodeError;
+use thane_wire::Error;
+use thane_wire::wire::{Form, Most, Reader, Unbounded, Wire, Writer, wire};
+
+use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, messages_of};
+use super::execute::{detached, no_such};
+use super::keys::{Claim, Claimed, KeySeed, OwnKey, PublicKey, Signed};
+use super::limits::BATCH_MESSAGES_MAX;
+use super::messages::{DO_NOT_FORWARD, Part};
+use super::registry::Definition;
+use super::settings::{Authority, Order, Settings, Shard, Start, Token, Words};
+use super::{Packet, Topic, Topics, say};
+use crate::api::member::Member;
+use crate::layer::LayerContext;
+use crate::membership::capabilities::Capabilities;
+use crate::util::time::Time;
+
+/// The first group's name as a publisher and key owner, and the name of the [`Card`] among the topic definitions. Other
+/// groups include their number in the name.
+pub const NAME: &str = "(order)";
+/// The prefix of the other groups' names.
+const OTHERS: &str = "(order ";
+/// The reserved topic for [consistent keys](crate::consistent), whose messages are commands that only the voters apply.
+/// It keeps no history, and it cannot be created or deleted because its name contains a space.
+pub const KEYS: &str = "(order) keys";
+/// The ID of the reserved topic. Its messages are ordered by the first group.
+pub const KEYS_TOPIC: u64 = 0;
+/// Maximum number of groups in an authority.
+pub const GROUPS_MAX: u32 = 8;
+/// Maximum number of voters in an authority.
+pub const VOTERS_MAX: usize = 9;
+
+/// The name of a group.
+pub fn name(group: u32) -> String {
+    if group == 0 { NAME.to_owned() } else { format!("{OTHERS}{group})") }
+}
+
+impl Sender {
+    /// Returns the publisher that represents one of the authority's groups.
+    pub(crate) fn authority(group: u32) -> Self {
+        Self { member: name(group).into(), life: group }
+    }
+
+    /// Returns the group number, or `None` if the publisher is a member.
+    pub(crate) fn group(&self) -> Option<u32> {
+        (*self.member == *NAME || self.member.starts_with(OTHERS)).then_some(self.life)
+    }
+}
+
+/// The authority's definition, which every member has.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Card {
+    /// The voters, sorted by name.
+    pub voters: Vec<String>,
+    /// The number of groups.
+    pub groups: u32,
+}
+
+impl Card {
+    fn to_words(&self) -> Words {
+        let words = [("voters", self.voters.join(",")), ("groups", self.groups.to_string())];
+        words.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
+    fn from_words(words: &Words) -> Option<Self> {
+        let voters: Vec<String> = words.get("voters")?.split(',').map(str::to_owned).collect();
+        let groups = words.get("groups")?.parse().ok()?;
+        let is_possible: bool = voters.len() <= VOTERS_MAX && (1..=GROUPS_MAX).contains(&groups);
+        is_possible.then_some(Self { voters, groups })
+    }
+}
+
+/// The author of consecutive messages in a batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Origin {
+    /// The author.
+    pub sender: Sender,
+    /// The number of messages.
+    pub count: u32,
+    /// The author's sequence number for the first message if it was sent [early](Request::Ahead), otherwise 0.
+    pub ahead: u64,
+}
+
+/// Consecutive messages of one topic that a group has sequenced.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Batch {
+    /// The group.
+    pub group: u32,
+    /// The topic, as in [`Route::Ordered`].
+    pub topic: u64,
+    /// The sequence number of the first message. The rest are numbered consecutively.
+    pub first: u64,
+    /// When the messages were sequenced, in milliseconds since the Unix epoch. It never decreases from batch to batch.
+    pub time: u64,
+    /// The authors.
+    pub origins: Vec<Origin>,
+    /// The messages. There is always at least one.
+    pub payloads: Vec<Bytes>,
+}
+
+/// How to publish to a topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Route {
+    /// Through the authority.
+    Ordered {
+        /// The topic's ID.
+        topic: u64,
+        /// How the group is chosen.
+        shard: Shard,
+        /// Whether messages can be sent without the authority.
+        authority: Authority,
+        /// When messages start to spread to other members.
+        start: Start,
+    },
+    /// Directly from this member.
+    Direct,
+    /// Publishing is not possible, for this reason.
+    None(String),
+}
+
+/// This member's progress through one group's messages in a topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Progress {
+    /// Subscribers can read all messages before this number.
+    pub told: u64,
+    /// All messages before this number are persisted, or do not need to be.
+    pub kept: u64,
+}
+
+/// The cluster's knowledge of an earlier authority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Past {
+    /// Whether other members have been consulted, or there are none.
+    pub is_certain: bool,
+    /// Whether a group has sequenced messages with a key that this member does not have.
+    pub has_begun: bool,
+    /// The highest known sequence number, or 0 if there is none.
+    pub highest: u64,
+    /// Whether the group has a new key that is not trusted here, so that its messages would be dropped.
+    pub is_doubted: bool,
+}
+
+/// A request to this member from the authority or its clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Request {
+    /// Looks up how to publish to these topics, and who the authority is.
+    Routes(Vec<String>),
+    /// Delivers sequenced batches.
+    Release {
+        /// The batches.
+        batches: Vec<Batch>,
+        /// Whether this member gossips the batches. Only one voter does.
+        spreads: bool,
+    },
+    /// Spreads messages early, while the authority sequences them.
+    Ahead {
+        /// The topic, as in [`Route::Ordered`].
+        topic: u64,
+        /// The messages.
+        payloads: Vec<Bytes>,
+    },
+    /// Announces the authority to all members.
+    Announce(Card),
+    /// Sets a group's keys, oldest first, each with its creation time. Each key signs the next.
+    Keys {
+        /// The group.
+        group: u32,
+        /// The group's keys.
+        keys: Vec<(KeySeed, u64)>,
+    },
+    /// Reports the progress for each pair of group and topic.
+    Progress(Vec<(u32, u64)>),
+    /// Reports what is known about a group from before this voter lost its disk, and queries any members that have not
+    /// been consulted yet.
+    Past(u32),
+    /// Switches to a new publisher identity, if the current identity is still `before`. The member's memory was rolled
+    /// back, so its next sequence numbers are already taken.
+    Renew {
+        /// The old [`Sender::life`].
+        before: u32,
+        /// The new value. It is generated outside the core, whose random number generator was rolled back too.
+        life: u32,
+    },
+    /// Lists the live members that run topics but cannot prove their identity.
+    Unproven,
+    /// Creates a proof of identity for a call to the named member.
+    Prove(String),
+    /// Checks a caller's proof of identity.
+    Check {
+        /// The name that the caller claims.
+        by: String,
+        /// The proof, as in [`Reply::Proof`].
+        proof: Bytes,
+    },
+}
+
+/// The response to a [`Request`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reply {
+    /// The request succeeded and has no result.
+    Done,
+    /// The request succeeded, but gossip is falling behind. The authority should pause.
+    Crowded,
+    /// The response to [`Request::Routes`].
+    Routes {
+        /// This member's publisher identity.
+        sender: Sender,
+        /// The authority, if there is one.
+        card: Option<Card>,
+        /// The routes, in the order requested.
+        routes: Vec<Route>,
+    },
+    /// The response to [`Request::Progress`], in the order requested.
+    Progress(Vec<Progress>),
+    /// The response to [`Request::Ahead`]: the first message's sequence number, or 0 if the messages were not sent
+    /// early.
+    Ahead(u64),
+    /// The response to [`Request::Past`].
+    Past(Past),
+    /// The response to [`Request::Unproven`].
+    Members(Vec<String>),
+    /// The response to [`Request::Prove`].
+    Proof(Bytes),
+    /// The response to [`Request::Check`].
+    Caller(Caller),
+}
+
+/// The result of checking a caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Caller {
+    /// The caller is the member it claims to be.
+    Proven,
+    /// The caller has a new key that its previous key did not sign.
+    Doubted,
+    /// The caller is not the member it claims to be.
+    False,
+}
+
+/// The domain separation label for signed proofs of identity.
+const CALLER: &str = "thane caller 1";
+/// Number of members that must agree about an earlier authority before a new authority starts.
+const ASKED_MAX: usize = 32;
+/// Time limit for that agreement. In a busy cluster, two members may never have the same digests.
+const ASKED_TIME: Duration = Duration::from_secs(5);
+/// How long a member that is alone looks for peers first, without and with seed addresses.
+const ALONE_TIME: Duration = Duration::from_secs(1);
+const SEEKING_TIME: Duration = Duration::from_secs(5);
+
+/// Maximum number of callers that a voter compares its keys with.
+const CALLERS_MAX: usize = 256;
+/// Time limit for that comparison. Keys are exchanged at its start, even if messages keep differing.
+const CALLER_TIME: Duration = Duration::from_secs(2);
+
+/// The state of the comparison with a member that has called this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    Due,
+    Since(Time),
+    Done,
+}
+
+/// The search of a voter with an empty disk for an earlier authority.
+#[derive(Debug, Default)]
+pub(super) struct Inquiry {
+    /// When the first member was queried.
+    since: Option<Time>,
+    /// Members with the same digests as this node.
+    same: BTreeSet<String>,
+    /// The first key of each of this voter's groups.
+    first_keys: BTreeMap<u32, PublicKey>,
+    callers: BTreeMap<String, Comparison>,
+}
+
+impl Inquiry {
+    /// Records that a member has the same digests.
+    pub(super) fn is_same(&mut self, member: &str) {
+        if self.since.is_some() && self.same.len() < ASKED_MAX {
+            self.same.insert(member.to_owned());
+        }
+        if let Some(comparison) = self.callers.get_mut(member) {
+            *comparison = Comparison::Done;
+        }
+    }
+
+    fn called_by(&mut self, member: &str) {
+        if self.callers.len() < CALLERS_MAX && !self.callers.contains_key(member) {
+            self.callers.insert(member.to_owned(), Comparison::Due);
+        }
+    }
+
+    /// Returns the callers that may still know of a key that this member does not.
+    fn unconfirmed_callers(&mut self, now: Time) -> Vec<String> {
+        for comparison in self.callers.values_mut() {
+            *comparison = match *comparison {
+                Comparison::Due => Comparison::Since(now),
+                Comparison::Since(since) if now.since(since) >= CALLER_TIME => Comparison::Done,
+                other => other,
+            };
+        }
+        let unconfirmed = self.callers.iter().filter(|(_, comparison)| **comparison != Comparison::Done);
+        unconfirmed.map(|(member, _)| member.clone()).collect()
+    }
+}
+
+impl Topics {
+    pub(super) fn handle_authority(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        request: Request,
+    ) -> Result<Reply, Error> {
+        match request {
+            Request::Routes(names) => {
+                let routes = names.iter().map(|name: &String| self.route(name)).collect();
+                let sender = self.sender(cx);
+                Ok(Reply::Routes { sender, card: self.card(), routes })
+            }
+            Request::Release { batches, spreads } => {
+                for batch in batches {
+                    self.release(cx, batch, spreads)?;
+                }
+                Ok(if spreads && self.is_congested() { Reply::Crowded } else { Reply::Done })
+            }
+            Request::Ahead { topic, payloads } => Ok(self.send_early(cx, topic, detached(&payloads))),
+            Request::Announce(card) => self.announce_card(cx, &card),
+            Request::Keys { group, keys } => self.take_authority_keys(cx, group, &keys),
+            Request::Progress(places) => Ok(Reply::Progress(
+                places.into_iter().map(|(group, topic)| self.progress(group, topic)).collect(),
+            )),
+            Request::Past(group) => Ok(Reply::Past(self.past(cx, group))),
+            Request::Renew { before, life } => {
+                if self.life == before {
+                    self.life = life;
+                    self.by_id.values_mut().for_each(|it| (it.next, it.last) = (1, Bytes::new()));
+                }
+                Ok(Reply::Done)
+            }
+            Request::Unproven => Ok(Reply::Members(cx.without(Capabilities::SIGNED_CALLS))),
+            Request::Prove(to) => Ok(Reply::Proof(self.proof_for(cx, &to))),
+            Request::Check { by, proof } => {
+                self.inquiry.called_by(&by);
+                let caller = self.check_caller(cx, &by, &proof);
+                Ok(Reply::Caller(caller.unwrap_or(Caller::False)))
+            }
+        }
+    }
+
+    // ---- earlier authorities ----
+
+    fn past(&mut self, cx: &mut LayerContext<'_>, group: u32) -> Past {
+        let sender = Sender::authority(group);
+        let ends = self.by_id.values().map(|it| it.log.end_of(&sender));
+        let highest = ends.max().map_or(0, |end| end.saturating_sub(1));
+        let (is_certain, has_begun) = match self.inquiry.first_keys.get(&group).copied() {
+            Some(ours) => (self.has_asked_callers(cx), self.members.has_unrelated_key(&sender.member, &ours)),
+            None => (self.has_asked(cx), self.members.knows(&sender.member)),
+        };
+        Past { is_certain, has_begun, highest, is_doubted: self.members.is_doubted(&sender.member) }
+    }
+
+    /// Returns whether this member has compared with every member that has called it, and queries those that remain.
+    fn has_asked_callers(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        let unconfirmed = self.inquiry.unconfirmed_callers(cx.now());
+        for member in unconfirmed.iter().take(ASKED_MAX) {
+            say(cx, member, &[Part::Compare(self.digests())]);
+        }
+        unconfirmed.is_empty()
+    }
+
+    /// Returns whether enough members have the same digests, and queries those that have not responded.
+    fn has_asked(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        let (now, own) = (cx.now(), cx.own_name());
+        let others: Vec<Member> = cx.members().into_iter().filter(|it| it.name != own).collect();
+        if others.is_empty() {
+            let patience = if cx.has_seeds() { SEEKING_TIME } else { ALONE_TIME };
+            return now.since_start() >= patience;
+        }
+        let since = *self.inquiry.since.get_or_insert(now);
+        if now.since(since) >= ASKED_TIME {
+            return true;
+        }
+        let open = others.iter().filter(|it| !self.inquiry.same.contains(&*it.name));
+        let open: Vec<_> = open.take(ASKED_MAX - self.inquiry.same.len()).map(|it| it.name.clone()).collect();
+        for it in &open {
+            say(cx, it, &[Part::Compare(self.digests())]);
+        }
+        open.is_empty()
+    }
+
+    // ---- caller identity ----
+
+    /// Creates a proof of identity. It signs both names, so that the callee cannot replay it to another member.
+    fn proof_for(&mut self, cx: &mut LayerContext<'_>, to: &str) -> Bytes {
+        if self.own_key.is_none() {
+            // If the application has set no key, a temporary key for this process is enough.
+            let mut seed = KeySeed::default();
+            seed.as_chunks_mut::<4>().0.iter_mut().for_each(|it| *it = cx.random().to_le_bytes());
+            let made = self.epoch + cx.now().since_start().as_millis() as u64;
+            // If this fails, the callee rejects the call and gives the reason.
+            _ = self.take_key(cx, seed, made, false);
+        }
+        let signed = |own: &OwnKey| Some((own.sign(&calling(&cx.own_name(), to))?, own.claim.clone()));
+        let Some((signature, claim)) = self.own_key.as_ref().and_then(signed) else { return Bytes::new() };
+        let mut out = Vec::new();
+        let mut w = Writer::rpc(&mut out);
+        claim.write(w.array(2).bytes(&signature));
+        out.into()
+    }
+
+    /// Verifies a proof of identity. The proof includes the key, since this member may not know the caller's key yet.
+    fn check_caller(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        by: &str,
+        proof: &[u8],
+    ) -> Result<Caller, DecodeError> {
+        let r = &mut Reader::new(proof);
+        if r.array("proof")?.is_none_or(|fields| fields < 2) {
+            return Err(DecodeError::Malformed("a proof has too few fields"));
+        }
+        let (signature, claim): ([u8; 64], _) = (Wire::read(r, "signature")?, Claim::read(r, "claim")?);
+        if &*claim.member != by || self.take_claim(cx, &claim, false) == Claimed::False {
+            return Ok(Caller::False);
+        }
+        Ok(match self.members.is_signed(by, &calling(by, &cx.own_name()), &signature) {
+            Signed::Yes => Caller::Proven,
+            Signed::Doubted | Signed::Unknown => Caller::Doubted,
+            Signed::No => Caller::False,
+        })
+    }
+
+    pub(super) fn card(&self) -> Option<Card> {
+        Card::from_words(&self.registry.find(NAME)?.settings)
+    }
+
+    fn route(&self, name: &str) -> Route {
+        if name == KEYS {
+            return Route::Ordered {
+                topic: KEYS_TOPIC,
+                shard: Shard::Topic,
+                authority: Authority::Required,
+                start: Start::Committed,
+            };
+        }
+        match self.id_to_use(name) {
+            Err(problem) => Route::None(problem.to_string()),
+            Ok(id) => match self.by_id.get(&id).map(|topic: &Topic| topic.settings) {
+                Some(Settings { order: Order::Total, shard, authority, start, .. }) => {
+                    Route::Ordered { topic: id, shard, authority, start }
+                }
+                Some(_) => Route::Direct,
+                None => Route::None(no_such(name).to_string()),
+            },
+        }
+    }
+
+    fn release(&mut self, cx: &mut LayerContext<'_>, batch: Batch, spreads: bool) -> Result<(), Error> {
+        let Batch { group, topic, first, time, origins, payloads } = batch;
+        // A voter's log may contain such names from older releases. No other member could decode the batch.
+        if !origins.iter().all(|origin| origin.sender.has_a_name()) {
+            return Err(Error::invalid("a publisher's name is empty or too long"));
+        }
+        let sender = Sender::authority(group);
+        let (token, previous_digest) = match self.by_id.get(&topic) {
+            Some(it) => (it.settings.token, it.log.digest_before(&sender, first)),
+            // The topic's definition may still be in flight. Until it arrives, no other member requests the batch.
+            None => (Token::Ed25519, Bytes::new()),
+        };
+        let own_key = self.authority.get(&group);
+        let proof = Proof { token, keyring: cx.keyring(), own_key };
+        let content = Content { payloads: detached(&payloads), origins, ..Content::default() };
+        let batch = MessageBatch::write(
+            BatchId { topic, sender, first },
+            time,
+            Content { previous_digest, ..content },
+            proof,
+        )
+        .ok_or_else(|| Error::unavailable("there is no key for signing ordered messages"))?;
+        let batch = Arc::new(batch);
+        if !self.by_id.contains_key(&topic) {
+            self.hold_unresolved(cx.now(), &batch, NAME, DO_NOT_FORWARD);
+        } else if spreads {
+            self.accept(cx, &batch, None, 0, Signed::Yes);
+        } else {
+            self.accept(cx, &batch, Some(NAME), DO_NOT_FORWARD, Signed::Yes);
+        }
+        Ok(())
+    }
+
+    fn announce_card(&mut self, cx: &mut LayerContext<'_>, card: &Card) -> Result<Reply, Error> {
+        if self.card().as_ref() == Some(card) {
+            return Ok(Reply::Done);
+        }
+        let version = self.registry.find(NAME).map_or(1, |it: &Definition| it.version + 1);
+        let by = cx.own_name().to_string();
+        let settings = card.to_words();
+        let definition = Definition { name: NAME.to_owned(), version, by, is_deleted: false, settings };
+        if !definition.is_short() {
+            return Err(Error::invalid("the voters' names are too long to be gossiped to all members"));
+        }
+        self.announce(cx, &definition);
+        Ok(Reply::Done)
+    }
+
+    fn take_authority_keys(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        group: u32,
+        keys: &[(KeySeed, u64)],
+    ) -> Result<Reply, Error> {
+        let name = Sender::authority(group).member;
+        let mut last = None;
+        for (seed, made) in keys {
+            let key = OwnKey::new(*seed, &name, *made, last.as_ref())
+                .ok_or_else(|| Error::invalid("invalid signing key seed"))?;
+            self.take_claim(cx, &key.claim, last.is_none());
+            if last.is_none() {
+                self.inquiry.first_keys.insert(group, key.claim.key);
+            }
+            // Gossip delivers the claim to most members before the first message. If it does not fit in a packet,
+            // anti-entropy delivers it.
+            _ = cx.spread(&Packet::claim(&key.claim));
+            last = Some(key);
+        }
+        if let Some(last) = last {
+            self.authority.insert(group, last);
+        }
+        Ok(Reply::Done)
+    }
+
+    fn progress(&self, group: u32, topic: u64) -> Progress {
+        // Nothing needs to be persisted for a deleted topic.
+        let Some(topic) = self.by_id.get(&topic) else { return Progress { told: 0, kept: u64::MAX } };
+        let sender = Sender::authority(group);
+        let kept = topic.log.kept_until(&sender);
+        Progress {
+            told: kept,
+            kept: if self.persistence.is_on() && !self.persistence.is_awaited() { 0 } else { kept },
+        }
+    }
+}
+
+/// Returns the bytes that a caller signs.
+fn calling(by: &str, to: &str) -> Vec<u8> {
+    let mut out = Vec::new();
+    Writer::rpc(&mut out).str(CALLER).str(by).str(to);
+    out
+}
+
+wire! {
+    struct Card { groups, voters }
+    struct Origin[4] { sender, count, ahead }
+    struct Batch { group, topic, first, time, origins: Unbounded, payloads: Unbounded }
+    enum Request {
+        1 Routes(topics),
+        2 Release { spreads, batches: Unbounded },
+        3 Announce(card),
+        4 Keys { group, keys },
+        5 Progress(places),
+        8 Ahead { topic, payloads: Unbounded },
+        9 Past(group),
+        10 Renew { before, life },
+        11 Unproven,
+        12 Prove(member),
+        13 Check { by, proof }
+    }
+    enum Reply {
+        1 Routes { sender, card, routes },
+        5 Progress(all),
+        6 Done,
+        7 Crowded,
+        8 Ahead(first),
+        9 Past(past),
+        11 Members(names),
+        12 Proof(proof),
+        13 Caller(caller)
+    }
+    enum Route { 0 Direct, 1 Ordered { topic, shard, authority, start }, 2 None(problem) }
+    enum Shard { 0 Topic, 1 Sender, 2 Key }
+    enum Authority { 0 Required, 1 Preferred }
+    enum Start { 0 Committed, 1 Optimistic }
+    struct Progress { told, kept }
+    struct Past { is_certain, has_begun, highest, is_doubted }
+    enum Caller { 0 Proven, 1 Doubted, 2 False }
+}
+
+/// Encodes a batch's authors. Decoding fails if they add up to more messages than a batch may hold.
+pub(super) struct Origins;
+
+impl Form<Vec<Origin>> for Origins {
+    fn write(origins: &Vec<Origin>, w: &mut Writer<'_>) {
+        origins.write(w);
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Vec<Origin>, DecodeError> {
+        let origins = Most::<BATCH_MESSAGES_MAX>::read(r, field)?;
+        if messages_of(&origins) > BATCH_MESSAGES_MAX as u64 {
+            return Err(DecodeError::Malformed("a batch has too many messages"));
+        }
+        Ok(origins)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use thane_wire::wire;
+
+    use super::*;
+
+    #[test]
+    fn requests_and_replies_are_read_as_they_are_written() {
+        let sender = Sender { member: "ada".into(), life: 7 };
+        let card = Card { voters: vec!["ada".into(), "ben".into()], groups: 2 };
+        let batch = Batch {
+            group: 1,
+            topic: u64::MAX,
+            first: 1 << 40,
+            time: 3,
+            origins: vec![Origin { sender: sender.clone(), count: 2, ahead: 5 }],
+            payloads: vec!["a".into(), Bytes::new()],
+        };
+        for request in [
+            Request::Routes(vec!["t".into()]),
+            Request::Release { batches: vec![batch], spreads: true },
+            Request::Announce(card.clone()),
+            Request::Keys { group: 1, keys: vec![([7; 32], 9)] },
+            Request::Progress(vec![(1, 2)]),
+            Request::Ahead { topic: 1, payloads: vec!["a".into()] },
+            Request::Past(1),
+            Request::Renew { before: 1, life: u32::MAX },
+            Request::Unproven,
+            Request::Prove("ada".into()),
+            Request::Check { by: "ada".into(), proof: "proof".into() },
+        ] {
+            assert_eq!(wire::decode(&wire::encode(&request).into()), Ok(request));
+        }
+        let ordered = Route::Ordered {
+            topic: 1,
+            shard: Shard::Key,
+            authority: Authority::Preferred,
+            start: Start::Optimistic,
+        };
+        for reply in [
+            Reply::Done,
+            Reply::Crowded,
+            Reply::Ahead(3),
+            Reply::Routes {
+                sender,
+                card: Some(card.clone()),
+                routes: vec![ordered, Route::Direct, Route::None("no".into())],
+            },
+            Reply::Progress(vec![Progress { told: 1, kept: u64::MAX }]),
+            Reply::Past(Past { has_begun: true, highest: 1 << 40, ..Past::default() }),
+            Reply::Members(vec!["ada".into()]),
+            Reply::Proof("proof".into()),
+            Reply::Caller(Caller::Doubted),
+        ] {
+            assert_eq!(wire::decode(&wire::encode(&reply).into()), Ok(reply));
+        }
+        assert_eq!(Card::from_words(&card.to_words()), Some(card));
+        assert_eq!(Card::from_words(&Words::new()), None);
+    }
+}

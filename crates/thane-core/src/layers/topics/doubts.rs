@@ -1,0 +1,170 @@
+//! Feedback for publishers whose key other members do not trust. Without it, an application would not notice that its
+//! messages are being dropped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::command::TopicAnswer;
+use super::keys::{PublicKey, Trust};
+use super::messages::{KeyVerdict, Packet, Part};
+use super::settings::Token;
+use super::{Topics, say};
+use crate::api::notice::{self, Level};
+use crate::layer::LayerContext;
+use crate::util::time::Time;
+
+/// Minimum time between two of these messages to one member.
+const GAP: Duration = Duration::from_secs(1);
+/// Maximum number of members remembered. An evicted member is notified again with its next message.
+const MEMBERS_MAX: usize = 256;
+/// Number of members queried for their initial verdict on a key.
+const JUDGES: usize = 8;
+/// How long a publisher waits for the initial verdicts. Older releases do not send any.
+const FIRST_VERDICTS: Duration = Duration::from_secs(1);
+/// Time after which a member is queried again, in case a packet was lost.
+const ASK_AGAIN: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Default)]
+pub(super) struct Doubts {
+    /// Members that do not trust this member's key.
+    by: BTreeMap<Arc<str>, Time>,
+    /// Members that have been notified that their key is not trusted here.
+    told: BTreeMap<Arc<str>, Time>,
+    /// When the members in `by` were last queried for an updated verdict.
+    asked: Option<Time>,
+    /// `None` until the application first lists the members that distrust this key.
+    first_verdicts: Option<FirstVerdicts>,
+}
+
+/// Other members' verdicts on a key that this member has just started to use. Without them, the first message after a
+/// restart with a new key would appear to reach every member.
+#[derive(Debug)]
+struct FirstVerdicts {
+    since: Time,
+    asked: Time,
+    /// Members that have not responded yet.
+    awaited: BTreeSet<Arc<str>>,
+}
+
+/// Remembers a member, evicting the oldest if there are too many.
+fn note(members: &mut BTreeMap<Arc<str>, Time>, member: &Arc<str>, now: Time) {
+    if members.len() >= MEMBERS_MAX && !members.contains_key(member) {
+        let oldest = members.iter().min_by_key(|(_, since)| **since).map(|(member, _)| Arc::clone(member));
+        oldest.and_then(|oldest| members.remove(&oldest));
+    }
+    members.insert(Arc::clone(member), now);
+}
+
+impl Topics {
+    /// Notifies a member whether its latest key is trusted here, if that has changed.
+    pub(super) fn send_key_verdict(&mut self, cx: &mut LayerContext<'_>, member: &Arc<str>) {
+        if let Some(key) = self.members.latest(member) {
+            self.judge(cx, member, &key);
+        }
+    }
+
+    fn judge(&mut self, cx: &mut LayerContext<'_>, member: &Arc<str>, key: &PublicKey) {
+        let now = cx.now();
+        let told = self.doubts.told.get(member).copied();
+        let is_trusted = self.members.trust_in(member, key) == Some(Trust::Trusted);
+        if if is_trusted { told.is_none() } else { told.is_some_and(|last| now.since(last) < GAP) } {
+            return;
+        }
+        let verdict = if is_trusted {
+            self.doubts.told.remove(member);
+            KeyVerdict::Trusted
+        } else {
+            note(&mut self.doubts.told, member, now);
+            KeyVerdict::Doubted
+        };
+        say(cx, member, &[Part::Key { verdict, key: *key }]);
+    }
+
+    /// Handles a peer's verdict on this member's key, or its request for a verdict on its own key.
+    pub(super) fn receive_key_verdict(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        by: &str,
+        verdict: KeyVerdict,
+        key: &PublicKey,
+    ) {
+        let by: Arc<str> = by.into();
+        if verdict == KeyVerdict::Requested {
+            if self.members.knows(&by) {
+                note(&mut self.doubts.told, &by, Time::ZERO);
+                self.judge(cx, &by, key);
+            }
+            return;
+        }
+        if self.own_key.as_ref().is_none_or(|own| own.claim.key != *key) {
+            // The verdict is about a key that this member no longer uses.
+            return;
+        }
+        if let Some(first) = &mut self.doubts.first_verdicts {
+            first.awaited.remove(&by);
+        }
+        if verdict == KeyVerdict::Trusted {
+            self.doubts.by.remove(&by);
+            return;
+        }
+        if !self.doubts.by.contains_key(&by) {
+            cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_key_doubted_by", || {
+                format!("{by} does not trust this member's key, and drops its messages to topics with token=ed25519; \
+                    if this member was reinstalled, run 'thane topics trust' with this member's name on {by}")
+            });
+        }
+        note(&mut self.doubts.by, &by, cx.now());
+    }
+
+    /// Queries a few members for their verdict on this member's key. Returns whether responses are still outstanding.
+    fn awaits_verdicts(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        let Some(own_key) = &self.own_key else { return false };
+        let (now, claim) = (cx.now(), Packet::claim(&own_key.claim));
+        let question = Part::Key { verdict: KeyVerdict::Requested, key: own_key.claim.key };
+        if self.doubts.first_verdicts.is_none() {
+            let awaited = cx.choose(JUDGES).into_iter().collect::<BTreeSet<_>>();
+            if awaited.is_empty() {
+                return false;
+            }
+            self.doubts.first_verdicts = Some(FirstVerdicts { since: now, asked: Time::ZERO, awaited });
+        }
+        let Some(first) = &mut self.doubts.first_verdicts else { return false };
+        if now.since(first.since) >= FIRST_VERDICTS {
+            first.awaited.clear();
+        }
+        if now.since(first.asked) >= ASK_AGAIN {
+            first.asked = now;
+            for member in &first.awaited {
+                // Send the claim first, since a member can only judge a key that it knows.
+                _ = cx.send(member, &claim);
+                say(cx, member, std::slice::from_ref(&question));
+            }
+        }
+        !first.awaited.is_empty()
+    }
+
+    /// Lists the members that do not trust this member's key, and queries them for an updated verdict.
+    pub(super) fn doubters(&mut self, cx: &mut LayerContext<'_>, topic: Option<&str>) -> TopicAnswer {
+        let is_signed = |name| self.topic(name).is_some_and(|it| it.settings.token == Token::Ed25519);
+        if topic.is_some_and(|name| !is_signed(name)) {
+            return TopicAnswer::Doubters { members: Vec::new(), are_all: false, awaits_more: false };
+        }
+        let awaits_more = self.awaits_verdicts(cx);
+        let (present, now) = (cx.members(), cx.now());
+        self.doubts.by.retain(|member, _| present.iter().any(|it| it.name == *member));
+        let members = self.doubts.by.keys().map(ToString::to_string).collect::<Vec<_>>();
+        if let Some(own_key) = self.own_key.as_ref().filter(|_| !members.is_empty())
+            && self.doubts.asked.is_none_or(|last| now.since(last) >= GAP)
+        {
+            self.doubts.asked = Some(now);
+            let question = [Part::Key { verdict: KeyVerdict::Requested, key: own_key.claim.key }];
+            for member in &members {
+                say(cx, member, &question);
+            }
+        }
+        // `present` includes this member.
+        let are_all = !members.is_empty() && members.len() + 1 >= present.len();
+        TopicAnswer::Doubters { members, are_all, awaits_more }
+    }
+}

@@ -1,0 +1,490 @@
+//! Execution of the application's [commands](super::command).
+
+use bytes::Bytes;
+
+use super::authority::{self};
+use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, ShortId, is_topic_name};
+use super::command::{Cursor, Moved, OVERLAP, StartAt, Summary, TopicAnswer, TopicCommand};
+use super::generations::{self, Generations};
+use super::keys::{KeySeed, OwnKey, PublicKey, Signed};
+use super::limits::{BATCH_MESSAGES_MAX, CAUSAL_DEPS_MAX, MESSAGE_BYTES_MAX};
+use super::log::{Delivery, GapReason, Log, WITHOUT_HISTORY};
+use super::registry::Definition;
+use super::settings::{Order, Settings, Token, Words};
+use super::version_vector::PortableCursor;
+use super::{Packet, Part, Topic, Topics, say};
+use crate::api::measure::Measure;
+use crate::layer::LayerContext;
+use crate::layers::command::Command;
+use crate::util::time::Time;
+use crate::{Error, ErrorCode};
+
+impl Command for TopicCommand {
+    type Layer = Topics;
+    type Answer = TopicAnswer;
+
+    fn execute(self, topics: &mut Topics, cx: &mut LayerContext<'_>) -> Result<TopicAnswer, Error> {
+        let answer = topics.execute(cx, self);
+        topics.persist_and_notify(cx);
+        answer
+    }
+}
+
+impl Topics {
+    fn execute(&mut self, cx: &mut LayerContext<'_>, command: TopicCommand) -> Result<TopicAnswer, Error> {
+        Ok(match command {
+            TopicCommand::Create { name, settings } => self.create(cx, name, &settings)?,
+            TopicCommand::Delete { name } => self.delete(cx, &name)?,
+            TopicCommand::List => TopicAnswer::Topics(self.list(cx.now())),
+            TopicCommand::Keys => TopicAnswer::Keys(self.members.all()),
+            TopicCommand::Trust { member, key } => self.trust(cx, &member, key)?,
+            TopicCommand::Distrust { member, key } => {
+                self.members.refuse(&member, key)?;
+                let name = member.into();
+                self.persistence.member_changed(&name);
+                self.send_key_verdict(cx, &name);
+                TopicAnswer::Done
+            }
+            TopicCommand::Begin { epoch } => {
+                self.epoch = epoch;
+                TopicAnswer::Done
+            }
+            TopicCommand::Restore { rows } => {
+                for (key, value) in &rows {
+                    self.restore(cx, key, value).map_err(Error::internal)?;
+                }
+                TopicAnswer::Done
+            }
+            TopicCommand::Keep => {
+                self.start_persistence(cx);
+                TopicAnswer::Done
+            }
+            TopicCommand::Key { seed, made, renews } => self.take_key(cx, seed, made, renews)?,
+            TopicCommand::Publish { topic, .. } if self.order_of(&topic) == Some(Order::Total) => {
+                TopicAnswer::Ordered
+            }
+            TopicCommand::Publish { topic, time, payloads }
+            | TopicCommand::PublishUnordered { topic, time, payloads } => {
+                self.publish(cx, &topic, time, detached(&payloads))?
+            }
+            TopicCommand::Authority(request) => TopicAnswer::Authority(self.handle_authority(cx, request)?),
+            TopicCommand::Doubters { topic } => self.doubters(cx, topic.as_deref()),
+            TopicCommand::Locate { topic, cursor } => self.locate(cx, &topic, &cursor)?,
+            TopicCommand::Read { topic, from, count, bytes } => {
+                self.read(cx, &topic, from, count as usize, bytes as usize)?
+            }
+            TopicCommand::Resume { topic, from, count, bytes } => {
+                self.resume(cx, &topic, from, count as usize, bytes as usize)?
+            }
+        })
+    }
+
+    fn create(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        name: String,
+        words: &Words,
+    ) -> Result<TopicAnswer, Error> {
+        if !is_topic_name(&name) || name == authority::NAME {
+            return Err(Error::invalid(format!(
+                "{name:?} is not a valid topic name: it must have 1 to 128 bytes and no spaces"
+            )));
+        }
+        let settings = Settings::from_words(words).map_err(Error::invalid)?;
+        if settings.token == Token::Hmac && cx.keyring().is_empty() {
+            return Err(Error::invalid(
+                "token=hmac requires an encrypted cluster; use token=hash, or start the members with a gossip key",
+            ));
+        }
+        if self.archive.find(&name).is_some() {
+            return Err(Error::conflict(format!(
+                "topic {name:?} already exists: it holds messages that were archived after a name conflict"
+            )));
+        }
+        let known = self.registry.find(&name);
+        if let Some(known) = known.filter(|it: &&Definition| !it.is_deleted) {
+            let theirs =
+                self.topic(&name).map_or_else(|| known.settings.clone(), |it: &Topic| it.settings.to_words());
+            let differing: Vec<String> = settings
+                .to_words()
+                .into_iter()
+                .filter(|(setting, value)| theirs.get(setting) != Some(value))
+                // Some settings exist only for one kind of order.
+                .filter_map(|(setting, _)| Some(format!("{setting}={}", theirs.get(&setting)?)))
+                .collect();
+            if differing.is_empty() {
+                return Ok(TopicAnswer::Done);
+            }
+            let differing = differing.join(", ");
+            return Err(Error::conflict(format!(
+                "topic {name:?} already exists, with {differing}; to change its settings, delete it first"
+            )));
+        }
+        if known.is_none() && self.registry.is_full() {
+            return Err(Error::overloaded(format!(
+                "the maximum of {} topics has been reached",
+                super::limits::TOPICS_MAX
+            )));
+        }
+        let version = known.map_or(1, |it: &Definition| it.version + 1);
+        let by = cx.own_name().to_string();
+        let definition = Definition { name, version, by, is_deleted: false, settings: settings.to_words() };
+        let others = cx.choose(1);
+        if self.knows_others && !others.is_empty() {
+            self.announce(cx, &definition);
+        } else {
+            // Create it as a draft, since the cluster may already have a topic with this name.
+            self.define(cx, &definition, false);
+            self.registry.is_a_draft(&definition.name);
+            for other in &others {
+                say(cx, other, &[Part::Compare(self.digests())]);
+            }
+        }
+        if let Some(topic) = self.by_id.get_mut(&definition.id()) {
+            topic.log.begins_here();
+        }
+        Ok(TopicAnswer::Done)
+    }
+
+    fn delete(&mut self, cx: &mut LayerContext<'_>, name: &str) -> Result<TopicAnswer, Error> {
+        let known = self
+            .definition(name)
+            .ok_or_else(|| Error::coded(ErrorCode::UnknownTopic, format!("there is no topic {name:?}")))?
+            .clone();
+        if self.archive.remove(name).or_else(|| self.registry.discard(name)).is_none() {
+            let time = self.clock(cx.now());
+            self.announce(cx, &known.deleted(cx.own_name().to_string(), time));
+            return Ok(TopicAnswer::Done);
+        }
+        // No other member knows this topic, so it needs no tombstone.
+        self.by_id.remove(&known.id());
+        self.persistence.topic_is_gone(known.id());
+        self.persistence.definition_changed(name);
+        cx.tell(name.as_bytes());
+        Ok(TopicAnswer::Done)
+    }
+
+    pub(super) fn announce(&mut self, cx: &mut LayerContext<'_>, definition: &Definition) {
+        self.define(cx, definition, false);
+        // If it does not fit in a packet, anti-entropy spreads it.
+        _ = cx.spread(&Packet::definition(definition));
+    }
+
+    fn trust(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        member: &str,
+        key: Option<PublicKey>,
+    ) -> Result<TopicAnswer, Error> {
+        let key = self.members.believe(member, key)?;
+        let name = member.into();
+        self.persistence.member_changed(&name);
+        self.send_key_verdict(cx, &name);
+        // Anti-entropy fetches the messages that were rejected.
+        self.has_news(cx);
+        self.retry_unresolved(cx);
+        Ok(TopicAnswer::Key(key))
+    }
+
+    pub(super) fn take_key(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        seed: KeySeed,
+        made: u64,
+        renews: bool,
+    ) -> Result<TopicAnswer, Error> {
+        if let Some(own_key) = self.own_key.as_ref().filter(|_| !renews) {
+            let key = own_key.claim.key;
+            self.claim_key(cx);
+            return Ok(TopicAnswer::Key(key));
+        }
+        let own_key = OwnKey::new(seed, &cx.own_name(), made, self.own_key.as_ref())
+            .ok_or_else(|| Error::invalid("invalid signing key seed"))?;
+        let key = own_key.claim.key;
+        (self.own_key, self.own_key_is_announced) = (Some(own_key), false);
+        self.persistence.own_changed();
+        self.claim_key(cx);
+        Ok(TopicAnswer::Key(key))
+    }
+
+    fn list(&self, now: Time) -> Vec<Summary> {
+        let summary = |definition: &Definition| {
+            let topic = self.by_id.get(&definition.id());
+            let differs = topic.and_then(|it: &Topic| Some(now.since(it.differs?.max(it.news)).as_secs()));
+            let (messages, bytes, waiting) = topic.map(|it: &Topic| it.log.held()).unwrap_or_default();
+            Summary {
+                name: definition.name.clone(),
+                by: definition.by.clone(),
+                settings: definition.meaning(),
+                messages,
+                bytes,
+                waiting,
+                differs: differs.unwrap_or_default(),
+            }
+        };
+        let is_topic = |it: &&Definition| !it.is_deleted && it.name != authority::NAME;
+        let mut all: Vec<Summary> =
+            self.registry.all().filter(is_topic).chain(self.archive.all()).map(summary).collect();
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all
+    }
+
+    fn order_of(&self, name: &str) -> Option<Order> {
+        self.topic(name).map(|topic: &Topic| topic.settings.order)
+    }
+
+    fn publish(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        name: &str,
+        time: u64,
+        payloads: Vec<Bytes>,
+    ) -> Result<TopicAnswer, Error> {
+        if let Some(long) = payloads.iter().find(|payload: &&Bytes| payload.len() > MESSAGE_BYTES_MAX) {
+            return Err(Error::invalid(format!(
+                "a message has {} bytes, but the limit is {MESSAGE_BYTES_MAX}",
+                long.len()
+            )));
+        }
+        if payloads.is_empty() {
+            return Err(Error::invalid("there is no message to publish"));
+        }
+        let sender = self.sender(cx);
+        let id = self.id_to_use(name)?;
+        if self.archive.find(name).is_some() {
+            return Err(Error::conflict(format!(
+                "cannot publish to {name:?}: it holds messages that were archived after a name conflict"
+            )));
+        }
+        if self.is_congested() {
+            return Ok(TopicAnswer::Busy);
+        }
+        if self
+            .by_id
+            .get(&id)
+            .is_some_and(|it: &Topic| it.next + payloads.len() as u64 > u64::from(u32::MAX) / 2)
+        {
+            self.renew_publisher();
+            return self.publish(cx, name, time, payloads);
+        }
+        let mut causal_deps = Vec::new();
+        if let Some(topic) = self.by_id.get(&id).filter(|it: &&Topic| it.settings.order == Order::Causal) {
+            causal_deps = topic.log.causal_frontier(&sender);
+        }
+        while causal_deps.len() > CAUSAL_DEPS_MAX {
+            // An empty batch carries the first dependencies, and the next message then implies them.
+            let tied = causal_deps.drain(..CAUSAL_DEPS_MAX).collect();
+            self.send(cx, &sender, id, time, tied, Vec::new())?;
+        }
+        cx.measure(Measure::TopicFollows, causal_deps.len() as f64);
+        let first = self.by_id.get(&id).map_or(1, |it: &Topic| it.next);
+        let mut rest = payloads.into_iter().peekable();
+        while rest.peek().is_some() {
+            let (mut together, mut size) = (Vec::new(), 0);
+            while let Some(payload) = rest.next_if(|next: &Bytes| {
+                together.is_empty()
+                    || together.len() < BATCH_MESSAGES_MAX && size + next.len() <= MESSAGE_BYTES_MAX / 2
+            }) {
+                size += payload.len();
+                together.push(payload);
+            }
+            self.send(cx, &sender, id, time, std::mem::take(&mut causal_deps), together)?;
+        }
+        Ok(TopicAnswer::Published { sender, first })
+    }
+
+    pub(super) fn send(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        sender: &Sender,
+        topic: u64,
+        time: u64,
+        causal_deps: Vec<ShortId>,
+        payloads: Vec<Bytes>,
+    ) -> Result<(), Error> {
+        let Some(it) = self.by_id.get_mut(&topic) else { return Ok(()) };
+        let id = BatchId { topic, sender: sender.clone(), first: it.next };
+        let token = it.settings.token;
+        let proof = Proof { token, keyring: cx.keyring(), own_key: self.own_key.as_ref() };
+        let content =
+            Content { causal_deps, payloads, previous_digest: it.last.clone(), origins: Vec::new() };
+        let batch = MessageBatch::write(id, time, content, proof).ok_or_else(|| {
+            Error::disabled(if token == Token::Hmac {
+                "the topic requires token=hmac, but this member has no gossip key; start it with the cluster's key"
+            } else {
+                "the topic requires token=ed25519, but this member has no signing key"
+            })
+        })?;
+        it.next = batch.numbers().end;
+        if token == Token::Ed25519 {
+            it.last = batch.digest();
+            if let Some(own_key) = self.own_key.as_ref().filter(|_| !self.own_key_is_announced) {
+                // Gossip delivers the claim to most members before the message. If it does not fit in a packet,
+                // anti-entropy delivers it.
+                _ = cx.spread(&Packet::claim(&own_key.claim));
+                self.own_key_is_announced = true;
+            }
+        }
+        self.accept(cx, &std::sync::Arc::new(batch), None, 0, Signed::Yes);
+        Ok(())
+    }
+
+    /// Returns the ID of a topic that this release can read and write.
+    pub(super) fn id_to_use(&self, name: &str) -> Result<u64, Error> {
+        let definition = self.definition(name).ok_or_else(|| no_such(name))?;
+        if self.by_id.contains_key(&definition.id()) {
+            return Ok(definition.id());
+        }
+        let problem = Settings::from_words(&definition.settings).err().unwrap_or_default();
+        Err(Error::disabled(format!("topic {name:?} requires a newer version: {problem}")))
+    }
+
+    /// Returns the ID of a topic that is about to be read, after trimming its expired messages.
+    fn id_to_read(&mut self, cx: &mut LayerContext<'_>, name: &str) -> Result<u64, Error> {
+        if self.generations.ordinal().is_none() {
+            self.begin_generation(cx);
+        }
+        let id = self.id_to_use(name)?;
+        if self.by_id.get_mut(&id).is_some_and(|topic| topic.log.trim(cx.now())) {
+            self.persistence.topic_changed(id);
+        }
+        Ok(id)
+    }
+
+    fn read(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        name: &str,
+        from: StartAt,
+        count: usize,
+        bytes: usize,
+    ) -> Result<TopicAnswer, Error> {
+        let (id, clock) = (self.id_to_read(cx, name)?, self.clock(cx.now()));
+        let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
+        let (position, before) = match from {
+            StartAt::Now => (topic.log.now(), clock),
+            StartAt::Fresh => (topic.log.first_position() | WITHOUT_HISTORY, 0),
+            StartAt::Oldest => (topic.log.first_position(), 0),
+            StartAt::Cursor(cursor) => {
+                (find_position(&self.generations, id, &topic.log, &cursor, clock).0, cursor.time.min(clock))
+            }
+        };
+        let (items, next) = topic.log.read(position, count, bytes);
+        let read = position & !WITHOUT_HISTORY..next & !WITHOUT_HISTORY;
+        let time = topic.log.latest_time(&read).unwrap_or_default().max(before);
+        Ok(TopicAnswer::Read { items, next: self.generations.cursor(id, next, time) })
+    }
+
+    /// Resumes reading from any member's cursor, skipping the messages in its version vector.
+    fn resume(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        name: &str,
+        from: PortableCursor,
+        count: usize,
+        bytes: usize,
+    ) -> Result<TopicAnswer, Error> {
+        let (id, clock) = (self.id_to_read(cx, name)?, self.clock(cx.now()));
+        let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
+        let (log, generations) = (&topic.log, &self.generations);
+        let PortableCursor { cursor, read } = from;
+        let (mut position, mut moved) = find_position(generations, id, log, &cursor, clock);
+        let has_vector =
+            moved != Some(Moved::OtherTopic) && generations::position(&cursor) & WITHOUT_HISTORY == 0;
+        let mut read = read.filter(|_| has_vector);
+        let mut missed = 0;
+        if let Some(read) = &mut read {
+            if moved.is_some() {
+                // If this member's clock is behind, do not skip any message as too old.
+                let since =
+                    if cursor.time > clock + OVERLAP { 0 } else { cursor.time.saturating_sub(OVERLAP) };
+                let is_exact;
+                (position, is_exact) = log.first_unread(read, since);
+                (missed, moved) = (log.skip_trimmed(read), moved.filter(|_| !is_exact));
+            } else if position < log.front() && read.is_complete() {
+                // Some of the messages trimmed since then may have been read on another member.
+                (missed, position) = (log.skip_trimmed(read), log.front());
+            }
+        }
+        // Trimmed messages count as neither read nor reported as a gap until a read takes place.
+        let can_begin = count > 0 || position >= log.front();
+        if read.is_none() && can_begin && position & WITHOUT_HISTORY == 0 {
+            read = Some(log.version_vector(position));
+        }
+        let mut time = cursor.time.min(clock);
+        let start = PortableCursor { cursor: generations.cursor(id, position, time), read };
+        let trimmed = Delivery::Gap { sender: None, count: missed, why: GapReason::Trimmed };
+        let mut items = Vec::from_iter((missed > 0 && count > 0).then_some((trimmed, start.cursor)));
+        let (found, next) = log.read_unread(position, count - items.len(), bytes, start.read.as_ref());
+        items.extend(found.into_iter().map(|it| {
+            time = time.max(it.time.min(clock));
+            (it.item, generations.cursor(id, it.end, time))
+        }));
+        let next = generations.cursor(id, next, time);
+        Ok(TopicAnswer::Resumed { start, moved, items, next })
+    }
+
+    /// Translates a cursor into a local cursor.
+    fn locate(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        name: &str,
+        cursor: &Cursor,
+    ) -> Result<TopicAnswer, Error> {
+        if self.generations.ordinal().is_none() {
+            self.begin_generation(cx);
+        }
+        let (clock, id) = (self.clock(cx.now()), self.id_to_use(name)?);
+        let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
+        let (position, moved) = find_position(&self.generations, id, &topic.log, cursor, clock);
+        Ok(TopicAnswer::Located {
+            cursor: self.generations.cursor(id, position, cursor.time.min(clock)),
+            moved,
+        })
+    }
+}
+
+/// Copies messages out of shared buffers, so that the history does not keep unrelated data in memory.
+pub(super) fn detached(payloads: &[Bytes]) -> Vec<Bytes> {
+    let (whole, mut end) = (Bytes::from(payloads.concat()), 0);
+    let copy = |payload: &Bytes| {
+        end += payload.len();
+        whole.slice(end - payload.len()..end)
+    };
+    payloads.iter().map(copy).collect()
+}
+
+/// Resolves a cursor to a position. If the cursor is not valid here, returns a position before which its owner has read
+/// everything.
+fn find_position(
+    generations: &Generations,
+    topic: u64,
+    log: &Log,
+    cursor: &Cursor,
+    clock: u64,
+) -> (u64, Option<Moved>) {
+    if !Generations::is_of(cursor, topic) {
+        return (log.first_position(), Some(Moved::OtherTopic));
+    }
+    let position = generations::position(cursor);
+    if let Some(generation) = generations.generation_of(cursor, topic) {
+        // Restored entries also count as history, so the flag is valid only within the same process.
+        let is_same = generations.ordinal() == Some(generation);
+        let history = if is_same { position & WITHOUT_HISTORY } else { 0 };
+        let (position, end) = (position & !WITHOUT_HISTORY, log.end_of_generation(generation));
+        return if position > end {
+            (end | history, Some(Moved::Restored))
+        } else {
+            (position | history, None)
+        };
+    }
+    if cursor.time > clock + OVERLAP {
+        // The cursor is from the future, or this member's clock is behind.
+        return (log.first_position(), Some(Moved::OtherMember));
+    }
+    (log.position_of_time(cursor.time.saturating_sub(OVERLAP)), Some(Moved::OtherMember))
+}
+
+pub(super) fn no_such(name: &str) -> Error {
+    Error::coded(ErrorCode::UnknownTopic, format!("there is no topic {name:?}; create it first"))
+}

@@ -1,0 +1,543 @@
+//! Members' signing keys, which let other members verify who published a message.
+//!
+//! Each member has an Ed25519 key pair, and announces its public key in a claim. Other members trust the first key that
+//! they see (trust on first use). They trust a later key only if the previous key signed it or an operator approves it.
+//! A node therefore cannot publish in another member's name by joining later or by holding the gossip keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+use thane_wire::DecodeError;
+use thane_wire::Error;
+use thane_wire::wire::{self, Maybe, Nested, Reader, Wire, Writer, wire};
+
+use super::limits::{BELIEVED_MAX, CLAIMS_MAX, MEMBERS_MAX};
+use crate::config;
+
+/// The domain separation label for signed claims.
+const CLAIM: &str = "thane member key 1";
+
+/// An Ed25519 public key.
+pub type PublicKey = [u8; 32];
+/// The random seed of a key pair.
+pub type KeySeed = [u8; 32];
+type Signature = [u8; 64];
+
+/// A member's announcement of its public key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) member: Arc<str>,
+    pub(crate) key: PublicKey,
+    /// When the key was created, in milliseconds since the Unix epoch.
+    pub(crate) made: u64,
+    /// The previous key, and its signature.
+    pub(crate) before: Option<(PublicKey, Signature)>,
+    signature: Signature,
+}
+
+impl Claim {
+    /// The signed bytes.
+    fn statement(member: &str, key: &PublicKey, made: u64, before: Option<&PublicKey>) -> Vec<u8> {
+        let mut out = Vec::new();
+        let before: &[u8] = before.map_or(&[], |key: &PublicKey| key);
+        Writer::rpc(&mut out).str(CLAIM).str(member).bytes(key).uint(made).bytes(before);
+        out
+    }
+
+    /// Verifies the claim's signatures: by its own key, and by the previous key if there is one.
+    fn is_true(&self) -> bool {
+        let Self { member, key, made, before, signature } = self;
+        let statement = Self::statement(member, key, *made, before.as_ref().map(|(key, _)| key));
+        is_signed(key, &statement, signature)
+            && before.as_ref().is_none_or(|(key, signature)| is_signed(key, &statement, signature))
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        thane_wire::gossip::digest(&wire::encode(self))
+    }
+
+    fn has_a_name(&self) -> bool {
+        (1..=config::NAME_BYTES_MAX).contains(&self.member.len())
+    }
+}
+
+wire! {
+    struct Claim[5..] { member, key, made, before: Maybe<Nested<2>>, signature } => has_a_name
+    enum Trust { 0 Trusted, 1 Doubted, 2 Distrusted }
+    struct MemberKey { member, key, made, trust }
+}
+
+fn is_signed(key: &PublicKey, what: &[u8], signature: &[u8]) -> bool {
+    UnparsedPublicKey::new(&ED25519, key).verify(what, signature).is_ok()
+}
+
+/// This member's own key pair.
+pub(crate) struct OwnKey {
+    seed: KeySeed,
+    pair: Ed25519KeyPair,
+    pub(crate) claim: Claim,
+}
+
+/// Hides the private key from logs.
+impl fmt::Debug for OwnKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OwnKey").field("claim", &self.claim).finish_non_exhaustive()
+    }
+}
+
+impl OwnKey {
+    /// Derives a key pair from its seed. The previous key signs it, so that other members trust it.
+    pub(crate) fn new(seed: KeySeed, member: &Arc<str>, made: u64, before: Option<&Self>) -> Option<Self> {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).ok()?;
+        let key = public(&pair)?;
+        let statement = Claim::statement(member, &key, made, before.map(|before| &before.claim.key));
+        let before = match before {
+            Some(before) => Some((before.claim.key, before.sign(&statement)?)),
+            None => None,
+        };
+        let signature = pair.sign(&statement).as_ref().try_into().ok()?;
+        Some(Self { seed, pair, claim: Claim { member: Arc::clone(member), key, made, before, signature } })
+    }
+
+    pub(crate) fn sign(&self, what: &[u8]) -> Option<Signature> {
+        self.pair.sign(what).as_ref().try_into().ok()
+    }
+
+    /// Encodes the key pair for storage.
+    pub(crate) fn write(&self, w: &mut Writer<'_>) {
+        w.array(2).bytes(&self.seed);
+        self.claim.write(w);
+    }
+
+    /// Decodes a key pair. If the member has been renamed, it claims the same key under the new name.
+    pub(crate) fn read(r: &mut Reader<'_>, member: &Arc<str>) -> Result<Self, DecodeError> {
+        if r.array("own key")?.is_none_or(|fields| fields < 2) {
+            return Err(DecodeError::Malformed("a member's own key has too few fields"));
+        }
+        let (seed, claim) = (KeySeed::read(r, "seed")?, Claim::read(r, "claim")?);
+        let own = Self::new(seed, member, claim.made, None)
+            .ok_or(DecodeError::Malformed("a member's own key is invalid"))?;
+        Ok(if claim.member == *member && claim.key == own.claim.key { Self { claim, ..own } } else { own })
+    }
+}
+
+fn public(pair: &Ed25519KeyPair) -> Option<PublicKey> {
+    pair.public_key().as_ref().try_into().ok()
+}
+
+/// The result of merging a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Claimed {
+    /// The claim is already known, or there are enough newer claims.
+    Again,
+    /// The key is trusted, because it is the member's first or the previous key signed it.
+    Believed,
+    /// The member had a different key, which did not sign this key.
+    Doubted,
+    /// A signature is invalid.
+    False,
+}
+
+/// The result of checking a signature.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Signed {
+    Yes,
+    No,
+    /// The signature was made with an untrusted key.
+    Doubted,
+    /// No key is known for this member.
+    Unknown,
+}
+
+/// A public key that a member has announced.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberKey {
+    /// The member's name.
+    pub member: String,
+    /// The key.
+    pub key: PublicKey,
+    /// When the key was created, in milliseconds since the Unix epoch, or 0 if it is known only from an operator.
+    pub made: u64,
+    /// Whether this node accepts messages signed with the key.
+    pub trust: Trust,
+}
+
+/// Whether this member trusts a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trust {
+    /// Messages signed with the key are accepted.
+    Trusted,
+    /// The key is new, and neither an operator nor a trusted key has confirmed it.
+    Doubted,
+    /// An operator has revoked the key on this node.
+    Distrusted,
+}
+
+impl fmt::Display for Trust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Trusted => "trusted",
+            Self::Doubted => "doubted",
+            Self::Distrusted => "distrusted",
+        })
+    }
+}
+
+/// The keys of all members, and which of them are trusted here.
+#[derive(Debug, Default)]
+pub(crate) struct KeyDirectory(BTreeMap<Arc<str>, Keys>);
+
+/// The keys of one member.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Keys {
+    /// Trusted keys, oldest first.
+    believed: Vec<PublicKey>,
+    /// Revoked keys.
+    refused: Vec<PublicKey>,
+    /// The latest claims, newest first. They are the same on all members.
+    claims: Vec<Claim>,
+}
+
+impl Keys {
+    /// Extends trust along the chain of signatures. A key and its successor both sign the claim that links them, so
+    /// they belong to the same member.
+    fn follow(&mut self) {
+        loop {
+            let next = self.claims.iter().find_map(|claim| {
+                let link = [claim.before.as_ref()?.0, claim.key];
+                let [before, after] = link.map(|key| self.believed.contains(&key));
+                let is_refused = link.iter().any(|key| self.refused.contains(key));
+                (before != after && !is_refused).then(|| link[usize::from(before)])
+            });
+            let Some(next) = next.filter(|_| self.believed.len() < BELIEVED_MAX) else { return };
+            self.believed.push(next);
+        }
+    }
+
+    fn trust(&self, key: &PublicKey) -> Trust {
+        match (self.believed.contains(key), self.refused.contains(key)) {
+            (true, _) => Trust::Trusted,
+            (false, true) => Trust::Distrusted,
+            (false, false) => Trust::Doubted,
+        }
+    }
+
+    fn believe(&mut self, key: PublicKey) {
+        self.refused.retain(|it| *it != key);
+        if !self.believed.contains(&key) {
+            // Evict the key that was trusted first.
+            if self.believed.len() == BELIEVED_MAX {
+                self.believed.remove(0);
+            }
+            self.believed.push(key);
+        }
+        self.follow();
+    }
+}
+
+impl KeyDirectory {
+    /// Merges a claim. `present` returns the live members; if the directory is full, an absent member is evicted.
+    pub(crate) fn take(&mut self, claim: &Claim, present: impl FnOnce() -> BTreeSet<Arc<str>>) -> Claimed {
+        let digest = claim.digest();
+        let known = self.0.get(&claim.member);
+        let is_known = |keys: &&Keys| keys.claims.iter().any(|it| it.digest() == digest);
+        if known.is_some_and(|keys| is_known(&keys)) {
+            return Claimed::Again;
+        }
+        if !claim.is_true() {
+            return Claimed::False;
+        }
+        if known.is_none() && self.0.len() >= MEMBERS_MAX && !self.forget_one(&present()) {
+            return Claimed::Again;
+        }
+        let keys = self.0.entry(Arc::clone(&claim.member)).or_default();
+        keys.claims.push(claim.clone());
+        keys.claims.sort_by_key(|it| std::cmp::Reverse((it.made, it.digest())));
+        keys.claims.truncate(CLAIMS_MAX);
+        if !keys.claims.contains(claim) {
+            return Claimed::Again;
+        }
+        if keys.believed.is_empty() {
+            keys.believed.push(claim.key);
+        }
+        keys.follow();
+        if keys.believed.contains(&claim.key) { Claimed::Believed } else { Claimed::Doubted }
+    }
+
+    /// Forgets the absent member with the oldest key.
+    fn forget_one(&mut self, present: &BTreeSet<Arc<str>>) -> bool {
+        let absent = self.0.iter().filter(|(member, _)| !present.contains(*member));
+        let made = |keys: &Keys| keys.claims.first().map(|claim| claim.made);
+        let oldest = absent.min_by_key(|(_, keys)| made(keys)).map(|(member, _)| Arc::clone(member));
+        oldest.is_some_and(|member| self.0.remove(&member).is_some())
+    }
+
+    /// Trusts a member's key, by default its newest untrusted key. Returns that key.
+    ///
+    /// # Errors
+    /// Fails if there is no such key.
+    pub(crate) fn believe(&mut self, member: &str, key: Option<PublicKey>) -> Result<PublicKey, Error> {
+        let known = self.0.get(member);
+        let doubted = known.and_then(|Keys { believed, claims, .. }| {
+            claims.iter().map(|it| it.key).find(|key| !believed.contains(key))
+        });
+        let Some(key) = key.or(doubted) else {
+            return Err(match known {
+                Some(_) => Error::conflict(format!("the keys of {member:?} are already trusted")),
+                None => Error::not_found(format!("no key is known for {member:?}; specify the key to trust")),
+            });
+        };
+        if known.is_none() && self.0.len() >= MEMBERS_MAX {
+            return Err(Error::overloaded(format!(
+                "keys are already stored for the maximum of {MEMBERS_MAX} members"
+            )));
+        }
+        self.0.entry(member.into()).or_default().believe(key);
+        Ok(key)
+    }
+
+    /// Revokes a member's key.
+    ///
+    /// # Errors
+    /// Fails if the key is not trusted.
+    pub(crate) fn refuse(&mut self, member: &str, key: PublicKey) -> Result<(), Error> {
+        let keys = self.0.get_mut(member);
+        let keys = keys
+            .filter(|keys| keys.believed.contains(&key))
+            .ok_or_else(|| Error::conflict(format!("this key of {member:?} is not currently trusted")))?;
+        keys.believed.retain(|it| *it != key);
+        keys.refused.push(key);
+        let surplus = keys.refused.len().saturating_sub(BELIEVED_MAX);
+        keys.refused.drain(..surplus);
+        Ok(())
+    }
+
+    /// Returns whether no peer has ever sent a key for this member.
+    pub(crate) fn is_new(&self, member: &str, own_key: Option<&OwnKey>) -> bool {
+        self.0.get(member).is_none_or(|keys| own_key.is_some_and(|own| keys.claims == [own.claim.clone()]))
+    }
+
+    /// Whether a member has started a chain of keys other than the one that begins with `first`.
+    pub(crate) fn has_unrelated_key(&self, member: &str, first: &PublicKey) -> bool {
+        let mut claims = self.0.get(member).into_iter().flat_map(|keys| &keys.claims);
+        claims.any(|claim| claim.before.is_none() && claim.key != *first)
+    }
+
+    /// Whether a member's latest key is neither trusted nor revoked.
+    pub(crate) fn is_doubted(&self, member: &str) -> bool {
+        let keys = self.0.get(member);
+        let latest = keys.and_then(|keys| Some((keys, keys.claims.first()?.key)));
+        latest.is_some_and(|(keys, key)| keys.trust(&key) == Trust::Doubted)
+    }
+
+    /// Checks a member's signature.
+    pub(crate) fn is_signed(&self, member: &str, what: &[u8], signature: &[u8]) -> Signed {
+        let Some(keys) = self.0.get(member) else { return Signed::Unknown };
+        if keys.believed.iter().rev().any(|key| is_signed(key, what, signature)) {
+            return Signed::Yes;
+        }
+        let mut others = keys.claims.iter().map(|it| &it.key).filter(|key| !keys.believed.contains(*key));
+        if others.any(|key| is_signed(key, what, signature)) { Signed::Doubted } else { Signed::No }
+    }
+
+    /// Returns the trust in a member's latest key, or `None` if it has no key.
+    pub(crate) fn trust(&self, member: &str) -> Option<Trust> {
+        self.trust_in(member, &self.latest(member)?)
+    }
+
+    /// Returns the trust in one of a member's keys, or `None` if no key is known for the member.
+    pub(crate) fn trust_in(&self, member: &str, key: &PublicKey) -> Option<Trust> {
+        self.0.get(member).map(|keys| keys.trust(key))
+    }
+
+    /// The member's most recently created key.
+    pub(crate) fn latest(&self, member: &str) -> Option<PublicKey> {
+        Some(self.0.get(member)?.claims.first()?.key)
+    }
+
+    pub(crate) fn all(&self) -> Vec<MemberKey> {
+        let of_member = |(member, keys): (&Arc<str>, &Keys)| {
+            let named =
+                keys.believed.iter().filter(|key| !keys.claims.iter().any(|claim| claim.key == **key));
+            let named: Vec<_> = named.map(|key| (*key, 0)).collect();
+            let claimed = keys.claims.iter().map(|claim| (claim.key, claim.made));
+            let all: Vec<_> = claimed.chain(named).collect();
+            all.into_iter()
+                .map(|(key, made)| MemberKey {
+                    member: member.to_string(),
+                    key,
+                    made,
+                    trust: keys.trust(&key),
+                })
+                .collect::<Vec<MemberKey>>()
+        };
+        self.0.iter().flat_map(of_member).collect()
+    }
+
+    // ---- anti-entropy ----
+
+    fn claims(&self) -> impl Iterator<Item = &Claim> {
+        self.0.values().flat_map(|keys| &keys.claims)
+    }
+
+    /// A digest of all claims. Trust is a local decision, so it is not included.
+    pub(crate) fn digest(&self) -> u64 {
+        self.claims().map(|claim| crate::util::digest::mix(claim.digest())).fold(0, u64::wrapping_add)
+    }
+
+    pub(crate) fn digests(&self) -> Vec<u64> {
+        self.claims().map(Claim::digest).collect()
+    }
+
+    /// Up to `most` claims that are not among these digests, each with whether it is trusted here.
+    pub(crate) fn others(&self, than: &[u64], most: usize) -> Vec<(bool, Claim)> {
+        let than: BTreeSet<_> = than.iter().copied().collect();
+        let is_believed =
+            |claim: &Claim| self.0.get(&claim.member).is_some_and(|keys| keys.believed.contains(&claim.key));
+        let others = self.claims().filter(|claim| !than.contains(&claim.digest())).take(most);
+        others.map(|claim| (is_believed(claim), claim.clone())).collect()
+    }
+
+    // ---- persistence ----
+
+    pub(crate) fn knows(&self, member: &str) -> bool {
+        self.0.contains_key(member)
+    }
+
+    pub(crate) fn write(&self, member: &str, w: &mut Writer<'_>) {
+        let Some(Keys { believed, refused, claims }) = self.0.get(member) else { return };
+        w.array(3).bytes(&believed.concat()).bytes(&refused.concat()).array(claims.len());
+        for claim in claims {
+            claim.write(w);
+        }
+    }
+
+    pub(crate) fn restore(&mut self, member: &str, r: &mut Reader<'_>) -> Result<(), DecodeError> {
+        if r.array("keys")?.is_none_or(|fields| fields < 3) {
+            return Err(DecodeError::Malformed("the keys of a member have too few fields"));
+        }
+        let [believed, refused] = [r.bytes("believed")?, r.bytes("refused")?]
+            .map(|keys| keys.unwrap_or_default().as_chunks::<32>().0.to_vec());
+        let count = r.array("claims")?.unwrap_or_default().min(CLAIMS_MAX);
+        let claims = (0..count).map(|_| Claim::read(r, "claim")).collect::<Result<_, DecodeError>>()?;
+        self.0.insert(member.into(), Keys { believed, refused, claims });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn own(byte: u8, made: u64, before: Option<&OwnKey>) -> OwnKey {
+        OwnKey::new([byte; 32], &"ada".into(), made, before).unwrap()
+    }
+
+    fn book(claims: &[&OwnKey]) -> (KeyDirectory, Vec<Claimed>) {
+        let mut book = KeyDirectory::default();
+        let taken = claims.iter().map(|key| book.take(&key.claim, BTreeSet::new)).collect();
+        (book, taken)
+    }
+
+    fn signed(book: &KeyDirectory, key: &OwnKey) -> Signed {
+        book.is_signed("ada", b"hello", &key.sign(b"hello").unwrap())
+    }
+
+    #[test]
+    fn the_first_key_is_believed_and_what_it_has_signed_and_no_other() {
+        let first = own(1, 10, None);
+        let (second, thief) = (own(2, 20, Some(&first)), own(3, 30, None));
+        let (book, taken) = book(&[&first, &thief, &second, &first]);
+        assert_eq!(taken, [Claimed::Believed, Claimed::Doubted, Claimed::Believed, Claimed::Again]);
+        assert_eq!(
+            [&first, &second, &thief].map(|key| signed(&book, key)),
+            [Signed::Yes, Signed::Yes, Signed::Doubted]
+        );
+        assert_eq!(book.is_signed("ben", b"hello", &first.sign(b"hello").unwrap()), Signed::Unknown);
+    }
+
+    #[test]
+    fn whoever_comes_later_believes_old_messages_too() {
+        let (first, thief) = (own(1, 10, None), own(3, 30, None));
+        let second = own(2, 20, Some(&first));
+        let (known, _) = book(&[&first, &thief, &second]);
+        let told = known.others(&[], 9);
+        assert_eq!(
+            told.iter().map(|(is_believed, _)| *is_believed).collect::<Vec<bool>>(),
+            [false, true, true]
+        );
+        let (late, _) = book(&[&second, &first]);
+        assert_eq!([signed(&late, &first), signed(&late, &second)], [Signed::Yes; 2]);
+        assert_eq!(known.others(&known.digests(), 9), []);
+        assert_eq!(known.others(&[thief.claim.digest()], 1), [(true, second.claim)]);
+    }
+
+    #[test]
+    fn an_operator_has_the_last_word() {
+        let (old, new) = (own(1, 10, None), own(2, 20, None));
+        let (mut book, taken) = book(&[&old, &new]);
+        assert_eq!(taken[1], Claimed::Doubted);
+        assert_eq!(book.believe("ada", None), Ok(new.claim.key));
+        assert_eq!([signed(&book, &old), signed(&book, &new)], [Signed::Yes; 2], "old messages stay good");
+        assert!(book.believe("ada", None).unwrap_err().message().contains("are already trusted"));
+        assert!(book.believe("ben", None).unwrap_err().message().contains("no key is known for \"ben\""));
+        // A stolen key must not be able to sign a successor.
+        assert_eq!(book.refuse("ada", old.claim.key), Ok(()));
+        assert!(book.refuse("ada", old.claim.key).is_err());
+        assert_eq!(book.take(&own(3, 30, Some(&old)).claim, BTreeSet::new), Claimed::Doubted);
+        assert_eq!([signed(&book, &old), signed(&book, &new)], [Signed::Doubted, Signed::Yes]);
+        // An operator may trust a key before it is announced.
+        let ben = OwnKey::new([4; 32], &"ben".into(), 1, None).unwrap();
+        assert_eq!(book.believe("ben", Some(ben.claim.key)), Ok(ben.claim.key));
+        assert_eq!(book.take(&ben.claim, BTreeSet::new), Claimed::Believed);
+        let states: Vec<_> = book.all().iter().map(|key| key.trust).collect();
+        assert_eq!(states, [Trust::Doubted, Trust::Trusted, Trust::Distrusted, Trust::Trusted]);
+    }
+
+    #[test]
+    fn a_claim_that_the_keys_did_not_sign_is_false() {
+        let first = own(1, 10, None);
+        let stranger = own(2, 20, None);
+        for forged in [
+            Claim { member: "ben".into(), ..first.claim.clone() },
+            Claim { made: 11, ..first.claim.clone() },
+            Claim { before: Some((first.claim.key, [7; 64])), ..stranger.claim.clone() },
+        ] {
+            assert_eq!(KeyDirectory::default().take(&forged, BTreeSet::new), Claimed::False);
+        }
+    }
+
+    #[test]
+    fn what_is_kept_is_bounded_and_the_same_everywhere() {
+        let keys: Vec<_> = (1..=20).map(|byte| own(byte, byte.into(), None)).collect();
+        let forth: Vec<_> = keys.iter().collect();
+        let back: Vec<_> = keys.iter().rev().collect();
+        let ((one, _), (other, _)) = (book(&forth), book(&back));
+        assert_eq!((one.digest(), one.digests().len()), (other.digest(), CLAIMS_MAX));
+        assert_eq!(signed(&one, &keys[0]), Signed::Yes, "what was believed stays so");
+    }
+
+    #[test]
+    fn keys_are_read_as_they_are_kept() {
+        let first = own(1, 10, None);
+        let second = own(2, 20, Some(&first));
+        let mut bytes = Vec::new();
+        second.write(&mut Writer::rpc(&mut bytes));
+        let read = |name: &str| OwnKey::read(&mut Reader::new(&bytes), &name.into()).unwrap();
+        assert_eq!(read("ada").claim, second.claim);
+        assert_eq!((read("new").claim.key, read("new").claim.before), (second.claim.key, None));
+        assert!(read("new").claim.is_true());
+        let (mut book, _) = book(&[&first, &second]);
+        book.believe("ada", Some(second.claim.key)).unwrap();
+        let mut bytes = Vec::new();
+        book.write("ada", &mut Writer::rpc(&mut bytes));
+        let mut again = KeyDirectory::default();
+        again.restore("ada", &mut Reader::new(&bytes)).unwrap();
+        assert_eq!(again.0, book.0);
+        for cut in 0..bytes.len() {
+            assert!(KeyDirectory::default().restore("ada", &mut Reader::new(&bytes[..cut])).is_err());
+        }
+    }
+}

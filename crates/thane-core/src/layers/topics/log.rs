@@ -1,0 +1,686 @@
+//! One member's log of one topic. It delivers batches in the topic's order, and retains them for subscribers and
+//! anti-entropy.
+//!
+//! A batch that arrives before its dependencies waits, as in causal broadcast. Each delivered entry gets a position,
+//! which cursors refer to.
+
+mod anti_entropy;
+pub(crate) mod disk;
+mod read;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+pub(crate) use self::anti_entropy::KnownMessages;
+use self::disk::Disk;
+pub use self::read::{Delivery, GapReason, SequencedBy};
+use super::batch::{MessageBatch, Sender, ShortId};
+use super::limits::{FRUITLESS_GAP, FRUITLESS_MAX, GAPS_MAX, MESSAGE_COST, SENDERS_MAX, WAITING_MAX};
+use super::settings::{Keep, Order, Settings};
+use crate::util::interval_set::IntervalSet;
+use crate::util::time::Time;
+
+/// A flag in a position, meaning that the subscriber skips history that this member fetches from peers.
+pub(crate) const WITHOUT_HISTORY: u64 = 1 << 63;
+
+/// How long trimmed messages remain for subscribers and members that are in the middle of fetching them. They use at
+/// most as much memory as the history.
+const LINGER: Duration = Duration::from_secs(10);
+/// Maximum number of ranges of trimmed positions that are remembered as history.
+const HISTORY_MAX: usize = 64;
+
+#[derive(Debug)]
+pub(crate) struct Log {
+    order: Order,
+    keep: Keep,
+    senders: BTreeMap<Sender, PublisherState>,
+    by_short: BTreeMap<u32, Vec<Sender>>,
+    /// Delivered batches and gaps, in order.
+    entries: VecDeque<Entry>,
+    /// The index of the first entry, counted from the beginning of the log.
+    first: u64,
+    /// The position of the next entry.
+    next: u64,
+    /// The number of leading entries that are trimmed but still readable. New subscribers start after them.
+    lingering: usize,
+    lingering_bytes: u64,
+    /// The total bytes and count of the remaining messages.
+    held: (u64, u64),
+    /// Positions of trimmed messages that were history here.
+    trimmed_history: IntervalSet,
+    /// The generation of new entries. See [`super::generations`].
+    generation: u32,
+    /// Batches waiting for a dependency, indexed by one of their missing dependencies.
+    blocked: BTreeMap<ShortId, Vec<BlockedBatch>>,
+    waiting: usize,
+    waiting_bytes: u64,
+    /// How long recently delivered batches waited, for measurements.
+    waited: Vec<Duration>,
+    /// Dependencies that were declared lost and whose publishers are unknown here.
+    lost_deps: BTreeSet<ShortId>,
+    /// The last message of each publisher that no other message depends on.
+    causal_frontier: BTreeMap<u32, u64>,
+    /// The number of consecutive comparisons that brought none of the missing messages.
+    fruitless: u32,
+    /// When the last fruitless comparison was counted.
+    counted: Option<Time>,
+    /// Whether a comparison has completed since this process started. Messages that peers trimmed before then are not
+    /// reported as a gap.
+    has_compared: bool,
+    /// Whether a previous run of this member had the topic.
+    is_restored: bool,
+    /// Whether the batches being inserted are history sent by another member.
+    takes_history: bool,
+    /// The Unix time of [`Time::ZERO`], in milliseconds.
+    epoch: u64,
+    /// When this member received the topic's definition, as Unix time in milliseconds.
+    since: u64,
+    disk: Disk,
+}
+
+/// The state of one publisher.
+#[derive(Debug, Default)]
+struct PublisherState {
+    /// The sequence numbers that arrived, or that were trimmed elsewhere.
+    known: IntervalSet,
+    /// Numbers that were declared lost. Peers are not notified, since they may still have these messages.
+    lost: IntervalSet,
+    /// All messages before this number were delivered, unless the topic has no order.
+    delivered: u64,
+    /// Batches in the history, by their first number.
+    batches: BTreeMap<u64, Arc<MessageBatch>>,
+    /// When the publisher's newest message was written.
+    newest: u64,
+}
+
+#[derive(Debug)]
+struct BlockedBatch {
+    batch: Arc<MessageBatch>,
+    since: Time,
+}
+
+#[derive(Debug)]
+struct Entry {
+    position: u64,
+    /// When the entry was added, as Unix time in milliseconds on the clock of its generation.
+    at: u64,
+    /// The same time on the current clock, which may have been changed since. Time during which the member was not
+    /// running does not count.
+    arrived: i64,
+    /// The generation that added the entry.
+    generation: u32,
+    /// Whether this member fetched the entry as part of the history that existed when it joined.
+    is_history: bool,
+    what: EntryKind,
+}
+
+#[derive(Debug)]
+enum EntryKind {
+    Batch(Arc<MessageBatch>),
+    /// A batch that arrived after it was declared lost. It is not delivered, but other members can fetch it.
+    Late(Arc<MessageBatch>),
+    Gap {
+        sender: Option<Sender>,
+        count: u64,
+        why: GapReason,
+    },
+}
+
+/// The result of inserting a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Insertion {
+    /// The batch was delivered, possibly along with batches that were waiting for it.
+    Delivered,
+    /// The batch is waiting for this message.
+    Blocked(ShortId),
+    Duplicate,
+    /// The batch was dropped because too many are already waiting. Anti-entropy fetches it again.
+    TooEarly,
+}
+
+impl PublisherState {
+    /// The first number that is still in the history.
+    fn kept_from(&self) -> u64 {
+        self.batches.first_key_value().map_or(self.known.end(), |(first, _)| *first)
+    }
+
+    /// The first range of missing numbers that is followed by numbers that have arrived.
+    fn first_gap(&self) -> Option<Range<u64>> {
+        let all: IntervalSet = self.known.ranges().iter().chain(self.lost.ranges()).cloned().collect();
+        let first = all.first_missing();
+        let next = all.ranges().iter().find(|range| range.start > first)?;
+        Some(first..next.start)
+    }
+
+    /// Advances past numbers that will never arrive.
+    fn skip_given_up(&mut self) {
+        loop {
+            let mut ranges = self.known.ranges().iter().chain(self.lost.ranges());
+            let Some(range) = ranges.find(|range| range.contains(&self.delivered)) else {
+                return;
+            };
+            let next = self.batches.range(self.delivered..).next().map_or(u64::MAX, |(first, _)| *first);
+            let until = range.end.min(next);
+            if until == self.delivered {
+                return;
+            }
+            self.delivered = until;
+        }
+    }
+}
+
+impl Entry {
+    /// The number of positions that the entry occupies.
+    fn length(&self) -> u64 {
+        match &self.what {
+            EntryKind::Batch(batch) => batch.payloads.len() as u64,
+            EntryKind::Late(_) => 0,
+            EntryKind::Gap { .. } => 1,
+        }
+    }
+
+    fn cost(&self) -> u64 {
+        match &self.what {
+            EntryKind::Batch(batch) | EntryKind::Late(batch) => cost(batch),
+            EntryKind::Gap { .. } => MESSAGE_COST,
+        }
+    }
+}
+
+fn cost(batch: &MessageBatch) -> u64 {
+    batch.whole.len() as u64 + MESSAGE_COST * (batch.payloads.len() as u64 + 1)
+}
+
+impl Log {
+    pub(crate) fn new(settings: &Settings, epoch: u64) -> Self {
+        Self {
+            order: settings.order,
+            keep: settings.keep,
+            senders: BTreeMap::new(),
+            by_short: BTreeMap::new(),
+            entries: VecDeque::new(),
+            first: 0,
+            next: 1,
+            lingering: 0,
+            lingering_bytes: 0,
+            held: (0, 0),
+            trimmed_history: IntervalSet::default(),
+            generation: 0,
+            blocked: BTreeMap::new(),
+            waiting: 0,
+            waiting_bytes: 0,
+            waited: Vec::new(),
+            lost_deps: BTreeSet::new(),
+            causal_frontier: BTreeMap::new(),
+            fruitless: 0,
+            counted: None,
+            has_compared: false,
+            is_restored: false,
+            takes_history: false,
+            epoch,
+            since: u64::MAX,
+            disk: Disk::default(),
+        }
+    }
+
+    pub(crate) fn is_known_since(&mut self, now: Time) {
+        self.since = self.clock(now);
+    }
+
+    pub(crate) fn keeps(&mut self, keep: Keep) {
+        self.keep = keep;
+    }
+
+    /// Sets the generation for new entries.
+    pub(crate) fn is_written_in(&mut self, generation: u32) {
+        self.generation = generation;
+    }
+
+    /// Returns whether any member is known to have published.
+    pub(crate) fn is_used(&self) -> bool {
+        !self.senders.is_empty()
+    }
+
+    /// Delivers all waiting batches, since nothing more will arrive.
+    pub(crate) fn close(&mut self, now: Time) {
+        self.give_up_all(now);
+        self.trim(now);
+    }
+
+    /// Returns all batches: the delivered batches in order, then the waiting batches.
+    pub(crate) fn into_batches(self) -> Vec<Arc<MessageBatch>> {
+        let delivered = self.entries.into_iter().filter_map(|entry| match entry.what {
+            EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch),
+            EntryKind::Gap { .. } => None,
+        });
+        delivered.chain(self.blocked.into_values().flatten().map(|waiting| waiting.batch)).collect()
+    }
+
+    /// The position after the last entry.
+    pub(crate) fn end(&self) -> u64 {
+        self.next
+    }
+
+    /// The starting position for a subscriber that wants only new messages.
+    pub(crate) fn now(&self) -> u64 {
+        if self.has_compared { self.next } else { self.next | WITHOUT_HISTORY }
+    }
+
+    /// Notes that the topic was created here, so no other member has any history.
+    pub(crate) fn begins_here(&mut self) {
+        self.has_compared = true;
+    }
+
+    /// Sets whether the next batches are history sent by another member.
+    pub(crate) fn takes_history(&mut self, is_history: bool) {
+        self.takes_history = is_history && !self.has_compared;
+    }
+
+    /// The number of messages in the history, their size in bytes, and the number of waiting batches.
+    pub(crate) fn held(&self) -> (u64, u64, u64) {
+        (self.held.1.min(self.keep.messages), self.held.0, self.waiting as u64)
+    }
+
+    fn clock(&self, now: Time) -> u64 {
+        self.epoch + u64::try_from(now.since_start().as_millis()).unwrap_or(u64::MAX / 2)
+    }
+
+    pub(crate) fn has(&self, sender: &Sender, numbers: &Range<u64>) -> bool {
+        self.senders.get(sender).is_some_and(|publisher| publisher.known.has_all(numbers))
+    }
+
+    // ---- delivery ----
+
+    /// Inserts a batch, and delivers every batch whose dependencies are now satisfied.
+    pub(crate) fn insert(&mut self, batch: &Arc<MessageBatch>, now: Time) -> Insertion {
+        self.make_room(&batch.id.sender);
+        let order = self.order;
+        let publisher = self.sender(&batch.id.sender);
+        let numbers = batch.numbers();
+        if publisher.known.has_any(&numbers) {
+            return Insertion::Duplicate;
+        }
+        let has_gaps = publisher.known.ranges().len() > GAPS_MAX;
+        let is_full = has_gaps || self.waiting >= WAITING_MAX || self.waiting_bytes > self.keep.bytes;
+        if is_full && self.missing(batch).is_some() {
+            return Insertion::TooEarly;
+        }
+        let publisher = self.sender(&batch.id.sender);
+        // New messages say nothing about missing ones.
+        let fills_a_gap = numbers.start < publisher.known.end();
+        publisher.known.add(numbers);
+        self.changed(&batch.id.sender);
+        let publisher = self.sender(&batch.id.sender);
+        if order != Order::None && batch.id.first < publisher.delivered {
+            // The batch was declared lost, and later messages have been delivered. Other members may still want it.
+            publisher.batches.insert(batch.id.first, Arc::clone(batch));
+            self.append(EntryKind::Late(Arc::clone(batch)), now);
+            return Insertion::Duplicate;
+        }
+        publisher.newest = publisher.newest.max(batch.time);
+        publisher.batches.insert(batch.id.first, Arc::clone(batch));
+        if publisher.known.ranges().len() > GAPS_MAX {
+            let sender = batch.id.sender.clone();
+            self.give_up_first_gap(&sender, now);
+        }
+        let taken = if let Some(missing) = self.missing(batch) {
+            self.wait(BlockedBatch { batch: Arc::clone(batch), since: now }, missing);
+            Insertion::Blocked(missing)
+        } else {
+            self.deliver(batch, now);
+            Insertion::Delivered
+        };
+        if fills_a_gap {
+            self.fruitless = 0;
+        }
+        self.trim(now);
+        taken
+    }
+
+    fn sender(&mut self, sender: &Sender) -> &mut PublisherState {
+        if !self.senders.contains_key(sender) {
+            self.by_short.entry(sender.short()).or_default().push(sender.clone());
+        }
+        self.senders
+            .entry(sender.clone())
+            .or_insert_with(|| PublisherState { delivered: 1, ..PublisherState::default() })
+    }
+
+    /// If there are too many publishers, evicts the publisher that has been silent longest. Using the publishers' own
+    /// clocks makes all members evict the same publisher.
+    fn make_room(&mut self, new: &Sender) {
+        if self.senders.len() < SENDERS_MAX || self.senders.contains_key(new) {
+            return;
+        }
+        let silent = self.senders.iter().filter(|(_, publisher)| publisher.batches.is_empty());
+        let all = self.senders.iter();
+        let oldest = silent
+            .min_by_key(|(_, publisher)| publisher.newest)
+            .or_else(|| all.min_by_key(|(_, publisher)| publisher.newest));
+        let Some(sender) = oldest.map(|(sender, _)| sender.clone()) else { return };
+        self.senders.remove(&sender);
+        self.changed(&sender);
+        if let Some(same) = self.by_short.get_mut(&sender.short()) {
+            same.retain(|other| *other != sender);
+        }
+    }
+
+    /// Returns a dependency of this batch that has not been delivered yet.
+    fn missing(&self, batch: &MessageBatch) -> Option<ShortId> {
+        if self.order == Order::None {
+            return None;
+        }
+        let delivered = self.senders.get(&batch.id.sender).map_or(1, |publisher| publisher.delivered);
+        let before = ShortId { sender: batch.id.sender.short(), number: batch.id.first - 1 };
+        if delivered < batch.id.first && !self.lost_deps.contains(&before) {
+            return Some(before);
+        }
+        if self.order != Order::Causal {
+            return None;
+        }
+        batch.causal_deps.iter().copied().find(|name| !self.is_delivered(*name))
+    }
+
+    fn is_delivered(&self, id: ShortId) -> bool {
+        self.lost_deps.contains(&id) || self.of(id.sender).any(|publisher| publisher.delivered > id.number)
+    }
+
+    /// Returns whether a message has arrived, even if it is still waiting.
+    fn is_here(&self, ShortId { sender, number }: ShortId) -> bool {
+        let numbers = number..number + 1;
+        self.of(sender).any(|publisher| publisher.known.has_all(&numbers))
+    }
+
+    /// The publishers with this short name. There is almost always just one.
+    fn of(&self, sender: u32) -> impl Iterator<Item = &PublisherState> {
+        let same: &[Sender] = self.by_short.get(&sender).map_or(&[], Vec::as_slice);
+        same.iter().filter_map(|it| self.senders.get(it))
+    }
+
+    fn wait(&mut self, waiting: BlockedBatch, missing: ShortId) {
+        self.waiting += 1;
+        self.waiting_bytes += cost(&waiting.batch);
+        self.blocked.entry(missing).or_default().push(waiting);
+    }
+
+    fn waits_no_longer(&mut self, batch: &MessageBatch) {
+        self.waiting -= 1;
+        self.waiting_bytes -= cost(batch);
+    }
+
+    /// Delivers a batch, followed by any batches that it unblocks.
+    fn deliver(&mut self, batch: &Arc<MessageBatch>, now: Time) {
+        let mut ready = VecDeque::from([Arc::clone(batch)]);
+        while let Some(batch) = ready.pop_front() {
+            self.append(EntryKind::Batch(Arc::clone(&batch)), now);
+            let numbers = batch.numbers();
+            let short = batch.id.sender.short();
+            let publisher = self.sender(&batch.id.sender);
+            publisher.delivered = publisher.delivered.max(numbers.end);
+            publisher.skip_given_up();
+            let delivered = publisher.delivered;
+            self.changed(&batch.id.sender);
+            self.advance_frontier(&batch);
+            ready.extend(self.unblock(short, &(numbers.start..delivered), now));
+        }
+    }
+
+    /// Updates the causal frontier. Transitive dependencies are implied, so the next message need not repeat this
+    /// batch's dependencies.
+    fn advance_frontier(&mut self, batch: &MessageBatch) {
+        if self.order != Order::Causal {
+            return;
+        }
+        for ShortId { sender, number } in &batch.causal_deps {
+            if self.causal_frontier.get(sender).is_some_and(|last| last <= number) {
+                self.causal_frontier.remove(sender);
+            }
+        }
+        let (short, last) = (batch.id.sender.short(), batch.numbers().end - 1);
+        self.causal_frontier.entry(short).and_modify(|it| *it = last.max(*it)).or_insert(last);
+    }
+
+    /// Returns the batches that can be delivered now that these messages have been delivered or declared lost.
+    fn unblock(&mut self, sender: u32, numbers: &Range<u64>, now: Time) -> Vec<Arc<MessageBatch>> {
+        if self.blocked.is_empty() || numbers.is_empty() {
+            return Vec::new();
+        }
+        let [first, last] = [numbers.start, numbers.end - 1].map(|number| ShortId { sender, number });
+        let ids: Vec<_> = self.blocked.range(first..=last).map(|(id, _)| *id).collect();
+        let free: Vec<_> = ids.iter().filter_map(|id| self.blocked.remove(id)).flatten().collect();
+        let mut ready = Vec::new();
+        for waiting in free {
+            self.waits_no_longer(&waiting.batch);
+            if let Some(missing) = self.missing(&waiting.batch) {
+                self.wait(waiting, missing);
+            } else {
+                self.waited.push(now.since(waiting.since));
+                ready.push(waiting.batch);
+            }
+        }
+        ready
+    }
+
+    /// Returns how long the batches delivered since the last call had waited.
+    pub(crate) fn take_waited(&mut self) -> Vec<Duration> {
+        std::mem::take(&mut self.waited)
+    }
+
+    fn append(&mut self, what: EntryKind, now: Time) {
+        let at = self.clock(now);
+        // A message written after this member received the topic is not history, even if gossip missed it.
+        let is_old = match &what {
+            EntryKind::Batch(batch) | EntryKind::Late(batch) => batch.time < self.since,
+            EntryKind::Gap { .. } => true,
+        };
+        let is_history = self.takes_history && is_old;
+        let (arrived, generation) = (at.cast_signed(), self.generation);
+        let entry = Entry { position: self.next, at, arrived, generation, is_history, what };
+        self.next += entry.length();
+        self.held.0 += entry.cost();
+        self.held.1 += entry.length();
+        self.entries.push_back(entry);
+    }
+
+    // ---- gaps ----
+
+    /// Gives up on missing messages, so that nothing waits for them any longer.
+    fn give_up(&mut self, sender: &Sender, numbers: Range<u64>, why: GapReason, now: Time) {
+        let (count, short) = (numbers.end - numbers.start, sender.short());
+        let publisher = self.sender(sender);
+        let is_delivered = publisher.lost.has_all(&numbers);
+        // If this member received earlier messages, it was present when these were published.
+        let has_earlier = publisher.known.ranges().first().is_some_and(|range| range.start < numbers.start);
+        let gone = if why == GapReason::Lost { &mut publisher.lost } else { &mut publisher.known };
+        gone.add(numbers.clone());
+        let from = publisher.delivered.min(numbers.start);
+        publisher.skip_given_up();
+        let until = publisher.delivered.max(numbers.end);
+        self.changed(sender);
+        if !is_delivered && (why == GapReason::Lost || self.has_compared || self.is_restored || has_earlier) {
+            self.append(EntryKind::Gap { sender: Some(sender.clone()), count, why }, now);
+        }
+        for batch in self.unblock(short, &(from..until), now) {
+            self.deliver(&batch, now);
+        }
+    }
+
+    /// Gives up on a publisher's first gap. Returns whether there was a gap.
+    fn give_up_first_gap(&mut self, sender: &Sender, now: Time) -> bool {
+        let gap = self.senders.get(sender).and_then(PublisherState::first_gap);
+        if let Some(gap) = gap.clone() {
+            self.give_up(sender, gap, GapReason::Lost, now);
+        }
+        gap.is_some()
+    }
+
+    /// Gives up on all missing messages, and delivers the batches that were waiting for them.
+    fn give_up_all(&mut self, now: Time) {
+        let senders: Vec<_> = self.senders.keys().cloned().collect();
+        for sender in &senders {
+            while self.give_up_first_gap(sender, now) {}
+        }
+        // The remaining batches depend on unknown publishers, or on each other in a cycle, which only a forger can
+        // create.
+        while let Some(missing) =
+            self.blocked.keys().find(|id| !self.is_here(**id)).or_else(|| self.blocked.keys().next()).copied()
+        {
+            self.lost_deps.insert(missing);
+            self.append(EntryKind::Gap { sender: None, count: 1, why: GapReason::Lost }, now);
+            let last = missing.number;
+            for batch in self.unblock(missing.sender, &(last..last + 1), now) {
+                self.deliver(&batch, now);
+            }
+        }
+        while self.lost_deps.len() > GAPS_MAX {
+            self.lost_deps.pop_first();
+        }
+    }
+
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.waiting > 0 || self.gaps().next().is_some()
+    }
+
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = (&Sender, Range<u64>)> {
+        self.senders.iter().filter_map(|(sender, publisher)| Some((sender, publisher.first_gap()?)))
+    }
+
+    /// Counts a finished comparison. Returns true if it was the last attempt and messages were declared lost.
+    pub(crate) fn compared(&mut self, now: Time) -> bool {
+        self.has_compared = true;
+        if !self.is_incomplete() {
+            self.fruitless = 0;
+            return false;
+        }
+        // Several members may respond at the same time, while the member that has the messages is only briefly away.
+        if self.counted.is_some_and(|last| now.since(last) < FRUITLESS_GAP) {
+            return false;
+        }
+        self.counted = Some(now);
+        self.fruitless += 1;
+        if self.fruitless < FRUITLESS_MAX {
+            return false;
+        }
+        self.fruitless = 0;
+        self.give_up_all(now);
+        self.trim(now);
+        true
+    }
+
+    // ---- retention ----
+
+    /// Trims messages that exceed the topic's limits, and returns whether anything was removed. Age is measured from
+    /// local arrival, since publishers' clocks may be wrong. If a single batch exceeds the message limit, new
+    /// subscribers get only [its last messages](Log::first_position).
+    pub(crate) fn trim(&mut self, now: Time) -> bool {
+        let (now, Keep { messages, bytes, .. }) = (self.clock(now).cast_signed(), self.keep);
+        let age = self.age();
+        while let Some(oldest) = self.entries.get(self.lingering)
+            && (now.saturating_sub(oldest.arrived) > age
+                || self.lingering + 1 < self.entries.len()
+                    && (self.held.1 - oldest.length() >= messages.max(1) || self.held.0 > bytes))
+        {
+            self.lingering += 1;
+            self.lingering_bytes += oldest.cost();
+            self.held.0 -= oldest.cost();
+            self.held.1 -= oldest.length();
+        }
+        let before = self.first;
+        while self.lingering > 0
+            && let Some(oldest) = self.entries.front()
+            && (now.saturating_sub(oldest.arrived) > age.min(LINGER.as_millis() as i64)
+                || self.lingering_bytes > bytes)
+            && let Some(entry) = self.entries.pop_front()
+        {
+            self.first += 1;
+            self.lingering -= 1;
+            self.lingering_bytes -= entry.cost();
+            if entry.is_history {
+                self.trimmed_history.add(entry.position..entry.position + entry.length());
+                if self.trimmed_history.ranges().len() > HISTORY_MAX {
+                    self.trimmed_history.remove_first();
+                }
+            }
+            if let EntryKind::Batch(batch) | EntryKind::Late(batch) = &entry.what
+                && let Some(publisher) = self.senders.get_mut(&batch.id.sender)
+                && publisher.batches.get(&batch.id.first).is_some_and(|kept| Arc::ptr_eq(kept, batch))
+            {
+                publisher.batches.remove(&batch.id.first);
+            }
+        }
+        self.first > before
+    }
+
+    /// How long messages are kept, in milliseconds.
+    fn age(&self) -> i64 {
+        i64::try_from(self.keep.age.as_millis()).unwrap_or(i64::MAX)
+    }
+
+    /// The time until the next message expires.
+    pub(crate) fn expires_in(&self, now: Time) -> Option<Duration> {
+        let now = self.clock(now).cast_signed();
+        let left = |entry: &Entry, age: i64| {
+            entry.arrived.saturating_add(age).saturating_sub(now).max(0).saturating_add(1)
+        };
+        let oldest = left(
+            self.entries.front()?,
+            if self.lingering > 0 { LINGER.as_millis() as i64 } else { i64::MAX - 1 },
+        );
+        let kept = self
+            .entries
+            .get(self.lingering)
+            .map_or(oldest, |entry| left(entry, self.age().min(i64::MAX - 1)));
+        Some(Duration::from_millis(oldest.min(kept).cast_unsigned()))
+    }
+
+    // ---- for publishers ----
+
+    /// The digest of the batch that precedes this number, if it is in the log.
+    pub(crate) fn digest_before(&self, sender: &Sender, first: u64) -> Bytes {
+        let before =
+            self.senders.get(sender).and_then(|publisher| publisher.batches.range(..first).next_back());
+        let before = before.filter(|(_, batch)| batch.numbers().end == first);
+        before.map(|(_, batch)| batch.digest()).unwrap_or_default()
+    }
+
+    /// The causal dependencies of the next message: the latest messages that nothing else depends on, excluding those
+    /// from `own`.
+    pub(crate) fn causal_frontier(&self, own: &Sender) -> Vec<ShortId> {
+        let own = own.short();
+        let others = self.causal_frontier.iter().filter(|(sender, _)| **sender != own);
+        others.map(|(sender, number)| ShortId { sender: *sender, number: *number }).collect()
+    }
+
+    /// Returns different batches with the same sequence numbers, which only a rolled-back publisher can create.
+    pub(crate) fn others_than(&self, batch: &Arc<MessageBatch>) -> Vec<Arc<MessageBatch>> {
+        // Fast path: it is almost always an exact duplicate.
+        let kept =
+            self.senders.get(&batch.id.sender).and_then(|publisher| publisher.batches.get(&batch.id.first));
+        if kept.is_some_and(|it| it.whole == batch.whole) {
+            return Vec::new();
+        }
+        let same = |it: &Arc<MessageBatch>| it.digest() == batch.digest();
+        let mut others = self.batches(&batch.id.sender, &batch.numbers());
+        others.retain(|it| !same(it));
+        others
+    }
+
+    /// Replaces batches with the batch that all other members have under these numbers. It is too late to deliver it.
+    pub(crate) fn replace(&mut self, others: &[Arc<MessageBatch>], batch: &Arc<MessageBatch>, now: Time) {
+        let publisher = self.sender(&batch.id.sender);
+        for other in others {
+            publisher.batches.remove(&other.id.first);
+        }
+        publisher.batches.insert(batch.id.first, Arc::clone(batch));
+        publisher.known.add(batch.numbers());
+        self.changed(&batch.id.sender);
+        self.append(EntryKind::Late(Arc::clone(batch)), now);
+    }
+}
+
+#[cfg(test)]
+mod tests;

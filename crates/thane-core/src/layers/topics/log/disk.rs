@@ -1,0 +1,345 @@
+//! Log persistence: storing entries as rows in the application's storage.
+//!
+//! Subscribers read only what is on disk. A position therefore means the same after a crash, and a subscriber that
+//! resumes from it misses nothing and reads nothing twice.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use thane_wire::DecodeError;
+use thane_wire::wire::{Reader, Wire, Writer};
+
+use super::{Entry, EntryKind, GapReason, Log, Order, PublisherState};
+use crate::layer::rows::Changes;
+use crate::layers::topics::batch::{MessageBatch, Sender};
+use crate::util::interval_set::IntervalSet;
+use crate::util::time::Time;
+
+/// How much of the log is on disk.
+#[derive(Debug, Default)]
+pub(super) struct Disk {
+    is_there: bool,
+    /// Whether subscribers wait for the disk. They do not while it is failing.
+    is_awaited: bool,
+    /// Entries before this index are persisted.
+    has: u64,
+    /// Entries before this index are persisted or being written.
+    given: u64,
+    /// Entries before this index have been deleted from disk, or are being deleted.
+    removed: u64,
+    /// Publishers whose state has changed.
+    changed: BTreeSet<Sender>,
+}
+
+mod kind {
+    pub(super) const BATCH: u8 = 0;
+    pub(super) const LATE: u8 = 1;
+    pub(super) const TRIMMED: u8 = 2;
+    pub(super) const LOST: u8 = 3;
+}
+
+/// The placeholder generation for rows in the first format, which did not store a generation.
+const UNNAMED: u32 = u32::MAX;
+
+/// The first byte of a row's key.
+pub(in crate::layers::topics) const ENTRY: u8 = b'e';
+pub(in crate::layers::topics) const SENDER: u8 = b's';
+/// The row that holds an empty log's next position.
+pub(in crate::layers::topics) const NEXT: u8 = b'n';
+
+fn entry_key(topic: u64, number: u64) -> Vec<u8> {
+    [&[ENTRY][..], &topic.to_be_bytes(), &number.to_be_bytes()].concat()
+}
+
+fn sender_key(topic: u64, Sender { member, life }: &Sender) -> Vec<u8> {
+    [&[SENDER][..], &topic.to_be_bytes(), &life.to_be_bytes(), member.as_bytes()].concat()
+}
+
+fn next_key(topic: u64) -> Vec<u8> {
+    [&[NEXT][..], &topic.to_be_bytes()].concat()
+}
+
+/// Deletes all rows of a topic.
+pub(in crate::layers::topics) fn forget(topic: u64, changes: &mut Changes) {
+    for kind in [ENTRY, SENDER, NEXT] {
+        changes.remove_all(&[&[kind][..], &topic.to_be_bytes()].concat());
+    }
+}
+
+impl Entry {
+    fn write(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        let mut w = Writer::rpc(&mut out);
+        let mut head = |kind: u8| _ = w.array(6).uint(kind).uint(self.position).uint(self.at);
+        match &self.what {
+            EntryKind::Batch(batch) => {
+                head(kind::BATCH);
+                w.bytes(&batch.whole).nil();
+            }
+            EntryKind::Late(batch) => {
+                head(kind::LATE);
+                w.bytes(&batch.whole).nil();
+            }
+            EntryKind::Gap { sender, count, why } => {
+                head(if *why == GapReason::Trimmed { kind::TRIMMED } else { kind::LOST });
+                w.uint(*count);
+                match sender {
+                    None => _ = w.nil(),
+                    Some(sender) => sender.write(w.array(2)),
+                }
+            }
+        }
+        w.uint(self.generation);
+        out
+    }
+
+    fn read(value: &Bytes) -> Result<Self, DecodeError> {
+        let r = &mut Reader::new(value);
+        let fields = r.array("entry")?.unwrap_or_default();
+        if fields < 5 {
+            return Err(DecodeError::Malformed("an entry of a topic has too few fields"));
+        }
+        let (kind, position, at) = (r.u8("kind")?, r.u64("position")?, r.u64("at")?);
+        let what = match kind {
+            kind::BATCH | kind::LATE => {
+                let whole = Bytes::copy_from_slice(r.bytes("batch")?.unwrap_or_default());
+                r.skip()?;
+                let batch = Arc::new(MessageBatch::read(&whole)?);
+                if kind == kind::BATCH { EntryKind::Batch(batch) } else { EntryKind::Late(batch) }
+            }
+            kind::TRIMMED | kind::LOST => {
+                let count = r.u64("count")?;
+                let sender = match r.array("sender")? {
+                    None | Some(0) => None,
+                    Some(_) => Some(Sender::read(r, "sender")?),
+                };
+                EntryKind::Gap {
+                    sender,
+                    count,
+                    why: if kind == kind::LOST { GapReason::Lost } else { GapReason::Trimmed },
+                }
+            }
+            _ => return Err(DecodeError::Malformed("unknown topic entry type")),
+        };
+        let generation = if fields > 5 { r.u32("life")? } else { UNNAMED };
+        // New subscribers skip entries from before the restart.
+        Ok(Self { position, at, arrived: at.cast_signed(), generation, is_history: true, what })
+    }
+}
+
+impl PublisherState {
+    /// Encodes the state. Waiting batches are omitted, and are fetched again after a restart.
+    fn write(&self, order: Order) -> Vec<u8> {
+        let told = if order == Order::None {
+            self.known.clone()
+        } else {
+            let told = self.known.ranges().iter().map(|range| range.start..range.end.min(self.delivered));
+            told.filter(|range| !range.is_empty()).collect()
+        };
+        let mut out = Vec::new();
+        let mut w = Writer::rpc(&mut out);
+        w.array(4).uint(self.delivered).uint(self.newest);
+        told.write(&mut w);
+        self.lost.write(&mut w);
+        out
+    }
+}
+
+impl Log {
+    /// Starts persisting entries. With `is_awaited`, subscribers can read an entry only once it is on disk.
+    pub(in crate::layers::topics) fn keep_on_disk(&mut self, is_awaited: bool) {
+        (self.disk.is_there, self.disk.is_awaited) = (true, is_awaited);
+    }
+
+    /// Marks the whole log to be rewritten.
+    pub(in crate::layers::topics) fn write_anew(&mut self) {
+        let Self { disk, senders, first, .. } = self;
+        (disk.has, disk.given, disk.removed) = (*first, *first, *first);
+        disk.changed = senders.keys().cloned().collect();
+    }
+
+    pub(super) fn changed(&mut self, sender: &Sender) {
+        if self.disk.is_there && !self.disk.changed.contains(sender) {
+            self.disk.changed.insert(sender.clone());
+        }
+    }
+
+    /// The number of entries that subscribers may read.
+    pub(super) fn readable(&self) -> usize {
+        if self.disk.is_awaited { self.kept() } else { self.entries.len() }
+    }
+
+    /// The number of entries on disk.
+    fn kept(&self) -> usize {
+        usize::try_from(self.disk.has.saturating_sub(self.first))
+            .unwrap_or(usize::MAX)
+            .min(self.entries.len())
+    }
+
+    /// Adds unpersisted entries to `changes`, up to about `room` bytes. Returns whether all were added.
+    pub(in crate::layers::topics) fn write(
+        &mut self,
+        topic: u64,
+        changes: &mut Changes,
+        room: usize,
+    ) -> bool {
+        if self.disk.removed < self.first {
+            changes.remove(&entry_key(topic, 0), &entry_key(topic, self.first));
+            self.disk.removed = self.first;
+        }
+        self.disk.given = self.disk.given.max(self.first);
+        if self.entries.is_empty() {
+            let mut next = Vec::new();
+            Writer::rpc(&mut next).uint(self.next);
+            changes.put(&next_key(topic), &next);
+        }
+        let start = (self.disk.given - self.first) as usize;
+        for entry in self.entries.range(start..) {
+            if changes.len() >= room {
+                return false;
+            }
+            changes.put(&entry_key(topic, self.disk.given), &entry.write());
+            self.disk.given += 1;
+        }
+        // A publisher's state may refer to these entries, so write it together with the last entry.
+        for sender in std::mem::take(&mut self.disk.changed) {
+            let key = sender_key(topic, &sender);
+            match self.senders.get(&sender) {
+                Some(publisher) => changes.put(&key, &publisher.write(self.order)),
+                None => changes.remove_one(&key),
+            }
+        }
+        true
+    }
+
+    /// Returns the number before which all of a publisher's messages are delivered and persisted.
+    pub(in crate::layers::topics) fn kept_until(&self, sender: &Sender) -> u64 {
+        // While the disk is failing, subscribers continue without it, but the authority must not.
+        let kept = if self.disk.is_there { self.kept() } else { self.entries.len() };
+        let unread = self.entries.range(kept..);
+        let first = unread.filter_map(|entry| match &entry.what {
+            EntryKind::Batch(batch) if batch.id.sender == *sender => Some(batch.id.first),
+            _ => None,
+        });
+        first.min().unwrap_or_else(|| self.delivered_until(sender))
+    }
+
+    /// Notes that the last record is on disk. Returns whether subscribers can now read more.
+    pub(in crate::layers::topics) fn written(&mut self) -> bool {
+        let before = self.readable();
+        (self.disk.has, self.disk.is_awaited) = (self.disk.given, true);
+        self.readable() > before
+    }
+
+    /// Notes that the last record failed, so that subscribers stop waiting for the disk.
+    pub(in crate::layers::topics) fn not_written(&mut self) {
+        let Self { disk, senders, .. } = self;
+        (disk.given, disk.removed, disk.is_awaited) = (disk.has, 0, false);
+        disk.changed = senders.keys().cloned().collect();
+    }
+
+    /// Restores an entry. Entries must be restored in order.
+    pub(in crate::layers::topics) fn restore(
+        &mut self,
+        number: u64,
+        value: &Bytes,
+    ) -> Result<(), DecodeError> {
+        let entry = Entry::read(value)?;
+        if self.entries.is_empty() {
+            self.first = number;
+        } else if number != self.first + self.entries.len() as u64 || entry.position != self.next {
+            return Err(DecodeError::Malformed("the entries of a topic are not consecutive"));
+        }
+        self.next = entry.position + entry.length();
+        self.held.0 += entry.cost();
+        self.held.1 += entry.length();
+        if let EntryKind::Batch(batch) | EntryKind::Late(batch) = &entry.what {
+            let publisher = self.sender(&batch.id.sender);
+            publisher.known.add(batch.numbers());
+            publisher.newest = publisher.newest.max(batch.time);
+            publisher.batches.insert(batch.id.first, Arc::clone(batch));
+            if matches!(entry.what, EntryKind::Batch(_)) {
+                publisher.delivered = publisher.delivered.max(batch.numbers().end);
+                self.advance_frontier(batch);
+            }
+        }
+        self.entries.push_back(entry);
+        self.is_restored = true;
+        let end = self.first + self.entries.len() as u64;
+        (self.disk.given, self.disk.has, self.disk.removed) = (end, end, self.first);
+        Ok(())
+    }
+
+    /// Restores the next position of an empty log.
+    pub(in crate::layers::topics) fn restore_next(&mut self, value: &Bytes) -> Result<(), DecodeError> {
+        let next = Reader::new(value).u64("position")?;
+        // An older release does not update this row, and numbers its entries without it.
+        if self.entries.is_empty() {
+            self.next = self.next.max(next);
+        }
+        self.is_restored = true;
+        Ok(())
+    }
+
+    /// Assigns generations to entries in the first format. `at` returns the generation that was running at a given
+    /// time.
+    pub(in crate::layers::topics) fn name_generations(&mut self, at: impl Fn(u64) -> u32) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.generation == UNNAMED) {
+            entry.generation = at(entry.at);
+        }
+    }
+
+    /// Sets the arrival times of restored entries. `age` returns the age of a time on a given generation's clock.
+    pub(in crate::layers::topics) fn ages(&mut self, now: Time, age: impl Fn(u32, u64) -> u64) {
+        let now = self.clock(now).cast_signed();
+        for entry in &mut self.entries {
+            entry.arrived = now.saturating_sub_unsigned(age(entry.generation, entry.at));
+        }
+    }
+
+    /// The generation and the time of each entry.
+    pub(in crate::layers::topics) fn times(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.entries.iter().map(|entry| (entry.generation, entry.at))
+    }
+
+    /// Restores the parts of a publisher's state that the entries do not show.
+    pub(in crate::layers::topics) fn restore_sender(
+        &mut self,
+        sender: &Sender,
+        value: &Bytes,
+    ) -> Result<(), DecodeError> {
+        let r = &mut Reader::new(value);
+        if r.array("sender")?.is_none_or(|fields| fields < 4) {
+            return Err(DecodeError::Malformed("a sender of a topic has too few fields"));
+        }
+        let (told, newest) = (r.u64("told")?, r.u64("newest")?);
+        let [known, lost] = [IntervalSet::read(r, "known")?, IntervalSet::read(r, "lost")?];
+        self.is_restored = true;
+        let publisher = self.sender(sender);
+        known.ranges().iter().for_each(|range| publisher.known.add(range.clone()));
+        lost.ranges().iter().for_each(|range| publisher.lost.add(range.clone()));
+        (publisher.delivered, publisher.newest) =
+            (publisher.delivered.max(told), publisher.newest.max(newest));
+        Ok(())
+    }
+}
+
+/// Reads the topic from a key without its first byte.
+pub(in crate::layers::topics) fn topic_of(key: &[u8]) -> Option<u64> {
+    key.try_into().ok().map(u64::from_be_bytes)
+}
+
+/// Reads the topic and the publisher from a key without its first byte.
+pub(in crate::layers::topics) fn sender_of(key: &[u8]) -> Option<(u64, Sender)> {
+    let (topic, rest) = key.split_first_chunk()?;
+    let (life, member) = rest.split_first_chunk()?;
+    let member = std::str::from_utf8(member).ok()?;
+    Some((u64::from_be_bytes(*topic), Sender { member: member.into(), life: u32::from_be_bytes(*life) }))
+}
+
+/// Reads the topic and the index of an entry from a key without its first byte.
+pub(in crate::layers::topics) fn entry_of(key: &[u8]) -> Option<(u64, u64)> {
+    let (topic, number) = key.split_first_chunk()?;
+    Some((u64::from_be_bytes(*topic), u64::from_be_bytes(number.try_into().ok()?)))
+}

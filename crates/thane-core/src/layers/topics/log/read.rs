@@ -1,0 +1,330 @@
+//! Subscriber reads from a position or a time, and the state that a subscriber carries to another member.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::{Entry, EntryKind, Log, WITHOUT_HISTORY};
+use crate::layers::topics::authority;
+use crate::layers::topics::batch::{MessageBatch, Sender};
+use crate::layers::topics::settings::Order;
+use crate::layers::topics::version_vector::{Seen, VersionVector};
+use crate::util::interval_set::IntervalSet;
+
+/// An item that a subscriber receives: a message, or a gap in place of missing messages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Delivery {
+    /// A message.
+    Message {
+        /// The publisher.
+        sender: Sender,
+        /// The sequence number, per publisher or in the total order. See [`SequencedBy::id`].
+        number: u64,
+        /// When the message was published, in milliseconds since the Unix epoch on the publisher's clock.
+        time: u64,
+        /// The payload.
+        payload: Bytes,
+        /// The source of the sequence number.
+        placed: SequencedBy,
+    },
+    /// Messages that will never be delivered.
+    Gap {
+        /// The messages' publisher, or `None` if there are several.
+        sender: Option<Sender>,
+        /// The number of missing messages.
+        count: u64,
+        /// The reason they are missing.
+        why: GapReason,
+    },
+}
+
+/// The source of a message's sequence number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SequencedBy {
+    /// The publisher itself.
+    BySender,
+    /// One of the authority's groups. The number is the message's position in the total order.
+    ByAuthority {
+        /// The group's number.
+        group: u32,
+    },
+    /// The publisher, because the topic is totally ordered but the authority was unavailable.
+    Nowhere,
+}
+
+impl SequencedBy {
+    /// Returns an ID that is unique among all messages ever published to the topic.
+    pub fn id(self, Sender { member, life }: &Sender, number: u64) -> String {
+        match self {
+            Self::ByAuthority { group } => format!("{}/{number}", authority::name(group)),
+            Self::BySender | Self::Nowhere => format!("{member}/{life}/{number}"),
+        }
+    }
+}
+
+/// The reason messages are missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GapReason {
+    /// They are older than the topic's retained history.
+    Trimmed,
+    /// No member has them anymore.
+    Lost,
+}
+
+/// An item with its position in the log.
+pub(crate) struct Found {
+    pub(crate) item: Delivery,
+    /// The position after the item.
+    pub(crate) end: u64,
+    /// When the message was written or arrived, whichever is earlier, since the publisher's clock may be ahead. 0 for a
+    /// gap.
+    pub(crate) time: u64,
+}
+
+impl Entry {
+    /// Returns whether a message was written or arrived at or after this time. For history, only the write time counts.
+    fn is_since(&self, time: u64) -> bool {
+        match &self.what {
+            EntryKind::Batch(batch) if self.is_history => batch.time >= time,
+            EntryKind::Batch(batch) => batch.time.max(self.at) >= time,
+            EntryKind::Late(_) | EntryKind::Gap { .. } => false,
+        }
+    }
+}
+
+impl Log {
+    /// The starting position for a subscriber from another member that has read up to this time and has no version
+    /// vector.
+    pub(crate) fn position_of_time(&self, time: u64) -> u64 {
+        let is_message =
+            |entry: &&Entry| matches!(&entry.what, EntryKind::Batch(batch) if !batch.payloads.is_empty());
+        let entry = self.entries.iter().filter(is_message).find(|entry| entry.is_since(time));
+        entry.map_or(self.next, |entry| entry.position)
+    }
+
+    /// When the newest of these messages was written, capped at its arrival time because publishers' clocks may be
+    /// ahead.
+    pub(crate) fn latest_time(&self, positions: &Range<u64>) -> Option<u64> {
+        let start = self.entries.partition_point(|entry| entry.position + entry.length() <= positions.start);
+        let entries = self.entries.range(start..).take_while(|entry| entry.position < positions.end);
+        let times = entries.filter_map(|entry| match &entry.what {
+            EntryKind::Batch(batch) => Some(batch.time.min(entry.at)),
+            EntryKind::Late(_) | EntryKind::Gap { .. } => None,
+        });
+        times.max()
+    }
+
+    /// The end of a generation's positions. Later positions may not mean what that generation's cursors assume.
+    pub(crate) fn end_of_generation(&self, generation: u32) -> u64 {
+        let later = self.entries.partition_point(|entry| entry.generation <= generation);
+        self.entries.get(later).map_or(self.next, |entry| entry.position)
+    }
+
+    /// The starting position for a subscriber that wants the whole history.
+    pub(crate) fn first_position(&self) -> u64 {
+        let first = self.entries.get(self.lingering).map_or(self.next, |entry| entry.position);
+        first.max(self.next.saturating_sub(self.keep.messages))
+    }
+
+    /// The first readable position.
+    pub(crate) fn front(&self) -> u64 {
+        self.entries.front().map_or(self.next, |entry| entry.position)
+    }
+
+    /// Reads up to `count` items and `bytes` bytes, although the first item may exceed `bytes`. Also returns the next
+    /// position.
+    pub(crate) fn read(&self, from: u64, count: usize, bytes: usize) -> (Vec<Delivery>, u64) {
+        if from & WITHOUT_HISTORY == 0 {
+            return self.read_all(from, count, bytes);
+        }
+        let mut at = from & !WITHOUT_HISTORY;
+        let first = self.front();
+        if at < first {
+            let trimmed: IntervalSet = std::iter::once(at.max(1)..first).collect();
+            let missed =
+                trimmed.without(&self.trimmed_history).iter().map(|range| range.end - range.start).sum();
+            if missed > 0 {
+                let gap = Delivery::Gap { sender: None, count: missed, why: GapReason::Trimmed };
+                return (vec![gap], first | WITHOUT_HISTORY);
+            }
+            at = first;
+        }
+        let start = self.entries.partition_point(|entry| entry.position + entry.length() <= at);
+        let history = self.entries.range(start..).take_while(|entry| entry.is_history);
+        at = history.map(|entry| entry.position + entry.length()).max().unwrap_or(at);
+        // Stop before the next run of history.
+        let after = self.entries.partition_point(|entry| entry.position + entry.length() <= at);
+        let until = self.entries.range(after..).find(|entry| entry.is_history).map(|entry| entry.position);
+        let most = until.map_or(u64::MAX, |until| until - at);
+        let (items, next) = self.read_all(at, count.min(usize::try_from(most).unwrap_or(usize::MAX)), bytes);
+        let is_behind = next == self.next && self.has_compared;
+        (items, if is_behind { next } else { next | WITHOUT_HISTORY })
+    }
+
+    fn read_all(&self, from: u64, count: usize, bytes: usize) -> (Vec<Delivery>, u64) {
+        let mut items = Vec::new();
+        let next = self.scan(from, count, bytes, |_, _| false, |item, _, _| items.push(item));
+        (items, next)
+    }
+
+    /// Like [`Log::read`], but skips what the subscriber has read on another member, and returns each item's position.
+    pub(crate) fn read_unread(
+        &self,
+        from: u64,
+        count: usize,
+        bytes: usize,
+        read: Option<&VersionVector>,
+    ) -> (Vec<Found>, u64) {
+        let Some(read) = read else {
+            let (items, next) = self.read(from, count, bytes);
+            let behind = (0..items.len() as u64).rev();
+            let found = items.into_iter().zip(behind).map(|(item, behind)| {
+                let time = if let Delivery::Message { time, .. } = item { time } else { 0 };
+                Found { item, end: next - behind, time }
+            });
+            return (found.collect(), next);
+        };
+        let is_read =
+            |batch: &MessageBatch, number| read.has(&batch.id.sender, number, batch.time) == Seen::Yes;
+        let mut items = Vec::new();
+        let next =
+            self.scan(from, count, bytes, is_read, |item, end, time| items.push(Found { item, end, time }));
+        (items, next)
+    }
+
+    /// Passes each item to `take`, with the position after it and its write time. Returns the next position.
+    fn scan(
+        &self,
+        from: u64,
+        count: usize,
+        mut bytes: usize,
+        is_read: impl Fn(&MessageBatch, u64) -> bool,
+        mut take: impl FnMut(Delivery, u64, u64),
+    ) -> u64 {
+        let (mut at, mut taken) = (from.min(self.next), 0);
+        let first = self.front();
+        if at < first {
+            take(Delivery::Gap { sender: None, count: first - at, why: GapReason::Trimmed }, first, 0);
+            (at, taken) = (first, 1);
+        }
+        let start = self.entries.partition_point(|entry| entry.position + entry.length() <= at);
+        let readable = self.readable();
+        for entry in self.entries.range(start.min(readable)..readable) {
+            match &entry.what {
+                EntryKind::Late(_) => {}
+                EntryKind::Gap { sender, count: missing, why } => {
+                    if taken >= count {
+                        return at;
+                    }
+                    (at, taken) = (at + 1, taken + 1);
+                    take(Delivery::Gap { sender: sender.clone(), count: *missing, why: *why }, at, 0);
+                }
+                EntryKind::Batch(batch) => {
+                    for index in at.saturating_sub(entry.position)..batch.payloads.len() as u64 {
+                        let (payload, number) = (&batch.payloads[index as usize], batch.id.first + index);
+                        if is_read(batch, number) {
+                            at += 1;
+                            continue;
+                        }
+                        if taken >= count || taken > 0 && payload.len() > bytes {
+                            return at;
+                        }
+                        bytes = bytes.saturating_sub(payload.len());
+                        (at, taken) = (at + 1, taken + 1);
+                        let item = Delivery::Message {
+                            sender: batch.author(index).clone(),
+                            number,
+                            time: batch.time,
+                            payload: payload.clone(),
+                            placed: self.placed(&batch.id.sender),
+                        };
+                        take(item, at, batch.time.min(entry.at));
+                    }
+                }
+            }
+        }
+        at
+    }
+
+    // ---- subscribers that switch members ----
+
+    /// Returns what a subscriber at this position has read from each publisher.
+    pub(crate) fn version_vector(&self, position: u64) -> VersionVector {
+        let is_ordered = self.order != Order::None;
+        let mut unread = BTreeMap::<&Sender, IntervalSet>::new();
+        let start = self.entries.partition_point(|entry| entry.position + entry.length() <= position);
+        for entry in self.entries.range(start..) {
+            if let EntryKind::Batch(batch) = &entry.what {
+                let first = batch.id.first + position.saturating_sub(entry.position);
+                unread.entry(&batch.id.sender).or_default().add(first..batch.numbers().end);
+            }
+        }
+        let read = self.senders.iter().map(|(sender, publisher)| {
+            let unread = unread.get(sender).unwrap_or(const { &IntervalSet::NONE });
+            let read = if is_ordered {
+                let next = unread
+                    .ranges()
+                    .first()
+                    .map_or(publisher.delivered, |range| range.start.min(publisher.delivered));
+                (next > 1).then_some(1..next).into_iter().collect()
+            } else {
+                // Lost messages count as read, since the subscriber received them as a gap.
+                let known = publisher
+                    .known
+                    .ranges()
+                    .iter()
+                    .chain(publisher.lost.ranges())
+                    .cloned()
+                    .collect::<IntervalSet>();
+                known.without(unread).into_iter().collect()
+            };
+            (sender, publisher.newest, read)
+        });
+        VersionVector::new(is_ordered, read.collect())
+    }
+
+    /// Returns the position of the first message that a subscriber from another member has not read, and whether that
+    /// position is exact. It is inexact if `time` had to decide for publishers that did not fit in the version vector.
+    pub(crate) fn first_unread(&self, read: &VersionVector, time: u64) -> (u64, bool) {
+        let (mut first, mut is_exact, mut gaps_from) = (None, true, None);
+        for entry in &self.entries {
+            let batch = match &entry.what {
+                EntryKind::Batch(batch) => batch,
+                EntryKind::Late(_) => continue,
+                EntryKind::Gap { .. } => {
+                    gaps_from.get_or_insert(entry.position);
+                    continue;
+                }
+            };
+            for index in 0..batch.payloads.len() as u64 {
+                let seen = read.has(&batch.id.sender, batch.id.first + index, batch.time);
+                is_exact &= seen != Seen::Unknown;
+                if first.is_none() && (seen == Seen::No || seen == Seen::Unknown && entry.is_since(time)) {
+                    // Include the gap that precedes this message.
+                    first = Some(gaps_from.unwrap_or(entry.position + index));
+                }
+                gaps_from = None;
+            }
+        }
+        (first.unwrap_or(self.next), is_exact)
+    }
+
+    /// Advances a subscriber past messages that are no longer retained here. Returns how many of them it had not read.
+    pub(crate) fn skip_trimmed(&self, read: &mut VersionVector) -> u64 {
+        let trimmed = self.senders.iter().map(|(sender, publisher)| {
+            let end = publisher.kept_from();
+            let gone = publisher.known.ranges().iter().map(|range| range.start..range.end.min(end));
+            read.skip(sender, &gone.filter(|range| !range.is_empty()).collect())
+        });
+        trimmed.sum()
+    }
+
+    fn placed(&self, sender: &Sender) -> SequencedBy {
+        match sender.group() {
+            Some(group) => SequencedBy::ByAuthority { group },
+            None if self.order == Order::Total => SequencedBy::Nowhere,
+            None => SequencedBy::BySender,
+        }
+    }
+}

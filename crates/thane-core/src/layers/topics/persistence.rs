@@ -1,0 +1,280 @@
+//! Persistence: storing topics, logs and keys as rows in the application's storage, so that they survive a restart.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::DecodeError;
+use thane_wire::wire::{Reader, Wire};
+
+use super::keys::OwnKey;
+use super::limits::TOPICS_MAX;
+use super::log::disk::{self, ENTRY, NEXT, SENDER};
+use super::registry::Definition;
+use super::settings::Settings;
+use super::{Topic, Topics, archive};
+use crate::api::notice::{self, Level};
+use crate::layer::LayerContext;
+use crate::layers::replication::{Journal, Notices, RECORD_BYTES_MAX, VERSION_ROW};
+
+/// Maximum backlog of unwritten changes. Beyond it, deleted topics' rows stay on disk and are skipped on restore.
+const BACKLOG_MAX: usize = 16 * TOPICS_MAX;
+const NOTICES: Notices = Notices { what: "topics", failed: "topic_disk", recovered: "topic_disk_again" };
+
+/// The first byte of each kind of key. Logs have [more](super::log::disk).
+mod row {
+    pub(super) const DEFINITION: u8 = b'd';
+    /// The keys of a member.
+    pub(super) const MEMBER: u8 = b'm';
+    pub(super) const OWN_KEY: u8 = b'o';
+    /// The random number in cursors for the first format, which had one number for all topics.
+    pub(super) const PLACES: u8 = b'p';
+    /// A topic that has lost its name to another topic.
+    pub(super) const ARCHIVED: u8 = b'a';
+    /// A topic that other members do not know yet.
+    pub(super) const DRAFT: u8 = b'f';
+    /// See [`super::super::generations`].
+    pub(super) const LIVES: u8 = b'q';
+    /// When the latest generation last ran.
+    pub(super) const CLOCK: u8 = b't';
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Item {
+    /// The generations and this member's key pair.
+    Own,
+    /// A deleted topic. Another topic may have taken its ID since, so this sorts before [`Item::Log`].
+    Gone(u64),
+    Definition(String),
+    Member(Arc<str>),
+    Log(u64),
+    /// The time is included in every record, but triggers a separate record only if it `is_due`.
+    Clock {
+        is_due: bool,
+    },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Persistence {
+    journal: Journal<Item>,
+    /// Topics with a corrupt entry.
+    damaged: BTreeSet<u64>,
+}
+
+impl Persistence {
+    pub(super) fn is_on(&self) -> bool {
+        self.journal.is_on()
+    }
+
+    /// Returns whether subscribers wait until a message is on disk. They do not while the disk is failing.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.journal.is_on() && self.journal.is_healthy()
+    }
+
+    fn changed(&mut self, item: impl FnOnce() -> Item) {
+        self.journal.changed(item);
+        self.journal.changed(|| Item::Clock { is_due: false });
+    }
+
+    pub(super) fn topic_changed(&mut self, id: u64) {
+        self.changed(|| Item::Log(id));
+    }
+
+    pub(super) fn topic_is_gone(&mut self, id: u64) {
+        if self.journal.backlog() < BACKLOG_MAX {
+            self.changed(|| Item::Gone(id));
+        }
+    }
+
+    pub(super) fn definition_changed(&mut self, name: &str) {
+        self.changed(|| Item::Definition(name.to_owned()));
+    }
+
+    pub(super) fn member_changed(&mut self, name: &Arc<str>) {
+        self.changed(|| Item::Member(Arc::clone(name)));
+    }
+
+    pub(super) fn own_changed(&mut self) {
+        self.changed(|| Item::Own);
+    }
+
+    pub(super) fn clock_is_due(&mut self) {
+        self.changed(|| Item::Clock { is_due: true });
+    }
+}
+
+fn key(kind: u8, name: &str) -> Vec<u8> {
+    [&[kind][..], name.as_bytes()].concat()
+}
+
+impl Topics {
+    /// Starts persisting changes.
+    pub(super) fn start_persistence(&mut self, cx: &mut LayerContext<'_>) {
+        let damaged = std::mem::take(&mut self.persistence.damaged);
+        if !damaged.is_empty() {
+            // The corrupt entries' positions will be reused for other messages.
+            self.generations.forget();
+        }
+        let generations = &self.generations;
+        self.by_id.values_mut().for_each(|topic| topic.log.name_generations(|at| generations.at(at)));
+        for (generation, at) in self.by_id.values().flat_map(|topic| topic.log.times()) {
+            self.generations.ran_at(generation, at);
+        }
+        self.persistence.journal.turn_on();
+        // Persist the generation before it appears in any cursor.
+        self.begin_generation(cx);
+        let (now, generations) = (cx.now(), &self.generations);
+        self.by_id
+            .values_mut()
+            .for_each(|topic| topic.log.ages(now, |generation, at| generations.age(generation, at)));
+        self.trim_in(cx, Some(Duration::ZERO));
+        self.by_id.values_mut().for_each(|topic| topic.log.keep_on_disk(true));
+        for id in damaged {
+            self.persistence.topic_is_gone(id);
+            self.persistence.topic_changed(id);
+            if let Some(topic) = self.by_id.get_mut(&id) {
+                topic.log.write_anew();
+            }
+        }
+    }
+
+    /// Writes a record with all changes, unless one is already in flight.
+    pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>) {
+        let clock = self.clock(cx.now());
+        let Self { persistence, generations, own_key, registry, archive, members, by_id, .. } = self;
+        persistence.journal.flush(cx, |item, changes| {
+            match item {
+                Item::Own => {
+                    if let Some(places) = generations.first_form() {
+                        changes.put_with(&[row::PLACES], |w| _ = w.uint(places));
+                    }
+                    changes.put_with(&[row::LIVES], |w| generations.write(w));
+                    if let Some(own_key) = own_key {
+                        changes.put_with(&[row::OWN_KEY], |w| own_key.write(w));
+                    }
+                }
+                Item::Gone(id) => disk::forget(*id, changes),
+                Item::Definition(name) => {
+                    let definition = registry.find(name);
+                    for (kind, definition) in [
+                        (row::DEFINITION, definition),
+                        (row::ARCHIVED, archive.find(name)),
+                        (row::DRAFT, definition.filter(|_| registry.is_draft(name))),
+                    ] {
+                        match definition {
+                            Some(definition) => changes.put_with(&key(kind, name), |w| definition.write(w)),
+                            None => changes.remove_one(&key(kind, name)),
+                        }
+                    }
+                }
+                Item::Member(name) if members.knows(name) => {
+                    changes.put_with(&key(row::MEMBER, name), |w| members.write(name, w));
+                }
+                Item::Member(name) => changes.remove_one(&key(row::MEMBER, name)),
+                Item::Log(id) => {
+                    let topic = by_id.get_mut(id);
+                    return topic.is_none_or(|it| it.log.write(*id, changes, RECORD_BYTES_MAX));
+                }
+                Item::Clock { is_due } => {
+                    if *is_due || !changes.is_empty() {
+                        changes.put_with(&[row::CLOCK], |w| _ = w.uint(clock));
+                    }
+                }
+            }
+            true
+        });
+    }
+
+    /// Handles the result of writing a record.
+    pub(super) fn persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
+        let was_healthy = self.persistence.journal.is_healthy();
+        if let Some(items) = self.persistence.journal.written(cx, result, &NOTICES) {
+            for item in items {
+                if let Item::Log(id) = item
+                    && self.by_id.get_mut(&id).is_some_and(|topic| topic.log.written())
+                {
+                    self.to_notify.insert(id);
+                }
+            }
+            if !was_healthy {
+                self.by_id.values_mut().for_each(|topic| topic.log.keep_on_disk(true));
+            }
+            return;
+        }
+        cx.counters().topic_writes_failed += 1;
+        if was_healthy {
+            // Subscribers continue without the disk, and a restart would reuse these positions for other messages.
+            self.begin_generation(cx);
+        }
+        for (id, topic) in &mut self.by_id {
+            topic.log.not_written();
+            self.to_notify.insert(*id);
+        }
+    }
+
+    pub(super) fn try_disk_again(&mut self) {
+        self.persistence.journal.retry();
+    }
+
+    fn restore_archived(&mut self, cx: &mut LayerContext<'_>, definition: Definition) {
+        let mut settings = definition.settings.clone();
+        settings.remove(archive::WAS);
+        // The settings were valid when they were written.
+        let Ok(settings) = Settings::from_words(&settings) else { return };
+        let topic = Topic { is_archived: true, ..self.new_topic(cx, &definition.name, settings) };
+        self.by_id.insert(definition.id(), topic);
+        self.archive.restore(definition);
+    }
+
+    /// Restores a row.
+    pub(super) fn restore(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        key: &[u8],
+        value: &Bytes,
+    ) -> Result<(), String> {
+        let Some((kind, name)) = key.split_first() else { return Ok(()) };
+        let r = &mut Reader::new(value);
+        let restored = match *kind {
+            VERSION_ROW => self.persistence.journal.restore_version(value, NOTICES.what)?,
+            row::PLACES => r.u32("places").map(|places| self.generations.restore_first_form(places)),
+            row::LIVES => self.generations.restore(r),
+            row::CLOCK => r.u64("clock").map(|clock| self.generations.restore_last(clock)),
+            row::ARCHIVED => Definition::read(r, "definition").map(|it| self.restore_archived(cx, it)),
+            row::DRAFT => Definition::read(r, "definition").map(|it| self.registry.is_a_draft(&it.name)),
+            row::OWN_KEY => OwnKey::read(r, &cx.own_name()).map(|own_key| self.own_key = Some(own_key)),
+            row::DEFINITION => Definition::read(r, "definition").map(|it| _ = self.define(cx, &it, false)),
+            row::MEMBER => self.members.restore(&String::from_utf8_lossy(name), r),
+            ENTRY => disk::entry_of(name).ok_or(DecodeError::Truncated).and_then(|(topic, number)| {
+                let Some(it) = self.by_id.get_mut(&topic) else { return Ok(()) };
+                it.log
+                    .restore(number, value)
+                    .inspect_err(|_damage| _ = self.persistence.damaged.insert(topic))
+            }),
+            SENDER => disk::sender_of(name).ok_or(DecodeError::Truncated).and_then(|(topic, sender)| {
+                // This row would mark dropped messages as known. Skip it, so that they are fetched from other members.
+                let it = self.by_id.get_mut(&topic).filter(|_| !self.persistence.damaged.contains(&topic));
+                it.map_or(Ok(()), |it| it.log.restore_sender(&sender, value))
+            }),
+            NEXT => disk::topic_of(name)
+                .ok_or(DecodeError::Truncated)
+                .and_then(|topic| self.by_id.get_mut(&topic).map_or(Ok(()), |it| it.log.restore_next(value))),
+            // Ignore unknown rows, since later releases still write every row that this release reads.
+            _ => Ok(()),
+        };
+        let Err(error) = restored else { return Ok(()) };
+        let row = String::from_utf8_lossy(key).into_owned();
+        if matches!(*kind, VERSION_ROW | row::OWN_KEY) {
+            return Err(format!(
+                "the row {row:?} is damaged ({error}); move the data away to start this member with a new key and \
+                 without its history"
+            ));
+        }
+        // This need not prevent startup, since other members have the same data.
+        cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_row_damaged", || {
+            format!("skipped the damaged row {row:?} of the persisted topics: {error}")
+        });
+        Ok(())
+    }
+}

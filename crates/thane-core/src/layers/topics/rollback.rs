@@ -1,0 +1,106 @@
+//! Publisher rollback. A virtual machine that is restored from a memory snapshot reuses sequence numbers that other
+//! members have already seen, so they would drop its new messages as duplicates.
+//!
+//! A member that learns of one of its own messages that it does not remember switches to a new publisher identity, and
+//! republishes what it has sent since the rollback. A member that receives two batches with the same number sends the
+//! first back to the publisher.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::batch::{MessageBatch, Sender};
+use super::keys::Signed;
+use super::messages::{DO_NOT_FORWARD, MessageRange, Part, SyncMessage};
+use super::{PACKET_BESIDE, Topics, say};
+use crate::api::notice::{self, Level};
+use crate::layer::LayerContext;
+
+/// Number of its most recent messages that the publisher compares with other members' copies.
+const CHECKED: u64 = 1024;
+
+impl Topics {
+    fn is_own_publisher(&self, cx: &LayerContext<'_>, sender: &Sender) -> bool {
+        self.life != 0 && sender.life == self.life && sender.member == cx.own_name()
+    }
+
+    /// Starts a new sequence, as after a restart.
+    pub(super) fn renew_publisher(&mut self) {
+        self.life = 0;
+        self.by_id.values_mut().for_each(|topic| (topic.next, topic.last) = (1, Bytes::new()));
+    }
+
+    /// Detects a rollback, given that a peer has this member's messages up to `end`. Returns the range to fetch and
+    /// compare.
+    pub(super) fn detect_rollback(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        id: u64,
+        sender: &Sender,
+        end: u64,
+    ) -> Option<MessageRange> {
+        let next = self.by_id.get(&id).filter(|topic| topic.next < end)?.next;
+        if !self.is_own_publisher(cx, sender) {
+            return None;
+        }
+        cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_reverted", || {
+            "other members have messages from this member that it does not remember: it was rolled back, for example \
+             to a virtual machine snapshot; continuing with new message numbers".to_owned()
+        });
+        self.renew_publisher();
+        self.begin_generation(cx);
+        let numbers = next.saturating_sub(CHECKED).max(1)..next;
+        (!numbers.is_empty()).then(|| MessageRange { topic: id, sender: sender.short(), numbers })
+    }
+
+    /// Compares a duplicate with the stored batch, to detect a publisher that has used a number twice.
+    pub(super) fn compare_duplicate(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        batch: &Arc<MessageBatch>,
+        by: Option<&str>,
+    ) {
+        let sender = &batch.id.sender;
+        let topic = self.by_id.get(&batch.id.topic).filter(|_| sender.group().is_none());
+        let others = topic.map(|topic| topic.log.others_than(batch)).unwrap_or_default();
+        // An identical duplicate does not need its signature checked.
+        if others.is_empty() || self.proof(cx, batch) != Signed::Yes {
+            return;
+        }
+        if sender.member != cx.own_name() {
+            // Only the publisher itself sends a batch that no other member has accepted.
+            if by == Some(&*sender.member) {
+                for first in &others {
+                    show(cx, &sender.member, first);
+                }
+            }
+            return;
+        }
+        if let Some(topic) = self.by_id.get_mut(&batch.id.topic) {
+            topic.log.replace(&others, batch, cx.now());
+        }
+        self.persistence.topic_changed(batch.id.topic);
+        if self.is_own_publisher(cx, sender) {
+            self.renew_publisher();
+            self.begin_generation(cx);
+        }
+        let own = self.sender(cx);
+        for MessageBatch { time, payloads, .. } in
+            others.iter().map(|it| &**it).filter(|it| !it.payloads.is_empty())
+        {
+            // The batch was within the limits before, so this cannot fail.
+            _ = self.send(cx, &own, batch.id.topic, *time, Vec::new(), payloads.clone());
+        }
+    }
+}
+
+/// Sends a batch to one member.
+fn show(cx: &mut LayerContext<'_>, to: &str, batch: &Arc<MessageBatch>) {
+    if batch.whole.len() + PACKET_BESIDE <= cx.room() {
+        say(cx, to, &[Part::Batch { hops: DO_NOT_FORWARD, whole: batch.whole.clone() }]);
+    } else {
+        // If too many streams are open, another duplicate will come soon.
+        _ = cx
+            .open(to, &SyncMessage { batches: vec![batch.whole.clone()], ..SyncMessage::default() }.encode());
+    }
+}

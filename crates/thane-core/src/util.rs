@@ -1,0 +1,13 @@
+//! Basic types and pure functions that depend on nothing else in this crate.
+
+pub(crate) mod copy_on_write;
+pub(crate) mod digest;
+#[cfg(test)]
+pub(crate) mod drawn;
+pub(crate) mod formulas;
+pub(crate) mod interval_set;
+pub(crate) mod member_id;
+pub(crate) mod name_index;
+pub(crate) mod pattern;
+pub(crate) mod rng;
+pub(crate) mod time;
