@@ -19,6 +19,7 @@
 //! # }
 //! ```
 
+mod distance;
 mod events;
 mod keys;
 mod members;
