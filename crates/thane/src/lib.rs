@@ -94,6 +94,7 @@
 //! with `default-features = false` to drop the `domain` crate and its dependencies. The API stays the same, and the
 //! operating system still resolves host names. Joining a service name or configuring DNS servers then returns an error.
 
+pub mod access;
 mod addr;
 pub mod addresses;
 mod advertise;
