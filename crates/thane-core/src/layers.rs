@@ -5,6 +5,7 @@ pub mod cells;
 pub(crate) mod command;
 pub mod consistent;
 pub mod kv;
+pub mod operator;
 pub(crate) mod replication;
 pub mod services;
 pub mod stop;

@@ -75,6 +75,7 @@
 //! | [`kv`] | an eventually consistent key-value store of CRDTs |
 //! | [`services`] | a catalog in which each member lists its services |
 //! | [`cells`] | links between the cells of a fleet |
+//! | [`operator`] | policies, tokens and revocations that an operator has signed |
 //! | [`calls`] | remote procedure calls between applications |
 //! | [`consistent`] | consistent keys, sessions and locks; driven by the voters' Raft log, not by the node |
 //! | `replication`, [`stop`] | shared by the replicated layers: rumor mongering, anti-entropy, a journal |
@@ -118,7 +119,7 @@ pub use config::{Config, ConfigError, NAME_BYTES_MAX, USER_EVENT_BYTES_MAX};
 pub use context::LifeState;
 pub use gossip::nonces::{Entropy, KeyUse};
 pub use input::{Answer, Input};
-pub use layers::{calls, cells, consistent, kv, services, stop, topics};
+pub use layers::{calls, cells, consistent, kv, operator, services, stop, topics};
 pub use membership::capabilities::Capabilities;
 pub use membership::detector_rules::{Detector, UnknownDetector};
 pub use membership::interner::Interner;

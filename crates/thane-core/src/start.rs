@@ -7,6 +7,7 @@ use crate::layer::{APPLICATIONS, Layer};
 use crate::layers::calls::{self, Calls};
 use crate::layers::cells::{self, Cells};
 use crate::layers::kv::{self, Kv};
+use crate::layers::operator::{self, Operator};
 use crate::layers::services::{self, Services};
 use crate::layers::topics::{self, Topics};
 use crate::membership::capabilities::Capabilities;
@@ -46,6 +47,7 @@ fn complete(
 ) -> Result<Vec<Box<dyn Layer>>, Vec<ConfigError>> {
     let mut taken = Capabilities::NONE;
     let system_store = Capabilities::layer(kv::SYSTEM_NUMBER);
+    let operator_records = Capabilities::layer(operator::NUMBER);
     for layer in &layers {
         let number = layer.number();
         // A driver that reads the store or the service catalog passes in its own instance.
@@ -53,6 +55,7 @@ fn complete(
             || number == kv::NUMBER && config.kv
             || number == kv::SHARED_NUMBER && config.cell.is_some()
             || number == kv::SYSTEM_NUMBER && config.abilities.has(system_store)
+            || number == operator::NUMBER && config.abilities.has(operator_records)
             || number == services::NUMBER && config.services;
         if !is_known || taken.has(Capabilities::layer(number)) {
             let rule = "must be from 32 to 63, and unique among the layers";
@@ -77,6 +80,9 @@ fn complete(
     // `config.services` does not imply it, because recordings of nodes without it must replay unchanged.
     if config.abilities.has(system_store) && !taken.has(system_store) {
         layers.push(Box::new(Kv::system()));
+    }
+    if config.abilities.has(operator_records) && !taken.has(operator_records) {
+        layers.push(Box::new(Operator::default()));
     }
     if let Some(cell) = &config.cell {
         if !taken.has(Capabilities::layer(kv::SHARED_NUMBER)) {

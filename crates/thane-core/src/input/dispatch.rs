@@ -8,6 +8,7 @@ use crate::layers::calls;
 use crate::layers::command::{execute, execute_bytes};
 use crate::layers::kv;
 use crate::layers::kv::command::{KvAnswer, KvCommand};
+use crate::layers::operator::{self, command::OperatorCommand};
 use crate::layers::services;
 use crate::layers::services::command::{ServicesAnswer, ServicesCommand};
 use crate::layers::topics;
@@ -63,6 +64,11 @@ impl Node {
             Input::Layer { layer: layer @ (kv::SHARED_NUMBER | kv::SYSTEM_NUMBER), command } => {
                 let answer =
                     self.ask_layer(now, layer, |it, cx| execute_bytes::<KvCommand>(it, cx, &command));
+                return Answer::Layer(answer);
+            }
+            Input::Layer { layer: layer @ operator::NUMBER, command } => {
+                let answer =
+                    self.ask_layer(now, layer, |own, cx| execute_bytes::<OperatorCommand>(own, cx, &command));
                 return Answer::Layer(answer);
             }
             Input::Layer { layer, command } => {

@@ -1,0 +1,117 @@
+//! Operator records: policies, tokens and revocations, signed with a key that no member has.
+//!
+//! [`Operator`] is a layer of the core. Every member that has it keeps all records, and accepts a record only if a trusted
+//! operator key has signed it. A member can therefore withhold a record, but cannot forge one or roll one back. The core
+//! does not read the body of a record: the library `thane` gives it its meaning, and records of unknown kinds are
+//! replicated like any other.
+//!
+//! * For each kind and ID, the highest serial wins. A revocation replaces its token permanently (`contents`).
+//! * Small records travel by gossip. After a large or bulk change, a member sends its digest to a few others, which fetch
+//!   the difference and do the same (`replica`).
+//! * Two replicas reconcile in a [`Session`]. The same requests serve members of one cell, on a stream, and different
+//!   cells, where the application carries them.
+//! * With storage, all records survive restarts (`persistence`).
+//!
+//! Applications write with [commands](command), and read through a [`View`].
+
+pub mod command;
+mod contents;
+pub mod limits;
+mod messages;
+mod persistence;
+mod record;
+mod replica;
+mod session;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+
+use self::command::OperatorCommand;
+pub use self::contents::{Status, Usage};
+pub use self::record::{PublicKey, Record, SigningKey, kind};
+use self::replica::Replica;
+pub use self::session::{Session, Step};
+pub use self::view::View;
+use crate::api::event::Event;
+use crate::api::output::StreamId;
+use crate::layer::{Heard, Layer, LayerContext, Talk};
+use crate::layers::command::execute_encoded;
+use crate::layers::replication::handle_expect_join;
+
+/// The layer's number on the wire.
+pub const NUMBER: u8 = 23;
+
+/// One member's replica of the operator records.
+#[derive(Debug, Default)]
+pub struct Operator {
+    replica: Replica,
+}
+
+impl Operator {
+    /// Returns a view of the records that any thread can read.
+    pub fn view(&self) -> View {
+        self.replica.view.clone()
+    }
+
+    /// Lets a token with a higher serial replace its revocation, to prove that a checker detects the bug.
+    #[doc(hidden)]
+    pub fn let_tokens_return(&mut self) {
+        self.replica.view.write().lets_tokens_return = true;
+    }
+
+    /// Runs something on the replica, and then persists and publishes what it changed.
+    fn with<R>(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        run: impl FnOnce(&mut Replica, &mut LayerContext<'_>) -> R,
+    ) -> R {
+        let result = run(&mut self.replica, cx);
+        self.replica.settle(cx);
+        result
+    }
+}
+
+impl Layer for Operator {
+    fn number(&self) -> u8 {
+        NUMBER
+    }
+
+    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+        self.with(cx, |replica, cx| replica.on_packet(cx, message))
+    }
+
+    fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
+        self.with(cx, |replica, cx| replica.exchange(cx, heard))
+    }
+
+    fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
+        self.with(cx, |replica, cx| replica.on_timer(cx, timer));
+    }
+
+    fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        if handle_expect_join(cx, command) {
+            return Ok(Bytes::new());
+        }
+        execute_encoded::<OperatorCommand>(self, cx, command)
+    }
+
+    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
+        self.with(cx, |replica, cx| replica.on_persisted(cx, result));
+    }
+
+    fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
+        self.with(cx, |replica, cx| replica.member_changed(cx, event));
+    }
+
+    fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
+        self.with(cx, Replica::review_freshness);
+    }
+
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+        self.with(cx, |replica, cx| replica.on_stream(cx, stream, &what));
+    }
+}

@@ -1,0 +1,255 @@
+//! The records that a member holds, and the rules by which one replaces another.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::limits::{BYTES_MAX, GRANT_BYTES_MAX, GRANTS_MAX, RECORDS_MAX};
+use super::record::{Fingerprint, PublicKey, Record};
+
+/// Replicas compare their records in this many groups, by the first byte of the fingerprint.
+pub(super) const BUCKETS: usize = 256;
+
+/// The number and total size of some records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Usage {
+    /// The number of records.
+    pub records: u64,
+    /// Their total size.
+    pub bytes: u64,
+}
+
+impl Usage {
+    fn of(record: &Record) -> Self {
+        Self { records: 1, bytes: record.as_bytes().len() as u64 }
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self { records: self.records + other.records, bytes: self.bytes + other.bytes }
+    }
+
+    fn minus(self, other: Self) -> Self {
+        Self { records: self.records - other.records, bytes: self.bytes - other.bytes }
+    }
+}
+
+/// The state of the operator records on one member. The counters start at zero with the process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Status {
+    /// The records that trusted keys have signed.
+    pub all: Usage,
+    /// Those of them that are not revocations.
+    pub grants: Usage,
+    /// The number of stored records whose key is no longer trusted.
+    pub untrusted: u64,
+    /// Counts the records that were accepted as new.
+    pub accepted: u64,
+    /// Counts the records that were rejected because their key is not trusted.
+    pub rejected_untrusted: u64,
+    /// Counts the records that were rejected because their signature is wrong.
+    pub rejected_forged: u64,
+    /// Counts the records that were rejected because a limit was reached.
+    pub rejected_full: u64,
+    /// Whether the last write to the disk failed.
+    pub is_disk_failing: bool,
+}
+
+/// The result of merging a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Merged {
+    New,
+    /// The same record is stored already.
+    Known,
+    /// A record that replaces it is stored already.
+    Outdated,
+    Rejected(Rejection),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rejection {
+    Untrusted,
+    Forged,
+    Full,
+}
+
+#[derive(Debug)]
+pub(super) struct Contents {
+    keys: BTreeSet<PublicKey>,
+    /// Every record, by [slot](Record::slot). A record whose key was removed stays, in case the key returns.
+    slots: BTreeMap<Bytes, Record>,
+    /// The records of trusted keys. Only these are compared and passed on, because no other member would accept the rest.
+    shared: BTreeMap<Fingerprint, Record>,
+    /// The sum of the shared fingerprints in each bucket.
+    sums: Vec<u128>,
+    /// Increases whenever the records or the keys change.
+    pub(super) generation: u64,
+    pub(super) status: Status,
+    /// A planted bug.
+    pub(super) lets_tokens_return: bool,
+}
+
+impl Default for Contents {
+    fn default() -> Self {
+        Self {
+            keys: BTreeSet::new(),
+            slots: BTreeMap::new(),
+            shared: BTreeMap::new(),
+            sums: vec![0; BUCKETS],
+            generation: 0,
+            status: Status::default(),
+            lets_tokens_return: false,
+        }
+    }
+}
+
+impl Contents {
+    pub(super) fn keys(&self) -> &BTreeSet<PublicKey> {
+        &self.keys
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.shared.is_empty()
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
+        self.slots.values()
+    }
+
+    pub(super) fn in_slot(&self, slot: &[u8]) -> Option<&Record> {
+        self.slots.get(slot)
+    }
+
+    pub(super) fn shared(&self, fingerprint: &Fingerprint) -> Option<&Record> {
+        self.shared.get(fingerprint)
+    }
+
+    /// Returns the shared records of one bucket.
+    pub(super) fn bucket(&self, bucket: u8) -> impl Iterator<Item = &Record> {
+        let (mut first, mut last) = ([0; 16], [u8::MAX; 16]);
+        (first[0], last[0]) = (bucket, bucket);
+        self.shared.range(first..=last).map(|(_, record)| record)
+    }
+
+    pub(super) fn sum(&self, bucket: u8) -> Fingerprint {
+        self.sums[usize::from(bucket)].to_be_bytes()
+    }
+
+    /// Returns the sum of all shared fingerprints.
+    pub(super) fn digest(&self) -> Fingerprint {
+        self.sums.iter().fold(0, |total: u128, sum| total.wrapping_add(*sum)).to_be_bytes()
+    }
+
+    /// Replaces the trusted keys. Returns whether they have changed.
+    pub(super) fn trust(&mut self, keys: BTreeSet<PublicKey>) -> bool {
+        if keys == self.keys {
+            return false;
+        }
+        let records: Vec<_> = self.records().cloned().collect();
+        for record in &records {
+            self.unindex(record);
+        }
+        self.keys = keys;
+        for record in &records {
+            self.index(record);
+        }
+        self.generation += 1;
+        true
+    }
+
+    /// Stores a record, if it is authentic and replaces whatever its slot holds.
+    pub(super) fn merge(&mut self, record: &Record) -> Merged {
+        let merged = self.judge(record);
+        match merged {
+            Merged::New => {
+                self.insert(record.clone());
+                self.status.accepted += 1;
+            }
+            Merged::Known | Merged::Outdated => {}
+            Merged::Rejected(Rejection::Untrusted) => self.status.rejected_untrusted += 1,
+            Merged::Rejected(Rejection::Forged) => self.status.rejected_forged += 1,
+            Merged::Rejected(Rejection::Full) => self.status.rejected_full += 1,
+        }
+        merged
+    }
+
+    /// The signature is verified last, because gossip delivers most records several times.
+    fn judge(&self, record: &Record) -> Merged {
+        let present = self.slots.get(&record.slot());
+        if !self.is_trusted(record) {
+            Merged::Rejected(Rejection::Untrusted)
+        } else if present == Some(record) {
+            Merged::Known
+        } else if present.is_some_and(|present| self.rank(present) > self.rank(record)) {
+            Merged::Outdated
+        } else if !record.has_valid_signature() {
+            Merged::Rejected(Rejection::Forged)
+        } else if !self.has_room(record, present.filter(|present| self.is_trusted(present))) {
+            Merged::Rejected(Rejection::Full)
+        } else {
+            Merged::New
+        }
+    }
+
+    /// Stores a record without any check.
+    pub(super) fn insert(&mut self, record: Record) {
+        if let Some(replaced) = self.slots.remove(&record.slot()) {
+            self.unindex(&replaced);
+        }
+        self.index(&record);
+        self.slots.insert(record.slot(), record);
+        self.generation += 1;
+    }
+
+    fn is_trusted(&self, record: &Record) -> bool {
+        self.keys.contains(record.signer())
+    }
+
+    /// Trust ranks above the serial, so that a stolen key cannot block a slot with a huge serial beyond its removal.
+    fn rank<'a>(&self, record: &'a Record) -> (bool, bool, u64, &'a Bytes) {
+        let is_final = record.is_revocation() && !self.lets_tokens_return;
+        (is_final, self.is_trusted(record), record.serial(), record.as_bytes())
+    }
+
+    fn has_room(&self, record: &Record, replaced: Option<&Record>) -> bool {
+        if record.is_revocation() && replaced.is_some_and(|token| !token.is_revocation()) {
+            // Nothing may prevent the revocation of a stored token.
+            return true;
+        }
+        let freed = replaced.map(Usage::of).unwrap_or_default();
+        let fits = |used: Usage, records_max: u64, bytes_max: u64| {
+            let after = used.plus(Usage::of(record)).minus(freed);
+            after.records <= records_max && after.bytes <= bytes_max.max(used.bytes)
+        };
+        fits(self.status.all, RECORDS_MAX, BYTES_MAX)
+            && (record.is_revocation() || fits(self.status.grants, GRANTS_MAX, GRANT_BYTES_MAX))
+    }
+
+    fn index(&mut self, record: &Record) {
+        if self.is_trusted(record) {
+            self.shared.insert(record.fingerprint(), record.clone());
+            self.account(record, u128::wrapping_add, Usage::plus);
+        } else {
+            self.status.untrusted += 1;
+        }
+    }
+
+    fn unindex(&mut self, record: &Record) {
+        if self.shared.remove(&record.fingerprint()).is_some() {
+            self.account(record, u128::wrapping_sub, Usage::minus);
+        } else {
+            self.status.untrusted -= 1;
+        }
+    }
+
+    /// Adds a shared record to the sums and totals, or subtracts it.
+    fn account(&mut self, record: &Record, sum: fn(u128, u128) -> u128, total: fn(Usage, Usage) -> Usage) {
+        let fingerprint = record.fingerprint();
+        let bucket = &mut self.sums[usize::from(fingerprint[0])];
+        *bucket = sum(*bucket, u128::from_be_bytes(fingerprint));
+        self.status.all = total(self.status.all, Usage::of(record));
+        if !record.is_revocation() {
+            self.status.grants = total(self.status.grants, Usage::of(record));
+        }
+    }
+}

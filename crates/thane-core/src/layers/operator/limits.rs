@@ -1,0 +1,24 @@
+//! Limits of the operator records.
+
+/// Maximum number of records that trusted keys have signed.
+pub const RECORDS_MAX: u64 = 65_536;
+/// Maximum total size of those records.
+pub const BYTES_MAX: u64 = 16 << 20;
+/// Maximum number of records that are not revocations. The last quarter is reserved for revocations.
+pub const GRANTS_MAX: u64 = RECORDS_MAX / 4 * 3;
+/// Maximum total size of the records that are not revocations.
+pub const GRANT_BYTES_MAX: u64 = BYTES_MAX / 4 * 3;
+/// Maximum size of one record.
+pub const RECORD_BYTES_MAX: usize = 256 << 10;
+/// Maximum length of a record's kind.
+pub const KIND_BYTES_MAX: usize = 64;
+/// Maximum length of a record's ID.
+pub const ID_BYTES_MAX: usize = 256;
+/// Maximum number of trusted operator keys.
+pub const KEYS_MAX: usize = 16;
+/// Maximum number of records in one command or message. Verifying them delays the node by about 20 ms.
+pub const PAGE_RECORDS_MAX: usize = 256;
+/// Maximum total size of the records in one command or message.
+pub const PAGE_BYTES_MAX: usize = 384 << 10;
+
+const _: () = assert!(RECORD_BYTES_MAX <= PAGE_BYTES_MAX, "every record fits in a page");

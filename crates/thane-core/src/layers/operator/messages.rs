@@ -1,0 +1,83 @@
+//! The messages between replicas.
+
+use std::sync::Arc;
+
+use thane_wire::wire::{Byte, Most, wire};
+
+use super::contents::BUCKETS;
+use super::limits::{PAGE_RECORDS_MAX, RECORDS_MAX};
+use super::record::{Fingerprint, Record};
+
+const OFFERED_MAX: usize = RECORDS_MAX as usize;
+
+/// A message in a packet or a state exchange.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Message {
+    /// A new record, which is gossiped.
+    Record(Record),
+    /// Asks for the receiver's [`Message::Summary`].
+    Compare(Summary),
+    /// The response to [`Message::Compare`], or the announcement of a change that is too large for gossip.
+    Summary(Summary),
+}
+
+/// The state of the sender's replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Summary {
+    pub(super) member: Arc<str>,
+    pub(super) digest: Fingerprint,
+    /// Present while the replica is not current: whether it may have records that no other replica has.
+    pub(super) behind: Option<bool>,
+}
+
+/// A request in a [`Session`](super::Session). The responder keeps no state between requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Request {
+    Digest(Fingerprint),
+    /// The sums of the buckets from `first` to the last.
+    Sums {
+        first: u8,
+        sums: Vec<Fingerprint>,
+    },
+    /// Delivers records, and asks for others.
+    Trade {
+        records: Vec<Record>,
+        wanted: Vec<Fingerprint>,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Response {
+    Digest {
+        is_same: bool,
+        is_current: bool,
+    },
+    /// All of the responder's fingerprints in the buckets that differ, up to and including the bucket `last`.
+    Offer {
+        last: u8,
+        buckets: Vec<u8>,
+        fingerprints: Vec<Fingerprint>,
+    },
+    /// `records` has those of the first `handled` wanted records that have not been replaced since the offer.
+    /// `rejected` counts the delivered records that the responder did not accept.
+    Traded {
+        handled: u32,
+        records: Vec<Record>,
+        rejected: u32,
+    },
+}
+
+wire! {
+    enum Message { 1 Record(record), 2 Compare(summary), 3 Summary(summary) }
+    struct Summary { member, digest, behind }
+    enum Request {
+        1 Digest(digest),
+        2 Sums { first: Byte, sums: Most<BUCKETS> },
+        3 Trade { records: Most<PAGE_RECORDS_MAX>, wanted: Most<PAGE_RECORDS_MAX> }
+    }
+    enum Response {
+        1 Digest { is_same, is_current },
+        2 Offer { last: Byte, buckets, fingerprints: Most<OFFERED_MAX> },
+        3 Traded { handled, records: Most<PAGE_RECORDS_MAX>, rejected }
+    }
+}

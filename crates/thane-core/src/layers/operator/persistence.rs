@@ -1,0 +1,94 @@
+//! Persists the records, one row per slot.
+
+use bytes::Bytes;
+
+use super::command::Notification;
+use super::contents::Contents;
+use super::record::Record;
+use crate::api::notice::{Level, Subsystem};
+use crate::layer::LayerContext;
+use crate::layers::replication::{Commits, Journal, Notices, VERSION_ROW};
+
+const NOTICES: Notices =
+    Notices { what: "operator records", failed: "operator_disk", recovered: "operator_disk_again" };
+/// The prefix of a record's row key, which is followed by its slot. The value is the encoded record.
+const RECORD: u8 = b'r';
+
+#[derive(Debug, Default)]
+pub(super) struct Persistence {
+    /// The slots that have changed.
+    journal: Journal<Bytes>,
+    commits: Commits,
+}
+
+impl Persistence {
+    pub(super) fn turn_on(&mut self) {
+        self.journal.turn_on();
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        self.journal.is_healthy()
+    }
+
+    /// Records from peers are numbered too, because a command that submits one of them again must wait for its write.
+    pub(super) fn record_changed(&mut self, record: &Record) {
+        self.journal.changed(|| record.slot());
+        self.commits.number_of(self.journal.is_on());
+    }
+
+    /// Returns the number to wait for until all records so far are durable, or `None` without a disk.
+    pub(super) fn number(&mut self) -> Option<u64> {
+        self.journal.is_on().then(|| self.commits.number_of(false))
+    }
+
+    /// Starts the next write, unless one is in flight.
+    pub(super) fn flush(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
+        let has_all = self.journal.flush(cx, |slot, changes| {
+            if let Some(record) = contents.in_slot(slot) {
+                changes.put(&[&[RECORD], &slot[..]].concat(), record.as_bytes());
+            }
+            true
+        });
+        if has_all {
+            self.commits.flushed();
+        }
+    }
+
+    pub(super) fn written(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
+        if self.journal.written(cx, result, &NOTICES).is_some() {
+            self.commits.written();
+        }
+        Notification::Disk(self.commits.progress(self.journal.failure())).send(cx);
+    }
+
+    pub(super) fn retry(&mut self) {
+        self.journal.retry();
+    }
+
+    /// Restores persisted rows. Their signatures were verified before they were written.
+    pub(super) fn restore(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        rows: &[(Bytes, Bytes)],
+    ) -> Result<(), String> {
+        for (key, value) in rows {
+            let restored = match key.first() {
+                Some(&VERSION_ROW) => self.journal.restore_version(value, NOTICES.what)?,
+                Some(&RECORD) => Record::decode(value).map(|record| contents.insert(record)),
+                // A row of a later version, which this version can ignore.
+                _ => Ok(()),
+            };
+            if let Err(damaged) = restored {
+                cx.notice(Level::Warn, Subsystem::Serf, "operator_row_damaged", || {
+                    format!(
+                        "skipped the damaged row \"{}\" of the persisted operator records: {damaged}; it will be \
+                         copied from another member",
+                        key.escape_ascii()
+                    )
+                });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,452 @@
+//! Decides when a replica gossips, compares and reconciles, and with whom.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::DecodeError;
+use thane_wire::wire;
+
+use super::command::{Notification, Tally};
+use super::contents::{Merged, Rejection};
+use super::messages::{Message, Request, Response, Summary};
+use super::persistence::Persistence;
+use super::record::{PublicKey, Record};
+use super::session::{self, Session, Step};
+use super::view::View;
+use crate::api::event::Event;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::StreamId;
+use crate::layer::{Heard, LayerContext, Talk};
+use crate::layers::replication::{AntiEntropySchedule, Behind, Judge, Judged, PeerState, Verdict};
+
+/// Maximum number of records of one command that are gossiped individually.
+const GOSSIPED_MAX: usize = 4;
+/// Changes within this time share one announcement.
+const ANNOUNCE_DELAY: Duration = Duration::from_millis(10);
+/// Maximum duration of a session, so that a slow peer cannot keep this replica from reaching the others.
+const SESSION_MAX: Duration = Duration::from_secs(30);
+/// The average number of members that compare with a member that has joined or returned.
+const GREETERS: usize = 3;
+/// The delay before they do, which gives that member time to learn their names.
+const GREET_DELAY: Duration = Duration::from_millis(200);
+/// In each such period, about [`RECONCILERS`] members of a cell reconcile with another cell.
+const RECONCILE_PERIOD: Duration = Duration::from_secs(4);
+const RECONCILERS: usize = 2;
+/// How often a member of a cell checks whether it has loaded, and can begin to reconcile.
+const LOADED_CHECK: Duration = Duration::from_millis(100);
+
+/// Timers of this layer. There are far fewer than the limit, so setting one cannot fail.
+mod timer {
+    use crate::layers::replication::timer::OWN;
+    pub(super) use crate::layers::replication::timer::{COMPARE, DISK};
+
+    pub(super) const FRESHNESS: u64 = OWN;
+    pub(super) const ANNOUNCE: u64 = OWN + 1;
+    pub(super) const SESSION: u64 = OWN + 2;
+    pub(super) const GREET: u64 = OWN + 3;
+    pub(super) const RECONCILE: u64 = OWN + 4;
+}
+
+const JUDGED: Judged = Judged {
+    name: "the copy of the operator records",
+    stale_notice: "operator_stale",
+    current_notice: "operator_current",
+    timer: timer::FRESHNESS,
+    spans_cells: true,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Replica {
+    pub(super) view: View,
+    pub(super) persistence: Persistence,
+    judge: Judge,
+    schedule: AntiEntropySchedule,
+    /// The session that this member has started. There is at most one, so a newcomer copies each record only once.
+    running: Option<Running>,
+    /// The latest peer with a different digest that was seen during that session.
+    next_peer: Option<Arc<str>>,
+    newcomer: Option<Arc<str>>,
+    is_announcing: bool,
+    fleet: Fleet,
+    /// The generation and verdict of which the application was last notified.
+    published: (u64, Verdict),
+}
+
+#[derive(Debug)]
+struct Running {
+    stream: StreamId,
+    peer: Arc<str>,
+    session: Session,
+}
+
+/// The state of reconciliation with other cells.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Fleet {
+    /// This replica is still loading from its own cell, or has no cell.
+    #[default]
+    NotStarted,
+    /// Its own cell has no records. That proves nothing in a new cell, so it is loading until it has tried another.
+    FirstAttempt,
+    Busy,
+    Idle,
+}
+
+impl Replica {
+    /// Runs at the end of every call to the layer.
+    pub(super) fn settle(&mut self, cx: &mut LayerContext<'_>) {
+        let contents = self.view.read();
+        let (generation, is_empty) = (contents.generation, contents.is_empty());
+        self.persistence.flush(cx, &contents);
+        drop(contents);
+        self.judge.has_own_data = !is_empty;
+        self.judge.review_comparisons(cx, JUDGED);
+        let awaits_fleet = match self.fleet {
+            Fleet::NotStarted => is_empty && cx.config().cell.is_some(),
+            Fleet::FirstAttempt => true,
+            Fleet::Busy | Fleet::Idle => false,
+        };
+        let verdict = if awaits_fleet { Verdict::Loading } else { self.judge.verdict() };
+        if (generation, verdict) != self.published {
+            self.published = (generation, verdict);
+            self.view.publish(generation, verdict);
+            Notification::Changed.send(cx);
+        }
+    }
+
+    pub(super) fn trust(&mut self, cx: &mut LayerContext<'_>, keys: Vec<PublicKey>) {
+        if self.view.write().trust(keys.into_iter().collect()) {
+            // Peers may have records that were rejected until now.
+            self.schedule.restart(cx);
+            self.announce_soon(cx);
+        }
+        if cx.config().cell.is_some() && self.fleet == Fleet::NotStarted {
+            _ = cx.set_timer(timer::RECONCILE, LOADED_CHECK);
+        }
+    }
+
+    /// Merges records from the application.
+    pub(super) fn submit(&mut self, cx: &mut LayerContext<'_>, records: &[Record]) -> Tally {
+        let mut tally = Tally::default();
+        for record in records {
+            if self.merge(cx, record, &mut tally) == Merged::New {
+                let message = wire::encode(&Message::Record(record.clone()));
+                if records.len() > GOSSIPED_MAX || cx.spread(&message).is_err() {
+                    self.announce_soon(cx);
+                }
+            }
+        }
+        tally
+    }
+
+    /// Merges records from a session. Most members may have them already, so they are announced instead of gossiped.
+    fn receive(&mut self, cx: &mut LayerContext<'_>, records: &[Record]) -> Tally {
+        let mut tally = Tally::default();
+        for record in records {
+            if self.merge(cx, record, &mut tally) == Merged::New {
+                self.announce_soon(cx);
+            }
+        }
+        tally
+    }
+
+    fn merge(&mut self, cx: &mut LayerContext<'_>, record: &Record, tally: &mut Tally) -> Merged {
+        let merged = self.view.write().merge(record);
+        match merged {
+            Merged::New => {
+                tally.new += 1;
+                self.persistence.record_changed(record);
+                self.schedule.restart(cx);
+            }
+            Merged::Known => {}
+            Merged::Outdated => tally.outdated += 1,
+            Merged::Rejected(rejection) => {
+                let (count, notice, reason) = match rejection {
+                    Rejection::Untrusted => (
+                        &mut tally.untrusted,
+                        "operator_untrusted",
+                        "its key is not trusted; give all members the same operator_public_keys",
+                    ),
+                    Rejection::Forged => (&mut tally.forged, "operator_forged", "its signature is invalid"),
+                    Rejection::Full => {
+                        (&mut tally.full, "operator_full", "the limit on records has been reached")
+                    }
+                };
+                *count += 1;
+                cx.notice(Level::Warn, Subsystem::Serf, notice, || {
+                    format!("rejected an operator record of the kind {:?}: {reason}", record.kind())
+                });
+            }
+        }
+        merged
+    }
+
+    pub(super) fn on_persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
+        self.persistence.written(cx, result);
+        self.view.write().status.is_disk_failing = !self.persistence.is_healthy();
+    }
+
+    pub(super) fn on_timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
+        match timer {
+            timer::DISK => self.persistence.retry(),
+            timer::COMPARE => {
+                if self.schedule.is_due(cx.now()) {
+                    let peers = cx.choose(1);
+                    if peers.is_empty() {
+                        self.schedule.stop();
+                    }
+                    self.send_summary(cx, &peers, Message::Compare);
+                }
+                self.schedule.schedule(cx);
+            }
+            timer::FRESHNESS => {
+                if self.judge.begin_round() && self.running.is_none() {
+                    let peers = self.judge.choose_peers(cx);
+                    self.send_summary(cx, &peers, Message::Compare);
+                }
+                self.review_freshness(cx);
+            }
+            timer::ANNOUNCE => self.announce(cx),
+            timer::SESSION => self.end_session(cx),
+            timer::GREET => {
+                let newcomer = self.newcomer.take();
+                self.send_summary(cx, newcomer.as_slice(), Message::Compare);
+            }
+            timer::RECONCILE => self.take_turn_with_fleet(cx),
+            _ => {}
+        }
+    }
+
+    pub(super) fn review_freshness(&mut self, cx: &mut LayerContext<'_>) {
+        self.judge.review(cx, JUDGED);
+    }
+
+    pub(super) fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
+        self.judge.member_changed(cx, JUDGED, event);
+        // After a partition, either side may have a revocation that the other is missing.
+        if let Event::Joined(change) = event
+            && self.newcomer.is_none()
+            && is_drawn(cx, GREETERS, cx.live())
+        {
+            self.newcomer = Some(change.member.name.clone());
+            _ = cx.set_timer(timer::GREET, GREET_DELAY);
+        }
+    }
+}
+
+/// Comparisons of digests.
+impl Replica {
+    pub(super) fn on_packet(&mut self, cx: &mut LayerContext<'_>, message: &[u8]) -> Heard {
+        match wire::decode(&Bytes::copy_from_slice(message)) {
+            Ok(Message::Record(record)) => match self.merge(cx, &record, &mut Tally::default()) {
+                Merged::New => return Heard::News,
+                _ => return Heard::Again,
+            },
+            Ok(Message::Compare(summary)) => {
+                self.send_summary(cx, std::slice::from_ref(&summary.member), Message::Summary);
+                self.on_compare(cx, &summary);
+            }
+            Ok(Message::Summary(summary)) => self.on_summary(cx, &summary),
+            Err(wire::UNKNOWN) => {}
+            Err(_) => return Heard::Malformed,
+        }
+        Heard::ForUsAlone
+    }
+
+    pub(super) fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
+        let Some(heard) = heard else { return Some(wire::encode(&Message::Compare(self.summary(cx)))) };
+        match wire::decode(&Bytes::copy_from_slice(heard)) {
+            Ok(Message::Compare(summary)) => {
+                self.on_compare(cx, &summary);
+                return Some(wire::encode(&Message::Summary(self.summary(cx))));
+            }
+            Ok(Message::Summary(summary)) => self.on_summary(cx, &summary),
+            Ok(Message::Record(_)) | Err(wire::UNKNOWN) => {}
+            Err(error) => drop_malformed(cx, &error),
+        }
+        None
+    }
+
+    fn summary(&self, cx: &LayerContext<'_>) -> Summary {
+        let behind = self.judge.report().map(|behind| behind.has_own_data);
+        Summary { member: cx.own_name(), digest: self.view.read().digest(), behind }
+    }
+
+    fn send_summary(&self, cx: &mut LayerContext<'_>, peers: &[Arc<str>], wrap: fn(Summary) -> Message) {
+        let message = wire::encode(&wrap(self.summary(cx)));
+        for peer in peers {
+            // A peer that is gone or does not run this layer has nothing to compare.
+            _ = cx.send(peer, &message);
+        }
+    }
+
+    /// Returns whether the peer has the same records, and reports that to the judge.
+    fn matches(&mut self, summary: &Summary) -> bool {
+        let report = summary.behind.map(|has_own_data| Behind { has_own_data });
+        let state = self.judge.peer_state(&summary.member, report);
+        let is_same = summary.digest == self.view.read().digest();
+        if is_same {
+            self.judge.compared(&summary.member, state);
+        }
+        is_same
+    }
+
+    /// Of two replicas that differ, the one that is behind starts the session, and otherwise the one that asked.
+    fn on_compare(&mut self, cx: &mut LayerContext<'_>, summary: &Summary) {
+        if !self.matches(summary) && self.judge.report().is_some() && summary.behind.is_none() {
+            self.begin_session(cx, &summary.member);
+        }
+    }
+
+    fn on_summary(&mut self, cx: &mut LayerContext<'_>, summary: &Summary) {
+        if self.matches(summary) {
+            self.schedule.matched();
+        } else if self.judge.report().is_some() || summary.behind != Some(false) {
+            self.begin_session(cx, &summary.member);
+        }
+    }
+
+    fn announce_soon(&mut self, cx: &mut LayerContext<'_>) {
+        if !std::mem::replace(&mut self.is_announcing, true) {
+            _ = cx.set_timer(timer::ANNOUNCE, ANNOUNCE_DELAY);
+        }
+    }
+
+    /// Every member that gains records repeats the announcement. With this fan-out, the chance that any member is missed
+    /// is below 1 %, and the comparisons that follow a change reach those.
+    fn announce(&mut self, cx: &mut LayerContext<'_>) {
+        if self.running.is_some() {
+            // Peers should not copy from a replica that is itself in the middle of a copy.
+            return;
+        }
+        self.is_announcing = false;
+        let peers = cx.choose(cx.live().max(1).ilog2() as usize + 4);
+        self.send_summary(cx, &peers, Message::Summary);
+    }
+}
+
+/// Sessions.
+impl Replica {
+    fn begin_session(&mut self, cx: &mut LayerContext<'_>, peer: &Arc<str>) {
+        if self.running.is_some() {
+            self.next_peer = Some(Arc::clone(peer));
+            return;
+        }
+        let (session, request) = Session::begin(&self.view);
+        match cx.open(peer, &request) {
+            Ok(stream) => {
+                self.running = Some(Running { stream, peer: Arc::clone(peer), session });
+                _ = cx.set_timer(timer::SESSION, SESSION_MAX);
+            }
+            Err(_unknown_member) => self.schedule.extend(cx),
+        }
+    }
+
+    fn end_session(&mut self, cx: &mut LayerContext<'_>) {
+        let Some(Running { stream, .. }) = self.running.take() else { return };
+        cx.close(stream);
+        cx.cancel_timer(timer::SESSION);
+        if self.is_announcing {
+            self.announce(cx);
+        }
+        if let Some(peer) = self.next_peer.take() {
+            self.begin_session(cx, &peer);
+        }
+    }
+
+    pub(super) fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: &Talk<'_>) {
+        let is_own = self.running.as_ref().is_some_and(|running| running.stream == stream);
+        let handled = match what {
+            Talk::Said(response) if is_own => self.continue_session(cx, response),
+            // A stream that has closed in the meantime needs no response.
+            Talk::Said(request) => self.respond(cx, request).map(|response| _ = cx.answer(stream, &response)),
+            Talk::Over | Talk::Unreached if is_own => {
+                self.schedule.extend(cx);
+                return self.end_session(cx);
+            }
+            Talk::Over | Talk::Unreached => return,
+        };
+        if let Err(error) = handled {
+            drop_malformed(cx, &error);
+            if is_own { self.end_session(cx) } else { cx.close(stream) }
+        }
+    }
+
+    fn continue_session(&mut self, cx: &mut LayerContext<'_>, response: &Bytes) -> Result<(), DecodeError> {
+        let Some(Running { stream, peer, session }) = &mut self.running else { return Ok(()) };
+        let Step { records, request } = session.step(&self.view, response)?;
+        let continues = request.as_ref().is_some_and(|request| cx.answer(*stream, request).is_ok());
+        if request.is_none() && session.is_complete() {
+            let state = if session.is_peer_current() { PeerState::Current } else { PeerState::Behind };
+            self.judge.compared(peer, state);
+        } else if !continues {
+            self.schedule.extend(cx);
+        }
+        if self.receive(cx, &records).new > 0 {
+            self.judge.copy_began();
+        }
+        if !continues {
+            self.end_session(cx);
+        }
+        Ok(())
+    }
+
+    /// Responds to one request of a session that another replica has started.
+    pub(super) fn respond(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        request: &Bytes,
+    ) -> Result<Vec<u8>, DecodeError> {
+        let response = match wire::decode(request)? {
+            Request::Digest(digest) => Response::Digest {
+                is_same: digest == self.view.read().digest(),
+                is_current: self.published.1 == Verdict::Current,
+            },
+            Request::Sums { first, sums } => session::offer(&self.view.read(), first, &sums),
+            Request::Trade { records, wanted } => {
+                let rejected = self.receive(cx, &records).rejected();
+                session::trade(&self.view.read(), &wanted, rejected)
+            }
+        };
+        Ok(wire::encode(&response))
+    }
+}
+
+/// Reconciliation with other cells, which the application carries out.
+impl Replica {
+    fn take_turn_with_fleet(&mut self, cx: &mut LayerContext<'_>) {
+        let turn = match self.fleet {
+            Fleet::NotStarted if self.judge.verdict() == Verdict::Loading => {
+                _ = cx.set_timer(timer::RECONCILE, LOADED_CHECK);
+                return;
+            }
+            Fleet::NotStarted if self.view.read().is_empty() => Some(Fleet::FirstAttempt),
+            Fleet::NotStarted | Fleet::Idle => {
+                self.fleet = Fleet::Idle;
+                is_drawn(cx, RECONCILERS, cx.peers().count() + 1).then_some(Fleet::Busy)
+            }
+            Fleet::FirstAttempt | Fleet::Busy => None,
+        };
+        if let Some(turn) = turn {
+            self.fleet = turn;
+            Notification::Reconcile { lot: cx.random() }.send(cx);
+        }
+        let share = 0.5 + f64::from(cx.random()) / f64::from(u32::MAX);
+        _ = cx.set_timer(timer::RECONCILE, RECONCILE_PERIOD.mul_f64(share));
+    }
+
+    pub(super) fn reconciled(&mut self) {
+        self.fleet = Fleet::Idle;
+    }
+}
+
+/// Returns true on about `winners` of `members` members.
+fn is_drawn(cx: &mut LayerContext<'_>, winners: usize, members: usize) -> bool {
+    cx.random() as usize % members.max(1) < winners
+}
+
+fn drop_malformed(cx: &mut LayerContext<'_>, error: &DecodeError) {
+    cx.drop_message("operator_message", || {
+        format!("cannot decode a message about operator records: {error}")
+    });
+}

@@ -1,0 +1,166 @@
+//! Reconciliation of two replicas, in both directions.
+//!
+//! The initiator compares the digest, then the sum of each bucket, then the fingerprints in the buckets that differ. It
+//! then delivers and fetches the differing records, a page at a time.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use thane_wire::DecodeError;
+use thane_wire::wire;
+
+use super::contents::Contents;
+use super::limits::PAGE_RECORDS_MAX;
+use super::messages::{Request, Response};
+use super::record::{Fingerprint, Record, page_len};
+use super::view::View;
+
+/// An offer ends with the bucket that brings it to this many fingerprints, which take about 150 KB.
+const OFFER_FINGERPRINTS: usize = 8192;
+
+/// The initiator's side of a reconciliation. It does no I/O: the caller carries each request to the other replica, and
+/// merges the records of each [`Step`].
+#[derive(Debug)]
+pub struct Session {
+    awaiting: Awaiting,
+    /// The first bucket that has not been compared, if any.
+    next_bucket: Option<u8>,
+    wanted: Vec<Fingerprint>,
+    to_deliver: Vec<Record>,
+    is_peer_current: bool,
+    has_gaps: bool,
+}
+
+/// The response that the last request calls for.
+#[derive(Debug, Clone, Copy)]
+enum Awaiting {
+    Digest,
+    Offer { first: u8 },
+    Traded { asked: usize },
+}
+
+/// The result of one response.
+#[derive(Debug)]
+pub struct Step {
+    /// Records of the other replica, which have not been verified.
+    pub records: Vec<Record>,
+    /// The next request, or `None` if the session is over.
+    pub request: Option<Bytes>,
+}
+
+impl Session {
+    /// Returns a new session and its first request.
+    pub fn begin(view: &View) -> (Self, Bytes) {
+        let session = Self {
+            awaiting: Awaiting::Digest,
+            next_bucket: Some(0),
+            wanted: Vec::new(),
+            to_deliver: Vec::new(),
+            is_peer_current: false,
+            has_gaps: false,
+        };
+        (session, wire::encode(&Request::Digest(view.read().digest())).into())
+    }
+
+    /// Returns a request that delivers one [page](Record::pages) of records, outside any session.
+    pub fn delivery(page: &[Record]) -> Bytes {
+        wire::encode(&Request::Trade { records: page.to_vec(), wanted: Vec::new() }).into()
+    }
+
+    /// Decodes the response to a [`Session::delivery`], and returns the number of records that were rejected.
+    ///
+    /// # Errors
+    /// If the response is malformed.
+    pub fn rejected(response: &Bytes) -> Result<u32, DecodeError> {
+        match wire::decode(response)? {
+            Response::Traded { rejected, .. } => Ok(rejected),
+            _ => Err(MISMATCH),
+        }
+    }
+
+    /// Handles the response to the last request.
+    ///
+    /// # Errors
+    /// If the response is malformed, or makes no progress. The session is then over.
+    pub fn step(&mut self, view: &View, response: &Bytes) -> Result<Step, DecodeError> {
+        let response = wire::decode(response)?;
+        let contents = view.read();
+        let mut received = Vec::new();
+        match (self.awaiting, response) {
+            (Awaiting::Digest, Response::Digest { is_same, is_current }) => {
+                self.is_peer_current = is_current;
+                self.next_bucket = (!is_same).then_some(0);
+            }
+            (Awaiting::Offer { first }, Response::Offer { last, buckets, fingerprints }) if last >= first => {
+                self.next_bucket = last.checked_add(1);
+                self.compare(&contents, buckets.into_iter().collect(), fingerprints.into_iter().collect());
+            }
+            (Awaiting::Traded { asked }, Response::Traded { handled, records, .. })
+                if (asked.min(1)..=asked).contains(&(handled as usize)) =>
+            {
+                self.wanted.drain(..handled as usize);
+                self.has_gaps |= records.len() < handled as usize;
+                received = records;
+            }
+            _ => return Err(MISMATCH),
+        }
+        let request = self.next_request(&contents).map(|request| wire::encode(&request).into());
+        Ok(Step { records: received, request })
+    }
+
+    /// Returns whether the session has fetched everything that the other replica had. It has not if a record was
+    /// replaced between the offer and the request for it.
+    pub fn is_complete(&self) -> bool {
+        !self.has_gaps
+    }
+
+    /// Returns whether the other replica was current when the session began.
+    pub fn is_peer_current(&self) -> bool {
+        self.is_peer_current
+    }
+
+    fn compare(&mut self, contents: &Contents, buckets: BTreeSet<u8>, offered: BTreeSet<Fingerprint>) {
+        let own = buckets.into_iter().flat_map(|bucket| contents.bucket(bucket));
+        self.to_deliver = own.filter(|record| !offered.contains(&record.fingerprint())).cloned().collect();
+        self.wanted = offered.into_iter().filter(|offer| contents.shared(offer).is_none()).collect();
+    }
+
+    fn next_request(&mut self, contents: &Contents) -> Option<Request> {
+        if self.wanted.is_empty() && self.to_deliver.is_empty() {
+            let first = self.next_bucket?;
+            self.awaiting = Awaiting::Offer { first };
+            let sums = (first..=u8::MAX).map(|bucket| contents.sum(bucket)).collect();
+            return Some(Request::Sums { first, sums });
+        }
+        let wanted: Vec<_> = self.wanted.iter().take(PAGE_RECORDS_MAX).copied().collect();
+        let records = self.to_deliver.drain(..page_len(self.to_deliver.iter())).collect();
+        self.awaiting = Awaiting::Traded { asked: wanted.len() };
+        Some(Request::Trade { records, wanted })
+    }
+}
+
+const MISMATCH: DecodeError = DecodeError::Malformed("the response does not match the request");
+
+/// Responds to [`Request::Sums`].
+pub(super) fn offer(contents: &Contents, first: u8, sums: &[Fingerprint]) -> Response {
+    let (mut last, mut buckets, mut fingerprints) = (u8::MAX, Vec::new(), Vec::new());
+    for (bucket, _) in (first..=u8::MAX).zip(sums).filter(|(bucket, sum)| contents.sum(*bucket) != **sum) {
+        buckets.push(bucket);
+        fingerprints.extend(contents.bucket(bucket).map(Record::fingerprint));
+        if fingerprints.len() >= OFFER_FINGERPRINTS {
+            last = bucket;
+            break;
+        }
+    }
+    Response::Offer { last, buckets, fingerprints }
+}
+
+/// Responds to [`Request::Trade`].
+pub(super) fn trade(contents: &Contents, wanted: &[Fingerprint], rejected: u32) -> Response {
+    let found: Vec<_> = wanted.iter().map(|fingerprint| contents.shared(fingerprint)).collect();
+    let fitting = page_len(found.iter().flatten().copied());
+    let mut positions = found.iter().enumerate().filter(|(_, record)| record.is_some());
+    let handled = positions.nth(fitting).map_or(wanted.len(), |(first_unsent, _)| first_unsent);
+    let records = found.into_iter().flatten().take(fitting).cloned().collect();
+    Response::Traded { handled: handled as u32, records, rejected }
+}
