@@ -12,6 +12,7 @@ use thane_core::cells::Cell;
 use thane_core::{Config, Delegate, Key, Keyring, Network, Seed, Tags};
 use tokio::runtime::Handle;
 
+use crate::access::OperatorPublicKey;
 use crate::addr;
 use crate::addresses::{OwnAddress, PeerAddresses};
 use crate::advertise;
@@ -298,6 +299,13 @@ impl Builder {
     /// Default: disabled, with no overhead.
     pub fn services(mut self, on: bool) -> Self {
         self.services = on;
+        self
+    }
+
+    /// Replicates the policies and tokens that one of these keys has signed: see [`access`](crate::access). Without any
+    /// key, which is the default, the node does not take part. With [`Builder::storage`], the records survive restarts.
+    pub fn operator_keys(mut self, keys: impl IntoIterator<Item = OperatorPublicKey>) -> Self {
+        self.layers.operator_keys = keys.into_iter().collect();
         self
     }
 

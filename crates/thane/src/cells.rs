@@ -53,6 +53,7 @@ pub mod service {
     pub const HTTP: u8 = 5;
     /// DNS queries.
     pub const DNS: u8 = 6;
+    pub(crate) const OPERATOR_RECORDS: u8 = 16;
 }
 
 /// Timeout for calls to the library's own services. A call to an unreachable cell fails sooner.

@@ -37,6 +37,7 @@ pub(crate) use layer_handles::LayerHandle;
 
 use self::command::Reply;
 use self::layer_handles::LayerHandles;
+use crate::access;
 use crate::addr::{self, JoinTarget};
 use crate::advertise;
 use crate::calls::PendingCalls;
@@ -145,7 +146,7 @@ pub(crate) fn start(
     names: Names,
 ) -> Result<(Node, Events), StartError> {
     let start = Instant::now();
-    let Begun { mut core, view, shared, system, services, keep, storage } = begun;
+    let Begun { mut core, view, shared, system, services, operator, keep, storage } = begun;
     let flush_max = core.config().tcp_timeout;
     let writer = DiskWriter::start(keep)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
@@ -190,6 +191,8 @@ pub(crate) fn start(
             catalog: catalog.clone(),
             kept: layers.replica(services::NUMBER, services, services::View::close),
         },
+        operator: operator
+            .map(|view| layers.register(thane_core::operator::NUMBER, access::Replica::new(view))),
         topic_news: layers.signal(topics::NUMBER),
         calls: layers.register(calls::NUMBER, PendingCalls::default()),
         switchboard: layers.register(cells::NUMBER, Switchboard::default()),
@@ -234,6 +237,9 @@ pub(crate) fn start(
         // A node without seeds counts as loaded from the start, so the catalog must have the restored records by then.
         catalog.refresh();
         tokio::spawn(catalog.follow());
+    }
+    if let Some(access) = node.access() {
+        access.serve_fleet();
     }
     tokio::spawn(supervise(driver, Ending { hub, last, stopped: stopped_in }));
     Ok((node, events))

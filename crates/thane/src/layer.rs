@@ -85,6 +85,8 @@ pub(crate) struct Layers {
     pub(crate) storage: Option<Box<dyn Storage>>,
     /// See [`Builder::typed_errors`](crate::Builder::typed_errors).
     pub(crate) has_typed_errors: bool,
+    /// See [`Builder::operator_keys`](crate::Builder::operator_keys).
+    pub(crate) operator_keys: Vec<crate::access::OperatorPublicKey>,
     /// See [`Builder::expect_join`](crate::Builder::expect_join).
     pub(crate) join_patience: Option<std::time::Duration>,
 }

@@ -35,6 +35,7 @@
 //! * [`Builder::kv`] enables a key-value store that is replicated to all members: see [`kv`].
 //! * [`consistent`] provides locks, leader election and strongly consistent keys, replicated by voters.
 //! * [`Builder::services`] lets the node register its services and discover those of other members: see [`services`].
+//! * [`Builder::operator_keys`] replicates the policies and tokens that an operator has signed: see [`access`].
 //! * [`Node::call`] sends a request to the application on one other member: see [`calls`].
 //! * [`Builder::snapshot_path`] lets a restarted node rejoin its cluster automatically. [`Builder::seeds`] lets any
 //!   node find it through DNS names, which are re-resolved whenever the node is alone.

@@ -91,6 +91,8 @@ pub(crate) struct Inner {
     pub(crate) system: Store,
     pub(crate) switchboard: Arc<Switchboard>,
     pub(crate) directory: Directory,
+    /// The operator records, if the node has operator keys.
+    pub(crate) operator: Option<Arc<crate::access::Replica>>,
     /// Pending calls between members, and the services that handle them.
     pub(crate) calls: Arc<PendingCalls>,
     /// The client of the authority.

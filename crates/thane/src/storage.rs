@@ -9,11 +9,14 @@ use thane_core::kv::command::KvCommand;
 use thane_core::kv::{self, Kv, View};
 pub use thane_core::layer::rows::Change;
 use thane_core::layer::rows::changes;
+use thane_core::operator::command::OperatorCommand;
+use thane_core::operator::{self, Operator};
 use thane_core::services::command::ServicesCommand;
 use thane_core::services::{self, Services};
 use thane_core::topics::command::TopicCommand;
-use thane_core::{Answer, Capabilities, Config, Input, Seed, Time, topics};
+use thane_core::{Answer, Capabilities, Config, ConfigError, Input, Seed, Time, topics};
 
+use crate::access::{Access, OperatorPublicKey};
 use crate::error::StartError;
 use crate::layer::{Keep, Layers, Record};
 use crate::recorded_node::RecordedNode;
@@ -88,6 +91,7 @@ pub(crate) struct Begun {
     pub(crate) shared: View,
     pub(crate) system: View,
     pub(crate) services: services::View,
+    pub(crate) operator: Option<operator::View>,
     /// The application's store for the records of its layers.
     pub(crate) keep: Option<Keep>,
     pub(crate) storage: Option<Box<dyn Storage>>,
@@ -120,6 +124,13 @@ pub(crate) fn begin(
         layers.all.push(Box::new(system_store));
         config.abilities = config.abilities | Capabilities::layer(kv::SYSTEM_NUMBER);
     }
+    let operator = (!layers.operator_keys.is_empty()).then(|| {
+        let records = Operator::default();
+        let view = records.view();
+        layers.all.push(Box::new(records));
+        config.abilities = config.abilities | Capabilities::layer(operator::NUMBER);
+        view
+    });
     let mut core: RecordedNode = RecordedNode::new(config, seed, layers.all, recording)?;
     if layers.has_typed_errors {
         core.use_typed_errors();
@@ -162,13 +173,21 @@ pub(crate) fn begin(
         }
         begin_store(&mut core, kv::SHARED_NUMBER, now, &mut storage)?;
     }
+    if operator.is_some() {
+        begin_operator_records(&mut core, &layers.operator_keys, &mut storage)?;
+    }
     let has_cell = core.config().cell.is_some();
-    let replicas = [(has_kv, kv::NUMBER), (has_cell, kv::SHARED_NUMBER), (has_services, services::NUMBER)];
+    let replicas = [
+        (has_kv, kv::NUMBER),
+        (has_cell, kv::SHARED_NUMBER),
+        (has_services, services::NUMBER),
+        (operator.is_some(), operator::NUMBER),
+    ];
     let replica = replicas.into_iter().find_map(|(is_on, layer)| is_on.then_some(layer));
     if let (Some(layer), Some(patience)) = (replica, layers.join_patience) {
         tell(&mut core, Input::Layer { layer, command: kv::expect_join(patience) })?;
     }
-    Ok(Begun { core, view, shared, system, services: directory, keep: layers.keep, storage })
+    Ok(Begun { core, view, shared, system, services: directory, operator, keep: layers.keep, storage })
 }
 
 /// Starts the shared store or the system store, and restores its persisted rows.
@@ -183,6 +202,29 @@ fn begin_store(
     if let Some(storage) = storage {
         restore(&mut **storage, layer, |rows| tell(KvCommand::Restore { rows }))?;
         tell(KvCommand::Keep)?;
+    }
+    Ok(())
+}
+
+/// Gives the operator records their trusted keys, and restores their persisted rows.
+fn begin_operator_records(
+    core: &mut RecordedNode,
+    keys: &[OperatorPublicKey],
+    storage: &mut Option<Box<dyn Storage>>,
+) -> Result<(), StartError> {
+    let layer = operator::NUMBER;
+    let mut tell = |command: OperatorCommand| tell(core, Input::Layer { layer, command: command.encode() });
+    tell(Access::trust_command(keys).map_err(|_too_many| {
+        let value = format!("{} keys", keys.len());
+        StartError::Config(vec![ConfigError {
+            field: "operator_keys",
+            value,
+            rule: "must have at most 16 keys",
+        }])
+    })?)?;
+    if let Some(storage) = storage {
+        restore(&mut **storage, layer, |rows| tell(OperatorCommand::Restore { rows }))?;
+        tell(OperatorCommand::Keep)?;
     }
     Ok(())
 }

@@ -1,0 +1,104 @@
+//! Carries operator records between cells. The core decides when, and what to send.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::operator::command::{OperatorAnswer, OperatorCommand};
+use thane_core::operator::{Record, Session};
+
+use super::handle::{Access, unexpected};
+use crate::Error;
+use crate::cells::{Listing, service};
+
+/// Maximum time for one request to another cell.
+const CALL_MAX: Duration = Duration::from_secs(4);
+/// Maximum time for a session with another cell. The next one continues a copy that took longer.
+const SESSION_MAX: Duration = Duration::from_secs(60);
+/// Maximum number of cells to try in one turn, until one responds.
+const ATTEMPTS_MAX: usize = 3;
+
+impl Access {
+    /// Responds to the requests of other cells for as long as the node runs. They need no authorization, because records
+    /// are signed and contain no secrets.
+    pub(crate) fn serve_fleet(&self) {
+        let node = Arc::downgrade(&self.node.inner);
+        let serving = self.node.cells().serve(service::OPERATOR_RECORDS, move |request| {
+            let access = Self::upgrade(&node);
+            async move {
+                let access = access.ok_or("the member has stopped")?;
+                access.respond(request).await.map_err(|error| error.to_string())
+            }
+        });
+        _ = self.replica.serving.set(serving);
+    }
+
+    async fn respond(&self, request: Bytes) -> Result<Bytes, Error> {
+        match self.command(OperatorCommand::Serve { request }).await? {
+            OperatorAnswer::Response(response) => Ok(response),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Delivers records to every other cell. Returns the cells that missed any, with the reason.
+    pub(super) async fn deliver_to_fleet(&self, records: &[Record]) -> BTreeMap<String, String> {
+        let (cells, mut missed) = (self.node.cells(), BTreeMap::new());
+        let Some(own) = cells.own() else { return missed };
+        let mut remaining = match cells.all().await {
+            Ok(all) => all,
+            Err(error) => return [("*".to_owned(), error.to_string())].into(),
+        };
+        for page in Record::pages(records) {
+            remaining.retain(|cell| *cell != own.name && !missed.contains_key(cell));
+            let mut responses =
+                cells.ask(&remaining, service::OPERATOR_RECORDS, Session::delivery(page), CALL_MAX);
+            while let Some((cell, response)) = responses.next().await {
+                let reason = match response.map(|response| Session::rejected(&response)) {
+                    Ok(Ok(0)) => continue,
+                    Ok(Ok(_)) => "it rejected the records; check its operator_public_keys".to_owned(),
+                    Ok(Err(malformed)) => malformed.to_string(),
+                    Err(failed) => failed.to_string(),
+                };
+                missed.insert(cell, reason);
+            }
+        }
+        missed
+    }
+
+    /// Reconciles with one other cell, which `lot` selects.
+    pub(super) async fn reconcile_with_fleet(&self, lot: u32) {
+        let cells = self.node.cells();
+        let is_other = |listing: &Listing| cells.own().is_some_and(|own| own.name != listing.name);
+        let others: Vec<_> =
+            cells.list().into_iter().filter(|cell| is_other(cell) && !cell.is_silent()).collect();
+        let first = lot as usize % others.len().max(1);
+        for cell in others.iter().cycle().skip(first).take(others.len().min(ATTEMPTS_MAX)) {
+            match self.node.within(SESSION_MAX, self.reconcile_with(&cell.name)).await {
+                Some(Err(error)) => {
+                    tracing::debug!(target: "thane::serf", kind = "operator_cell", "cannot compare operator records with the cell {}: {error}", cell.name);
+                }
+                Some(Ok(())) | None => break,
+            }
+        }
+        // If the node has stopped, there is no next turn.
+        _ = self.command(OperatorCommand::Reconciled).await;
+    }
+
+    async fn reconcile_with(&self, cell: &str) -> Result<(), Error> {
+        let (mut session, first) = Session::begin(&self.replica.view);
+        let mut next = Some(first);
+        while let Some(request) = next {
+            let response = self.node.cells().call(cell, service::OPERATOR_RECORDS, request, CALL_MAX).await;
+            let response = response.map_err(|error| Error::unreachable(error.to_string()))?;
+            let step = session
+                .step(&self.replica.view, &response)
+                .map_err(|error| Error::invalid(error.to_string()))?;
+            if !step.records.is_empty() {
+                self.merge(step.records).await?;
+            }
+            next = step.request;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,248 @@
+//! The handle to a node's operator records.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
+
+use bytes::Bytes;
+use thane_core::operator::command::{Notification, OnDisk, OperatorAnswer, OperatorCommand, Tally};
+use thane_core::operator::limits::{BYTES_MAX, GRANT_BYTES_MAX, GRANTS_MAX, KEYS_MAX, RECORDS_MAX};
+use thane_core::operator::{NUMBER, Record, Status, View};
+use thane_wire::wire;
+use tokio::sync::watch;
+
+use super::keys::OperatorPublicKey;
+use super::snapshot::Snapshot;
+use crate::cells::Serving;
+use crate::driver::LayerHandle;
+use crate::kv::wait_for_disk;
+use crate::loading::{self, LOADING_WAIT_MAX};
+use crate::node::{Inner, Node};
+use crate::{Error, Freshness};
+
+/// The state that a node's handles share to access its operator records.
+#[derive(Debug)]
+pub(crate) struct Replica {
+    pub(super) view: View,
+    /// The latest snapshot, and the generation of the view that it is at least as new as.
+    cached: RwLock<Option<(u64, Arc<Snapshot>)>>,
+    /// Held while a snapshot is built, so that concurrent readers share the work.
+    building: Mutex<()>,
+    changes: watch::Sender<()>,
+    persisted: watch::Sender<OnDisk>,
+    pub(super) serving: OnceLock<Serving>,
+}
+
+impl Replica {
+    pub(crate) fn new(view: View) -> Self {
+        Self {
+            view,
+            cached: RwLock::default(),
+            building: Mutex::default(),
+            changes: watch::Sender::default(),
+            persisted: watch::Sender::default(),
+            serving: OnceLock::new(),
+        }
+    }
+
+    /// Readers build snapshots on demand, so that a burst of changes never delays the driver.
+    fn snapshot(&self) -> Arc<Snapshot> {
+        let generation = self.view.generation();
+        let current = || {
+            let cached = self.cached.read().unwrap_or_else(PoisonError::into_inner);
+            cached
+                .as_ref()
+                .filter(|(built_at, _)| *built_at >= generation)
+                .map(|(_, snapshot)| Arc::clone(snapshot))
+        };
+        current().unwrap_or_else(|| {
+            let _building = self.building.lock().unwrap_or_else(PoisonError::into_inner);
+            current().unwrap_or_else(|| self.build_snapshot())
+        })
+    }
+
+    fn build_snapshot(&self) -> Arc<Snapshot> {
+        let generation = self.view.generation();
+        let (keys, records) = self.view.keys_and_records();
+        let snapshot = Arc::new(Snapshot::new(keys.into_iter().map(OperatorPublicKey).collect(), records));
+        *self.cached.write().unwrap_or_else(PoisonError::into_inner) =
+            Some((generation, Arc::clone(&snapshot)));
+        snapshot
+    }
+}
+
+impl LayerHandle for Replica {
+    fn notify(&self, notification: &Bytes, node: &Weak<Inner>) {
+        match Notification::decode(notification) {
+            Ok(Notification::Changed) => self.changes.send_replace(()),
+            Ok(Notification::Disk(progress)) => _ = self.persisted.send_replace(progress),
+            Ok(Notification::Reconcile { lot }) => {
+                if let Some(access) = Access::upgrade(node) {
+                    tokio::spawn(async move { access.reconcile_with_fleet(lot).await });
+                }
+            }
+            Err(error) => {
+                tracing::error!(target: "thane::driver", kind = "operator_unread", %error, "cannot decode a notification; this is a bug in thane, please report it");
+            }
+        }
+    }
+}
+
+/// A handle to the policies and tokens of the cluster. Clones are cheap.
+#[derive(Debug, Clone)]
+pub struct Access {
+    pub(super) node: Node,
+    pub(super) replica: Arc<Replica>,
+}
+
+/// The result of [`Access::submit`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Submitted {
+    /// What this member did with the records.
+    pub tally: Tally,
+    /// Whether the accepted records are on this member's disk. They are not if it has no storage.
+    pub is_durable: bool,
+    /// The failed members of this cell. They receive the records when they return.
+    pub failed_members: Vec<String>,
+    /// The cells that did not accept the records, each with the reason. Contacts deliver the records later.
+    pub missed_cells: BTreeMap<String, String>,
+}
+
+impl Submitted {
+    /// Turns rejected records into an error.
+    ///
+    /// # Errors
+    /// If this member rejected any of the records.
+    pub fn ensure_accepted(self) -> Result<Self, Error> {
+        let Tally { untrusted, forged, full, .. } = self.tally;
+        if forged > 0 {
+            Err(Error::invalid(format!("{forged} of the records have an invalid signature")))
+        } else if untrusted > 0 {
+            Err(Error::invalid(format!(
+                "{untrusted} of the records are signed by a key that is not in this member's operator_public_keys"
+            )))
+        } else if full > 0 {
+            Err(Error::conflict(format!(
+                "no room for {full} of the records: the maximum is {RECORDS_MAX} records and {} MiB, of which policies \
+                 and tokens may use {GRANTS_MAX} and {} MiB",
+                BYTES_MAX >> 20,
+                GRANT_BYTES_MAX >> 20
+            )))
+        } else {
+            Ok(self)
+        }
+    }
+}
+
+impl Node {
+    /// The policies and tokens of the cluster, or `None` without [`Builder::operator_keys`](crate::Builder::operator_keys).
+    pub fn access(&self) -> Option<Access> {
+        self.inner.operator.clone().map(|replica| Access { node: self.clone(), replica })
+    }
+}
+
+impl Access {
+    pub(super) fn upgrade(node: &Weak<Inner>) -> Option<Self> {
+        Node { inner: node.upgrade()? }.access()
+    }
+
+    /// Returns this member's current policies and tokens. It only clones an [`Arc`], except after a change.
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        self.replica.snapshot()
+    }
+
+    /// Returns how current the records are. While they are loading, an unknown token may yet turn out to be valid. Call
+    /// this before [`Access::snapshot`] to draw that conclusion.
+    pub fn freshness(&self) -> Freshness {
+        self.replica.view.freshness(self.node.now())
+    }
+
+    /// Waits until the records are no longer [loading](Access::freshness), for at most [`LOADING_WAIT_MAX`].
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if they are still loading, or the node has stopped.
+    pub async fn loaded(&self) -> Result<(), Error> {
+        let ensure_loaded = || {
+            let loading =
+                || Error::unavailable("this member is still loading the operator records; try again");
+            self.freshness().is_loaded().then_some(()).ok_or_else(loading)
+        };
+        loading::wait(LOADING_WAIT_MAX, ensure_loaded, |until| self.node.pause_until(until)).await
+    }
+
+    /// Returns a receiver that is woken when the records, the trusted keys or the freshness change. The expiry of a
+    /// token is not such a change.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.replica.changes.subscribe()
+    }
+
+    /// Returns sizes and counters.
+    pub fn status(&self) -> Status {
+        self.replica.view.status()
+    }
+
+    /// Replaces the trusted keys. The records of a removed key stop counting, except for its revocations. They stay on
+    /// the disk, and count again if the key returns.
+    ///
+    /// # Errors
+    /// If there are more than [`KEYS_MAX`] keys, or the node has stopped.
+    pub async fn trust(&self, keys: &[OperatorPublicKey]) -> Result<(), Error> {
+        self.command(Self::trust_command(keys)?).await.map(drop)
+    }
+
+    pub(crate) fn trust_command(keys: &[OperatorPublicKey]) -> Result<OperatorCommand, Error> {
+        if keys.len() > KEYS_MAX {
+            let count = keys.len();
+            return Err(Error::invalid(format!(
+                "{count} operator keys were given, but the maximum is {KEYS_MAX}"
+            )));
+        }
+        Ok(OperatorCommand::Trust { keys: keys.iter().map(|key| key.0).collect() })
+    }
+
+    /// Stores signed records, and spreads them to all members of all cells. Each record is accepted or rejected
+    /// independently: see [`Submitted::ensure_accepted`]. On return, the accepted records are in effect on this member,
+    /// and on its disk if it has one.
+    ///
+    /// # Errors
+    /// If the records cannot be written to the disk, or the node has stopped.
+    pub async fn submit(&self, records: &[Record]) -> Result<Submitted, Error> {
+        let (mut submitted, mut last_write) = (Submitted::default(), None);
+        for page in Record::pages(records) {
+            let (tally, number) = self.merge(page.to_vec()).await?;
+            submitted.tally += tally;
+            last_write = number;
+        }
+        if let Some(number) = last_write {
+            wait_for_disk(self.replica.persisted.subscribe(), number).await?;
+            submitted.is_durable = true;
+        }
+        if (submitted.tally.rejected() as usize) < records.len() {
+            let failed =
+                self.node.members().await.into_iter().filter(|member| member.status == crate::Status::Failed);
+            submitted.failed_members = failed.map(|member| member.name.to_string()).collect();
+            submitted.failed_members.sort_unstable();
+            submitted.missed_cells = self.deliver_to_fleet(records).await;
+        }
+        Ok(submitted)
+    }
+
+    pub(super) async fn merge(&self, records: Vec<Record>) -> Result<(Tally, Option<u64>), Error> {
+        match self.command(OperatorCommand::Merge { records }).await? {
+            OperatorAnswer::Merged { tally, number } => Ok((tally, number)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    pub(super) async fn command(&self, command: OperatorCommand) -> Result<OperatorAnswer, Error> {
+        let answer = self.node.command_layer(NUMBER, command.encode()).await?;
+        wire::decode(&answer).map_err(|error| unexpected(&error))
+    }
+}
+
+/// The error for a result that does not match the command. That is a bug in Thane, but must not crash the application.
+pub(super) fn unexpected(answer: &impl std::fmt::Debug) -> Error {
+    Error::internal(format!(
+        "unexpected result from the operator records: {answer:?}; this is a bug in Thane, please report it"
+    ))
+}
