@@ -3,10 +3,12 @@
 //! [`Settings::read`] runs at startup and on every reload. [`Settings::place`] runs only at startup, to resolve
 //! addresses and decode keys.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use thane::access::{OperatorPublicKey, limits::KEYS_MAX};
 use thane::{Detector, NAME_BYTES_MAX, NETWORKS_MAX, Network, Profile, Tags, USER_EVENT_BYTES_MAX};
 use thane_services::definition::Specs;
 
@@ -69,6 +71,8 @@ pub(super) struct Settings {
     pub(super) tags_file: Option<TagsFile>,
     pub(super) rpc_addr: String,
     pub(super) rpc_auth: Option<String>,
+    /// The keys whose policies and tokens this agent accepts. Without any, it does not replicate them.
+    pub(super) operator_keys: Vec<OperatorPublicKey>,
     pub(super) compression: bool,
     pub(super) broadcast_timeout: Duration,
     pub(super) leave_on_terminate: bool,
@@ -222,6 +226,7 @@ impl Settings {
             tags_file: own_files.tags.map(TagsFile::new),
             rpc_addr: config.text("rpc_addr").unwrap_or_default().to_owned(),
             rpc_auth: owned(config.text("rpc_auth")),
+            operator_keys: operator_keys(&config)?,
             compression: config.bool("enable_compression"),
             broadcast_timeout,
             leave_on_terminate: config.bool("leave_on_terminate"),
@@ -379,6 +384,20 @@ fn order(config: &Layer) -> (Vec<String>, u32) {
         names.map(|name: &str| name.trim().to_owned()).filter(|name: &String| !name.is_empty()).collect();
     let groups: u32 = u32::try_from(config.int("order_groups")).unwrap_or(u32::MAX);
     (names, if groups == 0 { 1 } else { groups })
+}
+
+/// Returns the trusted operator keys. One string may hold several comma-separated keys, as in the flag.
+fn operator_keys(config: &Layer) -> Result<Vec<OperatorPublicKey>, String> {
+    let given = config.list("operator_public_keys").iter().flat_map(|keys| keys.split(','));
+    let keys: Result<BTreeSet<_>, thane::Error> = given.map(str::parse).collect();
+    let keys = keys.map_err(|reason| format!("Invalid operator_public_keys: {reason}"))?;
+    if keys.len() > KEYS_MAX {
+        return Err(format!(
+            "Invalid operator_public_keys: {} are listed, but the maximum is {KEYS_MAX}",
+            keys.len()
+        ));
+    }
+    Ok(keys.into_iter().collect())
 }
 
 /// Returns the recording's size limit in bytes (it is configured in MiB), or `None` for the default.

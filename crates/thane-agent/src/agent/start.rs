@@ -273,6 +273,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
         .tags(tags)
         .profile(place.profile)
         .compression(settings.compression)
+        .operator_keys(settings.operator_keys.iter().copied())
         .dns_servers(&settings.dns_servers);
     if let Some(name) = &settings.node_name {
         builder = builder.name(name);

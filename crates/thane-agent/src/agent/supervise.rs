@@ -357,7 +357,8 @@ impl Supervisor<'_> {
         }
         self.replace_handlers(&new);
         self.replace_tags(&new).await;
-        let later = self.settings.changed_for_later(&new);
+        let mut later = self.settings.changed_for_later(&new);
+        later.extend(self.replace_operator_keys(&new).await);
         if later.is_empty() {
             info!(target: "agent", "configuration reloaded");
         } else {
@@ -376,6 +377,21 @@ impl Supervisor<'_> {
                     .to_owned())
             }
         }
+    }
+
+    /// Replaces the trusted operator keys. Returns the setting's name if the change takes a restart, as adding the first
+    /// key or removing the last one does.
+    async fn replace_operator_keys(&self, new: &Settings) -> Option<&'static str> {
+        match (self.running.agent.node.access(), &new.operator_keys[..]) {
+            (None, []) => {}
+            (None, _) | (Some(_), []) => return Some("operator_public_keys"),
+            (Some(access), keys) => {
+                if let Err(reason) = access.trust(keys).await {
+                    self.console.output(&format!("Failed to update operator_public_keys: {reason}"));
+                }
+            }
+        }
+        None
     }
 
     /// Routes future events to the new handlers. Events already queued for the old handlers still run, and run first.

@@ -175,6 +175,13 @@ pub(super) const KEYS: &[Key] = &[
     Key::new("rpc_auth", Kind::Secret, "Token that RPC clients must present.")
         .also(&["rpc_auth_key", "rpc_auth_token", "rpc_token"]),
     Key::new(
+        "operator_public_keys",
+        Kind::List,
+        "Public key from 'thane operator keygen'. The agent replicates the policies and tokens that it signs. Thane only.",
+    )
+    .flag(Topic::Apis, "operator-public-keys")
+    .reloads(),
+    Key::new(
         "start_join",
         Kind::List,
         "Address or DNS name of a member to join at startup. The agent exits if no member responds.",
