@@ -3,6 +3,7 @@
 import { each, h, say } from './dom.js';
 import { finder } from './find.js';
 import { mark } from './marks.js';
+import { preparedQueries } from './queries.js';
 import { byName, count, names, span } from './words.js';
 
 /** @param {import('./app.js').App} app */
@@ -10,9 +11,11 @@ export function services(app) {
   const { model } = app;
   const list = h('ul.services');
   const notice = h('p');
-  const element = h('section.list', { 'aria-label': 'Services' }, notice, list);
+  const queries = preparedQueries(app);
+  const element = h('section.list', { 'aria-label': 'Services' }, notice, list, queries.element);
 
   function draw() {
+    queries.draw();
     const warning = freshness(model.catalog);
     say(notice, warning);
     notice.hidden = !warning;

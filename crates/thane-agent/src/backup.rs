@@ -23,7 +23,7 @@ use self::records::Record;
 pub(crate) use self::summary::Summary;
 
 /// The version of the format that this release writes.
-const FORMAT: u64 = 2;
+const FORMAT: u64 = 3;
 /// Maximum size of a backup's data before compression. A restore holds all of it in memory.
 pub(crate) const BYTES_MAX: u64 = 4 << 30;
 /// The store has this key while a restore is incomplete.
@@ -40,6 +40,8 @@ pub(crate) struct Backup {
     pub(crate) topics: Option<Vec<TopicHistory>>,
     /// The external nodes, services and checks, as the system store has them.
     pub(crate) catalog: Option<Vec<StoreKey>>,
+    /// The prepared queries, as the system store has them.
+    pub(crate) queries: Option<Vec<StoreKey>>,
 }
 
 /// Where and when a backup was taken.

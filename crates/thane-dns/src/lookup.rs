@@ -9,6 +9,7 @@ use domain::base::iana::{Class, Rcode, Rtype};
 use domain::base::{Serial, Ttl};
 use domain::rdata::{A, Aaaa, Cname, Ns, Ptr, Soa, Srv, Txt};
 use thane::services::catalog::Node;
+use thane::services::prepared::Match;
 use thane::services::{Health, Index, Instance, Subject};
 
 use crate::Name;
@@ -35,6 +36,14 @@ const VISITS_MAX: usize = 20_000;
 pub(crate) fn reply(query: &Query, index: &Index, zone: &Zone, turn: usize) -> Reply {
     let records_max = query.answer_bytes_max / RECORD_BYTES_MIN + 1;
     Lookup { index, zone, turn, records_max, visits: Cell::new(0) }.reply(query)
+}
+
+/// Returns the reply to a query whose name stands for these instances, in this order.
+pub(crate) fn reply_with(matches: &[Match], query: &Query, index: &Index, zone: &Zone) -> Reply {
+    let records_max = query.answer_bytes_max / RECORD_BYTES_MIN + 1;
+    let lookup = Lookup { index, zone, turn: 0, records_max, visits: Cell::new(0) };
+    let instances = matches.iter().map(|found| (&found.instance, found.instance.health()));
+    lookup.reply_of(lookup.instances(instances, query.rtype, 0))
 }
 
 /// The state of one query.
@@ -93,6 +102,10 @@ impl Lookup<'_> {
                 found => found,
             },
         };
+        self.reply_of(found)
+    }
+
+    fn reply_of(&self, found: Found) -> Reply {
         let (rcode, answers) = match found {
             Found::Records(answers) => (Rcode::NOERROR, answers),
             Found::Nothing => (Rcode::NXDOMAIN, Vec::new()),
@@ -149,7 +162,16 @@ impl Lookup<'_> {
                 self.visit();
             }
         });
-        let mut healthy = self.healthy(instances, tag).peekable();
+        self.instances(self.healthy(instances, tag), rtype, aliases)
+    }
+
+    fn instances<'i>(
+        &self,
+        healthy: impl Iterator<Item = (&'i Instance, Health)>,
+        rtype: Rtype,
+        aliases: usize,
+    ) -> Found {
+        let mut healthy = healthy.peekable();
         if healthy.peek().is_none() {
             return Found::Nothing;
         }

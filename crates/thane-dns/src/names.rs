@@ -16,6 +16,8 @@ pub(crate) enum QueryName {
     Origin,
     /// The instances of a service, filtered by the tag unless it is empty.
     Service { name: String, tag: String },
+    /// The result of a prepared query. The name is lowercase.
+    Prepared(String),
     /// A node.
     Node(String),
     /// The address in the name.
@@ -45,7 +47,7 @@ impl QueryName {
         }
         let is_service = |label: &String| label.eq_ignore_ascii_case("service");
         let is_kind = |label: &String| {
-            is_service(label) || ["node", "addr"].iter().any(|kind| label.eq_ignore_ascii_case(kind))
+            is_service(label) || ["node", "addr", "query"].iter().any(|kind| label.eq_ignore_ascii_case(kind))
         };
         let is_short = |label: &String| rtype == Rtype::SRV && label.starts_with('_');
         let Some(at) = labels.iter().rposition(|label| is_kind(label) || is_short(label)) else {
@@ -67,6 +69,13 @@ impl QueryName {
         match (&*kind, before) {
             (_, []) => Self::Branch,
             ("node", labels) => Self::Node(labels.join(".")),
+            ("query", [protocol]) if protocol.eq_ignore_ascii_case("_tcp") => Self::Branch,
+            ("query", [name @ .., protocol])
+                if protocol.starts_with('_') && name.first().is_some_and(|label| label.starts_with('_')) =>
+            {
+                Self::Prepared(name.join(".")[1..].to_ascii_lowercase())
+            }
+            ("query", labels) => Self::Prepared(labels.join(".").to_ascii_lowercase()),
             ("addr", [digits]) => address(digits).map_or(Self::Nothing, Self::Address),
             ("addr", _) => Self::Nothing,
             (_, [name, tag]) if name.starts_with('_') && tag.starts_with('_') => {
@@ -162,6 +171,10 @@ mod tests {
             ("0a000001.x.addr.consul", QueryName::Nothing),
             ("web.service.dc2.consul", QueryName::OtherDatacenter("dc2".to_owned())),
             ("web.service.dc1.x.consul", QueryName::Nothing),
+            ("A.Web.query.dc1.consul", QueryName::Prepared("a.web".to_owned())),
+            ("_web._tcp.query.consul", QueryName::Prepared("web".to_owned())),
+            ("query.service.consul", service("query", "")),
+            ("_tcp.query.consul", QueryName::Branch),
             ("service.consul", QueryName::Branch),
             ("addr.dc1.consul", QueryName::Branch),
             ("DC1.consul", QueryName::Branch),

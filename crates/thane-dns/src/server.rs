@@ -7,6 +7,7 @@
 mod counts;
 mod datacenters;
 mod packets;
+mod prepared;
 mod responder;
 
 use std::io;
@@ -15,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::Node;
-use thane::cells::Cells;
 use thane::services::Catalog;
+use thane::services::prepared::Origin;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -82,20 +83,20 @@ impl Server {
         Self::start_with(addr, settings, catalog, None).await
     }
 
-    /// Like [`Server::start`], but uses a node's catalog. Queries for other datacenters are forwarded to the cells with
-    /// those names.
+    /// Like [`Server::start`], but uses a node's catalog. It executes prepared queries, and forwards queries for other
+    /// datacenters to the cells with those names.
     ///
     /// # Errors
     /// If the settings are invalid, or the address cannot be bound.
     pub async fn start_on(addr: SocketAddr, settings: Settings, node: &Node) -> Result<Self, StartError> {
-        Self::start_with(addr, settings, node.services().catalog().clone(), Some(node.cells())).await
+        Self::start_with(addr, settings, node.services().catalog().clone(), Some(node)).await
     }
 
     async fn start_with(
         addr: SocketAddr,
         settings: Settings,
         catalog: Catalog,
-        cells: Option<Cells>,
+        node: Option<&Node>,
     ) -> Result<Self, StartError> {
         let zone = Zone::new(settings)?;
         let (packets, streams, addr) =
@@ -103,7 +104,8 @@ impl Server {
         if let Some(own) = zone.settings.recursors.iter().find(|it| **it == addr) {
             return Err(StartError::OwnRecursor(*own));
         }
-        let responder = Arc::new(Responder::new(catalog, zone, cells));
+        let responder =
+            Arc::new(Responder::new(catalog, zone, node.map(Node::cells)).with_prepared_queries(node));
         let counts = responder.counts.clone();
         let mut tasks = JoinSet::new();
         tasks.spawn(serve_packets(Arc::new(packets), Arc::clone(&responder)));
@@ -169,7 +171,7 @@ async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
                 unfinished => {
                     let (socket, responder) = (Arc::clone(&socket), Arc::clone(&responder));
                     waiting.spawn(async move {
-                        let answer = responder.finish(unfinished).await;
+                        let answer = responder.finish(unfinished, Origin::Client(route.client.ip())).await;
                         send(&socket, &answer, route, &responder.counts).await;
                     });
                 }
@@ -226,7 +228,9 @@ async fn serve_stream(mut stream: TcpStream, responder: &Responder) -> io::Resul
                 return Ok(());
             }
             Next::Answer(answer) => answer,
-            Next::Ask(unfinished) => responder.finish(*unfinished).await,
+            Next::Ask(unfinished) => {
+                responder.finish(*unfinished, Origin::Client(stream.peer_addr()?.ip())).await
+            }
         };
         responder.counts.answered(Transport::Tcp, &answer);
         timeout(IDLE_MAX, write_message(&mut stream, &answer)).await??;

@@ -23,6 +23,7 @@ mod index;
 mod kv;
 pub(crate) mod openapi;
 mod payload;
+pub(crate) mod prepared;
 mod reads;
 mod records;
 mod relays;
@@ -57,6 +58,7 @@ impl Shared {
     /// Creates the state, and starts to record the node's events.
     pub(crate) fn new(node: &thane::Node) -> Self {
         let events = events::Recent::follow(node);
+        node.services().prepared_queries().set_fallback(prepared::instances_in);
         Self {
             answers: reads::Answers::default(),
             relays: relays::Relays::default(),
@@ -103,6 +105,7 @@ pub(crate) fn routes(keys: KeysFrom) -> Router<Api> {
         .merge(events::routes())
         .merge(external::routes())
         .merge(health::routes())
+        .merge(prepared::routes())
         .merge(snapshot::routes())
         .merge(match keys {
             KeysFrom::Store => kv::routes(),

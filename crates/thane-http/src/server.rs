@@ -39,6 +39,7 @@ pub use self::observer::{Observer, Responded};
 pub use self::refusals::Refusal;
 use self::refusals::RefusalLog;
 pub use self::site::Site;
+use crate::consul::prepared;
 
 /// The pause after an operating system error, such as too many open files.
 const RETRY: Duration = Duration::from_millis(100);
@@ -185,7 +186,10 @@ impl Server {
 
     async fn converse(&self, transport: impl Transport, client: IpAddr) {
         let exchange = &Exchange::default();
-        let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
+        let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
+            if request.uri().path().starts_with(prepared::PATH) {
+                request.extensions_mut().insert(prepared::ClientIp(client));
+            }
             exchange.begin(&request);
             let responded =
                 self.site.observer().map(|observer| observer.begin(request.method(), request.uri()));

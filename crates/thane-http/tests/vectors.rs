@@ -32,4 +32,4 @@ macro_rules! ordered_topics {
 }
 
 ordered_topics! { cas "cas" sessions "sessions" transactions "transactions" consistent_keys "kv" }
-topics! { services checks maintenance health catalog external blocking errors agent kv events }
+topics! { services checks maintenance health catalog external blocking errors agent kv events queries }

@@ -54,6 +54,8 @@ pub mod service {
     /// DNS queries.
     pub const DNS: u8 = 6;
     pub(crate) const OPERATOR_RECORDS: u8 = 16;
+    /// The failover of prepared queries.
+    pub(crate) const INSTANCES: u8 = 7;
 }
 
 /// Timeout for calls to the library's own services. A call to an unreachable cell fails sooner.

@@ -193,6 +193,7 @@ pub(crate) fn start(
         },
         operator: operator
             .map(|view| layers.register(thane_core::operator::NUMBER, access::Replica::new(view))),
+        prepared_queries: crate::services::prepared::Shared::default(),
         topic_news: layers.signal(topics::NUMBER),
         calls: layers.register(calls::NUMBER, PendingCalls::default()),
         switchboard: layers.register(cells::NUMBER, Switchboard::default()),

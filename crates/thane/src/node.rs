@@ -93,6 +93,7 @@ pub(crate) struct Inner {
     pub(crate) directory: Directory,
     /// The operator records, if the node has operator keys.
     pub(crate) operator: Option<Arc<crate::access::Replica>>,
+    pub(crate) prepared_queries: crate::services::prepared::Shared,
     /// Pending calls between members, and the services that handle them.
     pub(crate) calls: Arc<PendingCalls>,
     /// The client of the authority.

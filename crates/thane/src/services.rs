@@ -20,11 +20,12 @@
 //!
 //! Every member with [`Builder::services`](crate::Builder::services) has the whole [`Catalog`], and only the owner of a
 //! service can change it. When a member fails, its services become critical immediately. When it leaves, they are removed.
-//! Services on machines without an agent are [`external`], and belong to the whole cluster.
+//! Services on machines without an agent are [`external`], and belong to the whole cluster. So do [`prepared`] queries.
 
 pub mod catalog;
 pub mod external;
 mod placement;
+pub mod prepared;
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, Read as _};
 use bytes::Bytes;
 use thane::consistent::{KeysBackup, Pair, Position};
 use thane::kv::Value;
-use thane::services::external;
+use thane::services::{external, prepared};
 use thane::topics::Words;
 use thane_wire::DecodeError;
 use thane_wire::rpc::KeyValue;
@@ -41,6 +41,9 @@ pub(super) enum Record {
     /// Starts the section of external services.
     Catalog,
     CatalogEntry(StoreKey),
+    /// Starts the section of prepared queries.
+    Queries,
+    Query(StoreKey),
 }
 
 wire! {
@@ -53,7 +56,9 @@ wire! {
         6 Topic { name, settings },
         7 Message(message),
         8 Catalog,
-        9 CatalogEntry(key)
+        9 CatalogEntry(key),
+        10 Queries,
+        11 Query(key)
     }
     struct StoreKey { key, value: Typed, expires }
     struct Message { publisher, number, time, payload }
@@ -105,6 +110,10 @@ pub(super) fn of(backup: Backup) -> Vec<Record> {
         records.push(Record::Catalog);
         records.extend(keys.into_iter().map(Record::CatalogEntry));
     }
+    if let Some(keys) = backup.queries {
+        records.push(Record::Queries);
+        records.extend(keys.into_iter().map(Record::Query));
+    }
     records
 }
 
@@ -133,6 +142,10 @@ impl Record {
             // Any other key would overwrite the system records of another feature.
             Self::CatalogEntry(key) => {
                 started(backup.catalog.as_mut().filter(|_| key.key.starts_with(external::PREFIX)))?.push(key);
+            }
+            Self::Queries => backup.queries = Some(Vec::new()),
+            Self::Query(key) => {
+                started(backup.queries.as_mut().filter(|_| key.key.starts_with(prepared::PREFIX)))?.push(key);
             }
         }
         Ok(())

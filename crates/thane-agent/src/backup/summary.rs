@@ -19,6 +19,7 @@ pub(crate) struct Summary {
     pub(crate) topics: Option<Vec<Topic>>,
     /// Each external node, service and check counts as one key.
     pub(crate) catalog: Option<Keys>,
+    pub(crate) queries: Option<Keys>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
@@ -55,6 +56,8 @@ impl Summary {
             Record::StoreKey(key) => started(self.store.as_mut())?.add(&key.key, size(&key.value)),
             Record::Catalog => self.catalog = Some(Keys::default()),
             Record::CatalogEntry(key) => started(self.catalog.as_mut())?.add(&key.key, size(&key.value)),
+            Record::Queries => self.queries = Some(Keys::default()),
+            Record::Query(key) => started(self.queries.as_mut())?.add(&key.key, size(&key.value)),
             Record::Topics => self.topics = Some(Vec::new()),
             Record::Topic { name, .. } => {
                 started(self.topics.as_mut())?.push(Topic { name, messages: 0, bytes: 0 });

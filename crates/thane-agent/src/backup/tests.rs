@@ -47,6 +47,7 @@ fn sample() -> Backup {
             TopicHistory { name: "empty".to_owned(), settings: Words::new(), messages: Vec::new() },
         ]),
         catalog: None,
+        queries: None,
     }
 }
 
@@ -54,6 +55,15 @@ fn sample_with_catalog() -> Backup {
     let node =
         StoreKey { key: "catalog/db/node".into(), value: Value::Register("opaque".into()), expires: None };
     Backup { manifest: Manifest { format: 2, ..sample().manifest }, catalog: Some(vec![node]), ..sample() }
+}
+
+fn sample_with_queries() -> Backup {
+    let query = StoreKey { key: "query/1".into(), value: Value::Register("opaque".into()), expires: None };
+    Backup {
+        manifest: Manifest { format: 3, ..sample().manifest },
+        queries: Some(vec![query]),
+        ..sample_with_catalog()
+    }
 }
 
 fn written(backup: Backup) -> Vec<u8> {
@@ -74,6 +84,7 @@ fn a_backup_is_read_as_it_was_written() {
     for backup in [
         sample(),
         sample_with_catalog(),
+        sample_with_queries(),
         Backup { store: Some(Vec::new()), ..without_data.clone() },
         without_data,
     ] {
@@ -94,6 +105,20 @@ fn a_file_of_the_first_format_is_still_read() {
 fn the_catalog_section_cannot_contain_other_system_records() {
     let mut backup = sample_with_catalog();
     backup.catalog.as_mut().unwrap()[0].key = "removed/a/a/node".into();
+    assert!(Backup::read(&written(backup)[..]).unwrap_err().to_string().contains("outside its section"));
+}
+
+#[test]
+fn the_first_records_of_prepared_queries_are_still_read() {
+    let section = b"\xf0\xc6\0\0\0\x01\x0a\xf0\xc6\0\0\0\x18\x0b\xa7query/1\x81\xa5Value\xa6opaque\xc0";
+    let backup = read_unverified(&[&records::header(0), &section[..]].concat()).unwrap();
+    assert_eq!(backup.queries, sample_with_queries().queries);
+}
+
+#[test]
+fn the_section_of_queries_cannot_contain_other_system_records() {
+    let mut backup = sample_with_queries();
+    backup.queries.as_mut().unwrap()[0].key = "catalog/a/node".into();
     assert!(Backup::read(&written(backup)[..]).unwrap_err().to_string().contains("outside its section"));
 }
 
@@ -143,7 +168,7 @@ fn other_kinds_of_files_are_recognized() {
         (&b""[..], "empty"),
         (br#"{"key":"a","value":"1"}"#, "thane kv import"),
         (&of_consul, "consul kv export"),
-        (&later, "format 3"),
+        (&later, "format 4"),
     ] {
         assert!(refusal(file).contains(advice), "{}", refusal(file));
     }

@@ -5,9 +5,14 @@ use std::collections::BTreeMap;
 use super::finding::{Finding, Severity};
 use super::view::View;
 
-/// Reports the cluster's unhealthy services.
+/// Reports the cluster's unhealthy services, and prepared queries that have lost their name.
 pub(super) fn of_cluster(view: &View) -> impl Iterator<Item = Finding> {
-    view.sections("service_failing").map(unhealthy)
+    let shadowed = view.section("replica_shadowed_queries").iter().map(|(id, name)| {
+        let what = "two partitions each created a prepared query with this name, and only the newer query has it now";
+        let remedy = format!("Compare them in /v1/query. To keep the newer query, delete /v1/query/{id}; otherwise delete the newer one.");
+        Finding::new(Severity::Warning, "query-shadowed", format!("query {name}"), what, remedy)
+    });
+    view.sections("service_failing").map(unhealthy).chain(shadowed)
 }
 
 /// Reports problems with this agent's own checks and services.

@@ -11,7 +11,7 @@ use thane_http::{Observer, Refusal, Responded};
 use super::text::{Histogram, Text};
 
 /// The values of the `route` label, except for `other`. Clients choose the rest of a path, so it must not become a label.
-const ROUTES: [&str; 30] = [
+const ROUTES: [&str; 31] = [
     "/v1/kv",
     "/v1/txn",
     "/v1/session",
@@ -22,6 +22,7 @@ const ROUTES: [&str; 30] = [
     "/v1/event",
     "/v1/coordinate",
     "/v1/snapshot",
+    "/v1/query",
     "/v1/sd",
     "/v1/thane/kv",
     "/v1/thane/shared",

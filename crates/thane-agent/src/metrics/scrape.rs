@@ -14,7 +14,7 @@ use thane_services::{Counters, Registry};
 use super::raft::Raft;
 use super::requests::{self, HttpRequests};
 use super::text::Text;
-use super::{Metrics, replicas};
+use super::{Metrics, prepared_queries, replicas};
 use crate::replicas::Replicas;
 
 /// The parts of the agent that a scrape reads. Each is set when it starts, and a part that is turned off has no metrics.
@@ -58,6 +58,11 @@ impl Metrics {
         if let Some(registry) = registry.get() {
             let states: Vec<Health> = registry.checks().iter().map(|own| own.check.health).collect();
             write_checks(&mut text, &states, registry.counters());
+        }
+        if let Some(node) = registry.get().and(node.get()) {
+            let queries = node.services().prepared_queries();
+            let stored = queries.snapshot().ok().map(|(stored, _)| stored);
+            prepared_queries::write(&mut text, stored.as_deref(), queries.counters());
         }
         if let Some(http) = http.get() {
             http.write(&mut text);

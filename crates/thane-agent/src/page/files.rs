@@ -41,7 +41,7 @@ macro_rules! file {
     };
 }
 
-static FILES: [File; 32] = [
+static FILES: [File; 33] = [
     file!("index.html"),
     file!("about_key.js"),
     file!("about_member.js"),
@@ -63,6 +63,7 @@ static FILES: [File; 32] = [
     file!("model.js"),
     file!("overview.js"),
     file!("pen.js"),
+    file!("queries.js"),
     file!("services.js"),
     file!("store.js"),
     file!("story.js"),

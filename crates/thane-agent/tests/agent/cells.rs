@@ -113,7 +113,7 @@ fn a_cluster_is_divided_while_it_runs() {
     assert_eq!(succeeds(&rest, "members -status=alive").lines().count(), 2);
 }
 
-fn http(address: &str, request: &str, body: &str) -> String {
+pub(crate) fn http(address: &str, request: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     write!(stream, "{request} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();

@@ -40,6 +40,7 @@ mod order;
 mod own_host;
 #[cfg(target_os = "linux")]
 mod package;
+mod prepared_queries;
 mod queries;
 mod recorded;
 mod reload;

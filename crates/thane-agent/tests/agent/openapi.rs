@@ -280,9 +280,20 @@ fn consul_services(client: &mut Client, agent: &Served) {
            200 GET /v1/catalog/connect/web
            200 GET /v1/catalog/gateway-services/web
            200 GET /v1/connect/intentions
-           200 GET /v1/config/service-defaults
-           200 GET /v1/query"#,
+           200 GET /v1/config/service-defaults"#,
     );
+    let query = r#"{"Name": "nearest", "Service": {"Service": "consul", "Near": "_agent", "Failover": {"NearestN": 2}}}"#;
+    let created = client.call(agent, &format!("200 POST /v1/query {query}"));
+    let script = format!(
+        "200 GET /v1/query
+         200 GET /v1/query/ID
+         200 PUT /v1/query/ID {query}
+         200 GET /v1/query/nearest/explain
+         200 GET /v1/query/nearest/execute?limit=1
+         200 DELETE /v1/query/ID
+         404 GET /v1/query/nearest/execute"
+    );
+    client.run(agent, &script.replace("ID", created["ID"].as_str().unwrap()));
 }
 
 fn consul_locks(client: &mut Client, agent: &Served) {

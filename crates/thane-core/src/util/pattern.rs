@@ -18,7 +18,7 @@ use std::fmt;
 
 use regex::{Regex, RegexBuilder};
 
-use translate::{NESTING_MAX, translate};
+use translate::{Capture, NESTING_MAX, translate};
 
 /// Maximum length of an expression, in bytes. Expressions in queries are much shorter.
 const EXPRESSION_BYTES_MAX: usize = 8 << 10;
@@ -60,6 +60,21 @@ impl Pattern {
         Self::compile(expression, COMPILED_BYTES_MAX)
     }
 
+    /// Like [`Pattern::new`], for use with [`Pattern::groups`].
+    ///
+    /// # Errors
+    /// Same as [`Pattern::new`].
+    pub fn capturing(expression: &str) -> Result<Self, PatternError> {
+        Self::compile_with(expression, COMPILED_BYTES_MAX, Capture::Yes)
+    }
+
+    /// Returns the first match, followed by the text of each group if the pattern is [capturing](Pattern::capturing). A group that took
+    /// no part in the match is empty. Without a match, the list is empty.
+    pub fn groups<'t>(&self, text: &'t str) -> Vec<&'t str> {
+        let Some(groups) = self.regex.captures(text) else { return Vec::new() };
+        groups.iter().map(|group| group.map_or("", |group| group.as_str())).collect()
+    }
+
     /// Compiles an expression anchored the way Serf anchors `members-filtered` expressions: by prepending `^` and
     /// appending `$` as text. A top-level alternation is therefore anchored only at its outer ends. (Serf: `ipc.go`,
     /// handleMembersFiltered.)
@@ -78,12 +93,16 @@ impl Pattern {
     }
 
     fn compile(expression: &str, bytes_max: usize) -> Result<Self, PatternError> {
+        Self::compile_with(expression, bytes_max, Capture::No)
+    }
+
+    fn compile_with(expression: &str, bytes_max: usize, capture: Capture) -> Result<Self, PatternError> {
         if expression.len() > EXPRESSION_BYTES_MAX {
             return Err(PatternError::whole(
                 "the expression is longer than 8192 bytes; use several shorter ones",
             ));
         }
-        let compiled = RegexBuilder::new(&translate(expression)?)
+        let compiled = RegexBuilder::new(&translate(expression, capture)?)
             .size_limit(bytes_max)
             .dfa_size_limit(SEARCH_BYTES_MAX)
             .nest_limit(CRATE_NESTING_MAX)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use thane::Node;
 use thane::cells::{Cells, Serving, service};
+use thane::services::prepared::Origin;
 
 use super::responder::{Next, Responder};
 use crate::query::Transport;
@@ -27,7 +28,8 @@ pub(super) async fn ask(cells: &Cells, cell: &str, question: &[u8], transport: T
 /// # Errors
 /// If the settings are invalid.
 pub fn answer_cells(node: &Node, settings: Settings) -> Result<Serving, SettingsError> {
-    let responder = Arc::new(Responder::new(node.services().catalog().clone(), Zone::new(settings)?, None));
+    let responder = Responder::new(node.services().catalog().clone(), Zone::new(settings)?, None);
+    let responder = Arc::new(responder.with_prepared_queries(Some(node)));
     Ok(node.cells().serve(service::DNS, move |request| {
         let responder = Arc::clone(&responder);
         async move {
@@ -35,7 +37,7 @@ pub fn answer_cells(node: &Node, settings: Settings) -> Result<Serving, Settings
             match responder.begin(question, if *transport == 0 { Transport::Udp } else { Transport::Tcp }) {
                 Next::Nothing => Err("the request is not a valid DNS query".to_owned()),
                 Next::Answer(answer) => Ok(answer.into()),
-                Next::Ask(unfinished) => Ok(responder.finish(*unfinished).await.into()),
+                Next::Ask(unfinished) => Ok(responder.finish(*unfinished, Origin::OtherCell).await.into()),
             }
         }
     }))

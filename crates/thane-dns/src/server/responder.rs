@@ -1,15 +1,18 @@
 //! Turns queries into responses, using recursors if any are configured.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use domain::base::iana::Rcode;
+use thane::Node;
 use thane::cells::Cells;
+use thane::services::prepared::{Origin, PreparedQueries};
 use thane::services::{Catalog, Index};
 use tokio::time::timeout;
 
-use super::{RequestCounts, datacenters};
+use super::{RequestCounts, datacenters, prepared};
 use crate::lookup;
 use crate::names::{QueryName, other_datacenter};
 use crate::query::{Query, Transport};
@@ -30,6 +33,7 @@ pub(super) struct Responder {
     catalog: Catalog,
     zone: Zone,
     cells: Option<Cells>,
+    queries: Option<PreparedQueries>,
     recursors: Recursors,
     turns: Turns,
     pub(super) counts: RequestCounts,
@@ -53,6 +57,8 @@ pub(super) enum Unfinished {
     Loading { query: Query, question: Vec<u8> },
     /// The question is for another cell.
     Cell { query: Query, question: Vec<u8>, cells: Cells, cell: String },
+    /// The name stands for a prepared query.
+    Prepared { query: Query, queries: PreparedQueries, name: String, subnet: Option<IpAddr> },
     /// The query is for another domain, so a recursor provides the whole response.
     Whole { query: Query, question: Vec<u8> },
     /// The response needs the addresses of its host names.
@@ -62,7 +68,19 @@ pub(super) enum Unfinished {
 impl Responder {
     pub(super) fn new(catalog: Catalog, zone: Zone, cells: Option<Cells>) -> Self {
         let recursors = Recursors::new(zone.settings.recursors.clone());
-        Self { catalog, zone, cells, recursors, turns: Turns::default(), counts: RequestCounts::default() }
+        Self {
+            catalog,
+            zone,
+            cells,
+            queries: None,
+            recursors,
+            turns: Turns::default(),
+            counts: RequestCounts::default(),
+        }
+    }
+
+    pub(super) fn with_prepared_queries(self, node: Option<&Node>) -> Self {
+        Self { queries: node.map(|node| node.services().prepared_queries()), ..self }
     }
 
     pub(super) fn begin(&self, question: &[u8], transport: Transport) -> Next {
@@ -89,6 +107,19 @@ impl Responder {
             }
             Err(_) => return Next::Ask(Box::new(Unfinished::Loading { query, question: question.to_vec() })),
         };
+        // The catalog has no such name, so other lookups never pay for this check.
+        if reply.rcode == Rcode::NXDOMAIN
+            && let Some(queries) = &self.queries
+            && let QueryName::Prepared(name) = QueryName::read(&query.name, query.rtype, &self.zone)
+        {
+            let subnet = prepared::client_subnet(question);
+            return Next::Ask(Box::new(Unfinished::Prepared {
+                query,
+                queries: queries.clone(),
+                name,
+                subnet,
+            }));
+        }
         if !self.recursors.is_empty() {
             let is_foreign = || {
                 let queried = QueryName::read(&query.name, query.rtype, &self.zone);
@@ -105,7 +136,7 @@ impl Responder {
         Next::Answer(reply.encode(&query, &self.zone))
     }
 
-    pub(super) async fn finish(&self, mut unfinished: Unfinished) -> Vec<u8> {
+    pub(super) async fn finish(&self, mut unfinished: Unfinished, origin: Origin) -> Vec<u8> {
         if let Unfinished::Loading { query, question } = &unfinished
             && self.catalog.loaded_within(self.zone.settings.patience).await.is_ok()
         {
@@ -125,20 +156,32 @@ impl Responder {
                 let answer = self.recursors.ask(&question, query.transport(), query.answer_bytes_max).await;
                 answer.unwrap_or_else(|| self.failure(&query))
             }
-            Unfinished::Hosts { query, mut reply } => {
-                let resolving = async {
-                    let open = reply.answers.iter_mut().filter(|record| record.unresolved.is_some());
-                    for record in open.take(HOSTS_MAX) {
-                        if let Some((host, rtype)) = record.unresolved.take() {
-                            record.addresses = self.recursors.addresses(&host, rtype).await;
-                        }
-                    }
-                };
-                // Clients can resolve any remaining names themselves.
-                _ = timeout(HOSTS_TIME_MAX, resolving).await;
-                reply.encode(&query, &self.zone)
+            Unfinished::Prepared { query, queries, name, subnet } => {
+                let origin = subnet.map_or(origin, Origin::Client);
+                let (reply, zone) =
+                    prepared::reply(&queries, &name, origin, &query, (&self.catalog, &self.zone)).await;
+                self.with_hosts(reply).await.encode(&query, &zone)
             }
+            Unfinished::Hosts { query, reply } => self.with_hosts(reply).await.encode(&query, &self.zone),
         }
+    }
+
+    /// Adds the addresses of host names in other domains.
+    async fn with_hosts(&self, mut reply: Reply) -> Reply {
+        if self.recursors.is_empty() {
+            return reply;
+        }
+        let resolving = async {
+            let open = reply.answers.iter_mut().filter(|record| record.unresolved.is_some());
+            for record in open.take(HOSTS_MAX) {
+                if let Some((host, rtype)) = record.unresolved.take() {
+                    record.addresses = self.recursors.addresses(&host, rtype).await;
+                }
+            }
+        };
+        // Clients can resolve any remaining names themselves.
+        _ = timeout(HOSTS_TIME_MAX, resolving).await;
+        reply
     }
 
     /// Returns SERVFAIL, which makes a resolver try again or use another server.

@@ -11,16 +11,14 @@ use crate::params::Name;
 use crate::{Api, ApiError};
 
 const NO_MESH: &str = "there is no service mesh: use TLS between your services";
-const NO_QUERIES: &str = "there are no prepared queries: use health/service with near, tag or filter";
 const NO_ENTRIES: &str = "there are no configuration entries, which only a service mesh needs";
 const NO_LOG: &str = "the log is not served over HTTP: see thane monitor";
 
 /// The unsupported parts of Consul's API, each with an explanation.
-const ABSENT: [(&str, &str); 5] = [
+const ABSENT: [(&str, &str); 4] = [
     ("connect", NO_MESH),
     ("agent/connect", NO_MESH),
     ("discovery-chain", "there is no service mesh: use health/service"),
-    ("query", NO_QUERIES),
     ("operator", "there are no servers to operate: see thane order and thane keys"),
 ];
 
@@ -31,7 +29,6 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/agent/token/{*rest}", any(no_acl))
         .route("/v1/agent/monitor", any(async || absent(NO_LOG)))
         .route("/v1/connect/intentions", get(empty).fallback(async || absent(NO_MESH)))
-        .route("/v1/query", get(empty).fallback(async || absent(NO_QUERIES)))
         .route("/v1/config", any(async || absent(NO_ENTRIES)))
         .route("/v1/config/{*name}", any(entries));
     ABSENT.into_iter().fold(routes, |routes, (path, reason)| {
@@ -72,9 +69,6 @@ mod tests {
             ("GET", "/v1/config/service-defaults", 200, "[]"),
             ("GET", "/v1/config/service-defaults/web", 501, "configuration entries"),
             ("PUT", "/v1/config", 501, "configuration entries"),
-            ("GET", "/v1/query", 200, "[]"),
-            ("POST", "/v1/query", 501, "health/service"),
-            ("GET", "/v1/query/web/execute", 501, "health/service"),
             ("GET", "/v1/operator/raft/configuration", 501, "thane order"),
             ("GET", "/v1/snapshot", 501, "backups"),
             ("PUT", "/v1/snapshot", 501, "backups"),

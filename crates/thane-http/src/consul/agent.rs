@@ -2,6 +2,7 @@
 
 mod checks;
 mod services;
+mod wan;
 
 use std::collections::BTreeMap;
 
@@ -142,8 +143,10 @@ async fn version(State(api): State<Api>) -> Result<Response, ApiError> {
 }
 
 async fn members(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
-    // The WAN pool contains only Consul servers, and Thane has none.
-    let members = if params.has("wan") { Vec::new() } else { api.node().members().await };
+    if params.has("wan") {
+        return blocking::json(&wan::members(&api).await?);
+    }
+    let members = api.node().members().await;
     blocking::json(&members.iter().map(|it| member_entry(&api, it)).collect::<Vec<_>>())
 }
 

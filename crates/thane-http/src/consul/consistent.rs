@@ -18,6 +18,7 @@ use thane::Freshness;
 use thane::consistent::{ConsistentError, ConsistentKv, ConsistentStore, Scope, Why};
 use tokio::time::{Instant, sleep_until};
 
+pub(super) use self::sessions::ensure_session_names_node;
 use super::blocking::{self, Answer};
 use super::payload::{KNOWN_LEADER, LAST_CONTACT, Payload};
 use crate::{Api, ApiError, Params, Parts};

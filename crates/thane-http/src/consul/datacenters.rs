@@ -10,20 +10,25 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use thane::cells::{BODY_BYTES_MAX, CallError, Serving, service};
+use thane::cells::{BODY_BYTES_MAX, CallError, Cells, Serving, service};
 use tower_service::Service as _;
 
+use super::consistent::ensure_session_names_node;
 use crate::{Api, ApiError, Params};
 
 /// Longer than any blocking query. A cell that goes silent is noticed within seconds.
 const PATIENCE: Duration = Duration::from_secs(660);
-/// The paths that apply to a whole datacenter. Consul ignores `dc` on agent-local paths.
-const FORWARDED: [&str; 9] = [
+/// The paths on which Consul ignores `dc`, even if it names no datacenter.
+const AGENT_LOCAL: [&str; 4] =
+    ["/v1/agent/", "/v1/catalog/datacenters", "/v1/coordinate/datacenters", "/v1/event/list"];
+/// The paths that apply to a whole datacenter.
+const FORWARDED: [&str; 10] = [
     "/v1/catalog/",
     "/v1/coordinate/node",
     "/v1/event/fire/",
     "/v1/health/",
     "/v1/kv",
+    "/v1/query",
     "/v1/sd/",
     "/v1/session/",
     "/v1/status/",
@@ -58,6 +63,20 @@ fn is_forwarded(path: &str) -> bool {
     FORWARDED.iter().any(|prefix| path.starts_with(prefix))
 }
 
+/// Sends a GET request to a cell, and returns the status and the body of the response.
+pub(super) async fn get(
+    cells: &Cells,
+    cell: &str,
+    uri: String,
+    patience: Duration,
+) -> Result<(u16, Body), thane::Error> {
+    let message =
+        encode(&RequestHead { method: "GET".to_owned(), uri }, &[]).map_err(thane::Error::internal)?;
+    let response = cells.call(cell, service::HTTP, message, patience).await?;
+    let (ResponseHead { status, .. }, body) = decode(&response).map_err(thane::Error::internal)?;
+    Ok((status, body))
+}
+
 impl Api {
     /// Lists the datacenters with the local one first, because Consul lists the nearest first.
     pub(crate) fn datacenters(&self) -> Vec<String> {
@@ -72,8 +91,14 @@ impl Api {
         else {
             return Ok(None);
         };
+        if AGENT_LOCAL.iter().any(|prefix| path.starts_with(prefix)) {
+            return Ok(None);
+        }
         let cell =
             self.node().cells().get(name).ok_or_else(|| ApiError::internal("No path to datacenter"))?;
+        if path == "/v1/snapshot" {
+            return Err(ApiError::internal(format!("Snapshots are not forwarded; use an agent in {name}")));
+        }
         Ok(is_forwarded(path).then_some(cell.name))
     }
 
@@ -89,6 +114,7 @@ impl Api {
                 "A request to another datacenter is limited to 1 MiB",
             )
         })?;
+        ensure_session_names_node(request.uri.path(), &body)?;
         // The token is this agent's secret.
         let query = request.uri.query().unwrap_or_default().split('&').filter(|it| !it.starts_with("token="));
         let uri = format!("{}?{}", request.uri.path(), query.collect::<Vec<_>>().join("&"));
@@ -116,7 +142,10 @@ impl Api {
             let mut routes = routes.clone();
             async move {
                 let (RequestHead { method, uri }, body) = decode(&message)?;
-                let request = Request::builder().method(&*method).uri(uri).body(body).ok();
+                let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| error.to_string())?;
+                // Earlier releases forward such a request unchecked.
+                ensure_session_names_node(uri.split('?').next().unwrap_or_default(), &body).map_err(|refusal| refusal.text)?;
+                let request = Request::builder().method(&*method).uri(uri).body(Body::from(body)).ok();
                 let request = request
                     .filter(|it| is_forwarded(it.uri().path()))
                     .ok_or("this request cannot be forwarded between datacenters")?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::put;
 use bytes::Bytes;
@@ -29,7 +30,9 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn routes() -> Router<Api> {
     let route = |action: Action| {
-        put(async move |State(api): State<Api>, Content(body): Content| handle(&api, action, body).await)
+        put(async move |State(api): State<Api>, head: Parts, Content(body): Content| {
+            handle(&api, action, &head, body).await
+        })
     };
     Router::new()
         .route("/v1/catalog/register", route(Action::Register))
@@ -75,10 +78,16 @@ impl Targets {
     }
 }
 
-async fn handle(api: &Api, action: Action, body: Bytes) -> Result<Response, ApiError> {
+async fn handle(api: &Api, action: Action, head: &Parts, body: Bytes) -> Result<Response, ApiError> {
     let change = request::catalog_change(&body)?;
     if !change.datacenter.is_empty() && change.datacenter != api.settings().datacenter {
-        return Err(ApiError::internal("No path to datacenter"));
+        let cells = api.node().cells();
+        if cells.own().is_none_or(|own| own.name == change.datacenter)
+            || !cells.all().await.map_err(ApiError::internal)?.contains(&change.datacenter)
+        {
+            return Err(ApiError::internal("No path to datacenter"));
+        }
+        return Box::pin(api.forward(&change.datacenter, head, body.into())).await;
     }
     if action == Action::Register {
         change.ensure_registrable()?;

@@ -1,6 +1,7 @@
 //! The description of Consul's API in `/openapi.json`. Tests compare it with the routes and with real responses.
 
 mod endpoints;
+mod prepared;
 mod schemas;
 
 use crate::openapi::Document;
@@ -8,7 +9,7 @@ use crate::openapi::schema::{boolean, duration, integer, list, one_of, string};
 
 pub(crate) fn describe(api: &mut Document) {
     api.introduce(
-        "The agent serves the parts of Consul's HTTP API that cover service discovery, health checks, events, keys, sessions and \
+        "The agent serves the parts of Consul's HTTP API that cover service discovery, health checks, prepared queries, events, keys, sessions and \
          locks, so Consul clients work unmodified.",
     );
     api.introduce(
@@ -22,6 +23,7 @@ pub(crate) fn describe(api: &mut Document) {
     parameters(api);
     errors(api);
     endpoints::describe(api);
+    prepared::describe(api);
     schemas::define(api);
 }
 
@@ -62,7 +64,7 @@ fn parameters(api: &mut Document) {
 
     api.parameter("note", string(), "The output to record for the check.");
     api.presence_flag("prune", "Also remove the member from the member list immediately.");
-    api.presence_flag("wan", "List the WAN pool, which is always empty.");
+    api.presence_flag("wan", "List the contacts of every cell instead, as `NAME.CELL`.");
 
     api.presence_flag("keys", "Treat the key as a prefix, and return only the names of matching keys.");
     api.presence_flag("raw", "Return the value itself instead of JSON.");

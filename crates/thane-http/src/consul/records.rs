@@ -6,6 +6,8 @@ use std::net::IpAddr;
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_json::{Map, Value};
+use thane::services::external::ExternalNode;
+use thane::services::prepared::Match;
 use thane::services::{Check, Index, Instance, Locality, Service, ServiceAddress, Weights, catalog};
 
 use super::blocking::index;
@@ -39,7 +41,14 @@ pub(crate) struct NodeEntry<'a> {
 
 impl<'a> NodeEntry<'a> {
     pub(crate) fn new(catalog: &'a Index, node: &'a catalog::Node, datacenter: &'a str) -> Self {
-        let external = catalog.external_node(node);
+        Self::with_details(node, catalog.external_node(node), datacenter)
+    }
+
+    fn with_details(
+        node: &'a catalog::Node,
+        external: Option<&'a ExternalNode>,
+        datacenter: &'a str,
+    ) -> Self {
         Self {
             id: match external {
                 Some(external) => external.id.clone(),
@@ -49,7 +58,7 @@ impl<'a> NodeEntry<'a> {
             node: &node.name,
             address: &node.address,
             datacenter,
-            tagged_addresses: tagged_addresses_of(catalog, node),
+            tagged_addresses: node_addresses(node, external),
             locality: external.map(|external| &external.locality).filter(|locality| !locality.is_empty()),
             meta: Some(&node.meta).filter(|it| node.is_member() || !it.is_empty()),
             create_index: index(node.created, 0),
@@ -63,9 +72,14 @@ pub(crate) fn tagged_addresses_of<'a>(
     catalog: &'a Index,
     node: &'a catalog::Node,
 ) -> Option<BTreeMap<&'a str, &'a str>> {
-    if let Some(external) =
-        catalog.external_node(node).filter(|external| !external.tagged_addresses.is_empty())
-    {
+    node_addresses(node, catalog.external_node(node))
+}
+
+fn node_addresses<'a>(
+    node: &'a catalog::Node,
+    external: Option<&'a ExternalNode>,
+) -> Option<BTreeMap<&'a str, &'a str>> {
+    if let Some(external) = external.filter(|external| !external.tagged_addresses.is_empty()) {
         return Some(external.tagged_addresses.iter().map(|(name, address)| (&**name, &**address)).collect());
     }
     let names = match node.address.parse() {
@@ -288,6 +302,18 @@ impl<'a> HealthEntry<'a> {
             checks: CheckEntry::of_node(catalog, &instance.node)
                 .chain(CheckEntry::of_service(catalog, instance))
                 .collect(),
+        }
+    }
+
+    /// Builds the entry for a result of a prepared query, which may come from the catalog of another cell.
+    pub(crate) fn of_match(Match { instance, external, .. }: &'a Match, datacenter: &'a str) -> Self {
+        let Instance { node, service, created, changed, .. } = instance;
+        let of_node = |check| CheckEntry::new(check, &node.name, None, node.created, node.changed);
+        let of_service = |check| CheckEntry::new(check, &node.name, Some(&**service), *created, *changed);
+        Self {
+            node: NodeEntry::with_details(node, external.as_ref(), datacenter),
+            service: ServiceEntry::listed(instance),
+            checks: node.checks.iter().map(of_node).chain(service.checks.iter().map(of_service)).collect(),
         }
     }
 }

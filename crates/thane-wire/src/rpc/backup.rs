@@ -60,6 +60,8 @@ pub struct RestoreReport {
     pub store_keys: Option<u64>,
     /// The number of external nodes, services and checks that were restored.
     pub catalog_entries: Option<u64>,
+    /// The number of prepared queries that were restored.
+    pub prepared_queries: Option<u64>,
     /// The number of topics that now have the backup's history.
     pub topics: Option<u64>,
     /// The number of messages that were published to them.
@@ -132,7 +134,7 @@ wire! {
     map RestoreReport {
         catalog_entries: "CatalogEntries" if set,
         consistent_keys: "ConsistentKeys" if set, kept_topics: "KeptTopics", messages: "Messages" if set,
-        revision: "Revision" if set, store_keys: "StoreKeys" if set, topics: "Topics" if set,
+        prepared_queries: "PreparedQueries" if set, revision: "Revision" if set, store_keys: "StoreKeys" if set, topics: "Topics" if set,
     }
     map ExportKeys { after: "After", prefix: "Prefix", space: "Space", is_stale: "Stale" }
     map ExportPage { consul_space: "ConsulSpace", keys: "Keys", is_last: "Last", revision: "Revision", is_stale: "Stale" }

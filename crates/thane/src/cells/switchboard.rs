@@ -104,6 +104,7 @@ async fn execute(node: &Node, service: u8, body: Bytes) -> Result<Bytes, CallErr
         service::EVENTS => events::execute(node, &body).await,
         service::MEMBERS => members::execute(node, &body).await,
         service::KEYS => keys::execute(node, &body).await,
+        service::INSTANCES => return crate::services::prepared::serve(node, &body).await,
         _ => {
             let found = node.inner.switchboard.state().services.get(&service).cloned();
             let (runtime, execute) = found.ok_or_else(|| {

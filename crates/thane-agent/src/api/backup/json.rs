@@ -15,6 +15,8 @@ pub(crate) struct RestoreDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
     catalog_entries: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    prepared_queries: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     topics: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     messages: Option<u64>,
@@ -28,10 +30,20 @@ impl RestoreDocument {
             revision,
             store_keys,
             catalog_entries,
+            prepared_queries,
             topics,
             messages,
             kept_topics,
         } = report;
-        Self { consistent_keys, revision, store_keys, catalog_entries, topics, messages, kept_topics }
+        Self {
+            consistent_keys,
+            revision,
+            store_keys,
+            catalog_entries,
+            prepared_queries,
+            topics,
+            messages,
+            kept_topics,
+        }
     }
 }

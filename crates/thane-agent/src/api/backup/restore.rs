@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thane::consistent::{ConsistentKv, KeysBackup};
 use thane::kv::Kv;
-use thane::services::external;
+use thane::services::{external, prepared};
 use thane::{Error, ErrorKind, Node};
 use thane_wire::rpc::{RestoreBackup, RestoreReport, RestoreStatus};
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -17,7 +17,7 @@ use crate::api::store::InspectStore;
 use crate::api::{Caller, Consistency};
 use crate::backup::{self, Backup, StoreKey, TopicHistory};
 
-const SECTIONS: [&str; 4] = ["consistent", "store", "topics", "catalog"];
+const SECTIONS: [&str; 5] = ["consistent", "store", "topics", "catalog", "queries"];
 /// Maximum size of a file. Compression adds a little to data that it cannot shrink.
 const FILE_BYTES_MAX: u64 = backup::BYTES_MAX + backup::BYTES_MAX / 16;
 
@@ -74,6 +74,7 @@ struct Plan {
     above: u64,
     store: Option<(Kv, Vec<StoreKey>)>,
     catalog: Option<(Kv, Vec<StoreKey>)>,
+    queries: Option<(Kv, Vec<StoreKey>)>,
     topics: Option<(Node, Vec<TopicHistory>)>,
 }
 
@@ -126,6 +127,13 @@ impl Caller {
                 None => return Err(unsupported("external services", "this agent runs without services")),
             }
         }
+        if let Some(keys) = backup.queries {
+            match self.call_if_enabled(OpenCatalog).await? {
+                Some(system) => plan.queries = Some((connected(system)?, keys)),
+                None if keys.is_empty() => {}
+                None => return Err(unsupported("prepared queries", "this agent runs without services")),
+            }
+        }
         let node = self.call_if_enabled(OpenTopics).await?;
         let has_voters = if let Some(node) = &node { has_voters(node).await? } else { false };
         if let Some(keys) = backup.consistent {
@@ -173,6 +181,7 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
         backup.store.is_some(),
         backup.topics.is_some(),
         backup.catalog.is_some(),
+        backup.queries.is_some(),
     ];
     for name in only {
         match SECTIONS.iter().position(|section| section == name) {
@@ -183,12 +192,13 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
             }
         }
     }
-    let [consistent, store, topics, catalog] =
+    let [consistent, store, topics, catalog, queries] =
         SECTIONS.map(|section| only.is_empty() || only.iter().any(|name| name == section));
     backup.consistent.take_if(|_| !consistent);
     backup.store.take_if(|_| !store);
     backup.topics.take_if(|_| !topics);
     backup.catalog.take_if(|_| !catalog);
+    backup.queries.take_if(|_| !queries);
     Ok(())
 }
 
@@ -224,6 +234,10 @@ impl Plan {
         if let Some((system, keys)) = &self.catalog {
             let progress = |percent| show(format!("Restoring external services: {percent}%"));
             report.catalog_entries = Some(store::restore(system, external::PREFIX, keys, progress).await?);
+        }
+        if let Some((system, keys)) = &self.queries {
+            let progress = |percent| show(format!("Restoring prepared queries: {percent}%"));
+            report.prepared_queries = Some(store::restore(system, prepared::PREFIX, keys, progress).await?);
         }
         if let Some((node, saved)) = &self.topics {
             topics::restore(node, saved, report, show).await?;

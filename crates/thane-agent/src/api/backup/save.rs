@@ -1,7 +1,7 @@
 //! Taking a backup.
 
 use thane::kv::Kv;
-use thane::services::external;
+use thane::services::{external, prepared};
 use thane::{Error, Freshness};
 use thane_wire::rpc::BackupPart;
 use tokio::sync::OwnedSemaphorePermit;
@@ -62,6 +62,8 @@ impl Caller {
             let mut entries = ReadAtOneMoment(vec![external::PREFIX.to_owned()]).read(system).await?;
             entries.values_mut().for_each(external::resolve_conflict);
             backup.catalog = Some(store::saved(entries)?);
+            let entries = ReadAtOneMoment(vec![prepared::PREFIX.to_owned()]).read(system).await?;
+            backup.queries = Some(store::saved(entries)?);
         }
         if backup.store.is_none() && backup.topics.is_none() && backup.catalog.is_none() {
             return Err(Error::disabled(

@@ -38,6 +38,11 @@ pub(super) async fn sections(agent: &Agent, survey: Survey) -> Stats {
         add("catalog", "bytes", &system.bytes);
         add("catalog", "bytes_max", &SYSTEM_BYTES_MAX);
     }
+    let queries =
+        agent.registry().ok().and_then(|_| agent.node.services().prepared_queries().snapshot().ok());
+    for query in queries.into_iter().flat_map(|(queries, _)| queries).filter(|query| query.is_shadowed) {
+        add("shadowed_queries", &query.id, &query.definition.name);
+    }
     if let Some(usage) = replicas.consistent_usage.or(survey.consistent) {
         add(CONSISTENT, "bytes", &usage.bytes);
         add(CONSISTENT, "bytes_max", &BYTES_MAX);

@@ -11,7 +11,7 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
     if format == Format::Json {
         return Ok(output.line(&as_json(summary)?)?);
     }
-    let Summary { manifest, revision, consistent, store, topics, catalog } = summary;
+    let Summary { manifest, revision, consistent, store, topics, catalog, queries } = summary;
     let cell = manifest.cell.as_ref().map(|cell| format!(" in cell {cell}")).unwrap_or_default();
     let stale = if manifest.stale { ", without contacting the voters" } else { "" };
     let consistent = consistent.as_ref().zip(*revision).map(|(section, revision)| {
@@ -27,6 +27,9 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
     let catalog = catalog
         .as_ref()
         .map(|section| format!("{}, {}", count(section.keys, "external record"), size(section.bytes)));
+    let queries = queries
+        .as_ref()
+        .map(|section| format!("{}, {}", prepared_queries(section.keys), size(section.bytes)));
     let rows = [
         ("created", Some(format!("{} by {}{cell}{stale}", manifest.created, manifest.member))),
         ("format", Some(format!("{} (Thane {})", manifest.format, manifest.release))),
@@ -34,6 +37,7 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
         ("store", store),
         ("topics", topics),
         ("catalog", catalog),
+        ("queries", queries),
     ];
     let rows = rows.map(|(name, text)| [name.to_owned(), text.unwrap_or_else(|| ABSENT.to_owned())]);
     Ok(output.table(&rows, 1, |_column, _cell| None)?)
@@ -49,6 +53,9 @@ pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> Result<()
     }
     if let Some(entries) = report.catalog_entries {
         lines.push(format!("Restored {} to the catalog.", count(entries, "external record")));
+    }
+    if let Some(queries) = report.prepared_queries.filter(|queries| *queries > 0) {
+        lines.push(format!("Restored {}.", prepared_queries(queries)));
     }
     if let Some((topics, messages)) = report.topics.zip(report.messages) {
         lines.push(format!(
@@ -70,6 +77,10 @@ pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> Result<()
 
 fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+fn prepared_queries(number: u64) -> String {
+    format!("{number} prepared {}", if number == 1 { "query" } else { "queries" })
 }
 
 fn size(bytes: u64) -> String {

@@ -17,7 +17,7 @@ pub(super) fn describe(api: &mut Document) {
         .query(
             "only",
             string(),
-            "The sections to restore, separated by commas: `consistent`, `store`, `topics`.",
+            "The sections to restore, separated by commas: `consistent`, `store`, `topics`, `catalog`, `queries`.",
         )
         .query("above", integer(), "Revisions and fencing tokens continue above this number.")
         .takes_as(BYTES, any())
@@ -27,6 +27,8 @@ pub(super) fn describe(api: &mut Document) {
                 .optional("consistent_keys", integer(), "")
                 .optional("revision", integer(), "The revision at which the consistent keys were restored.")
                 .optional("store_keys", integer(), "")
+                .optional("catalog_entries", integer(), "")
+                .optional("prepared_queries", integer(), "")
                 .optional("topics", integer(), "")
                 .optional("messages", integer(), "The number of messages that were published again.")
                 .field(

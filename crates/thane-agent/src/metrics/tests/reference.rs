@@ -27,7 +27,7 @@ const SECTIONS: [(&str, &[&str]); 11] = [
     ("Freshness", &["view_"]),
     ("Consistent keys, sessions and locks", &["consistent_", "lock"]),
     ("Store", &["kv_"]),
-    ("Services and health checks", &["services_", "health_checks"]),
+    ("Services and health checks", &["services_", "health_checks", "prepared_"]),
     ("HTTP, DNS and RPC", &["http_", "dns_", "rpc_"]),
     ("Topics", &["topic_"]),
     ("Cells", &["cell_"]),
@@ -60,6 +60,11 @@ async fn every_metric() -> String {
         &Replicas { consistent, consistent_usage, stores: vec![store], catalog: None },
     );
     scrape::write_checks(&mut text, &[], thane_services::Counters::default());
+    crate::metrics::prepared_queries::write(
+        &mut text,
+        Some(&[]),
+        thane::services::prepared::Counters::default(),
+    );
     let http = HttpRequests::default();
     thane_http::Observer::begin(&http, &Method::GET, &Uri::from_static("/v1/kv/a"))(StatusCode::OK);
     http.write(&mut text);

@@ -22,13 +22,14 @@ impl Served {
 }
 
 #[test]
-fn a_backup_has_the_external_services_and_the_store_does_not() {
+fn a_backup_has_external_services_and_prepared_queries_and_the_store_does_not() {
     let folders = Folders::new("backup-catalog");
     std::fs::create_dir_all(folders.of("")).unwrap();
     let (a, file) = (Served::start(232, &["-node=a"]), folders.of("backup"));
     a.register_external("db");
     assert_eq!(said(&a.agent, &["kv", "export"]), (true, String::new()));
     assert_eq!(a.ask_with("DELETE", "/v1/kv/?recurse", "", "").status, 200);
+    a.ask_with("POST", "/v1/query", "", r#"{"Name": "primary", "Service": {"Service": "db"}}"#).json();
     let (saved, summary) = said(&a.agent, &["backup", "save", &file]);
     assert!(saved && summary.contains("2 external records"), "{summary}");
 
@@ -38,6 +39,13 @@ fn a_backup_has_the_external_services_and_the_store_does_not() {
     assert!(restored && report.contains("Restored 2 external records"), "{report}");
     wait_until_said(&b.agent, &["services"], "db");
     assert_eq!(b.external_services(), "db");
+    assert_eq!(b.ask_with("GET", "/v1/query/primary/execute", "", "").status, 404);
+    let (restored, report) = said(&b.agent, &["backup", "restore", "-only=queries", &file]);
+    assert!(restored && report.contains("Restored 1 prepared query"), "{report}");
+    assert_eq!(
+        b.ask_with("GET", "/v1/query/primary/execute", "", "").json()["Nodes"][0]["Node"]["Node"],
+        "hosted"
+    );
 
     let (restored, refusal) = said(&crate::topics::agent("c", None, &[]), &["backup", "restore", &file]);
     assert!(!restored && refusal.contains("runs without services"), "{refusal}");

@@ -1,6 +1,6 @@
 //! Translation from Go's syntax to the equivalent syntax of the `regex` crate.
 //!
-//! The translation is explicit where Go is implicit. Each part is emitted with its flags, groups do not capture, and
+//! The translation is explicit where Go is implicit. Each part is emitted with its flags, groups capture on request, and
 //! any character that could have a special meaning is emitted as a numeric escape. Nothing is left to the crate's
 //! interpretation.
 
@@ -25,8 +25,15 @@ const DOT_ALL: u8 = 4;
 /// `*` and `*?` swap meanings.
 const UNGREEDY: u8 = 8;
 
+/// Whether a group records the text that it matches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Capture {
+    No,
+    Yes,
+}
+
 /// Parses an expression by Go's rules and returns its translation.
-pub(super) fn translate(expression: &str) -> Result<String, PatternError> {
+pub(super) fn translate(expression: &str, capture: Capture) -> Result<String, PatternError> {
     let mut translator = Translator {
         cursor: Cursor::new(expression),
         out: String::with_capacity(expression.len() * 2),
@@ -35,6 +42,7 @@ pub(super) fn translate(expression: &str) -> Result<String, PatternError> {
         flags: 0,
         names: BTreeSet::new(),
         repetition: None,
+        capture,
     };
     while let Some(c) = translator.cursor.peek() {
         translator.part(c)?;
@@ -83,6 +91,7 @@ struct Translator<'a> {
     names: BTreeSet<&'a str>,
     /// The position of the previous part, if it was a repetition.
     repetition: Option<&'a str>,
+    capture: Capture,
 }
 
 impl<'a> Translator<'a> {
@@ -98,7 +107,7 @@ impl<'a> Translator<'a> {
             '(' if before.starts_with("(?") => self.group_with_flags()?,
             '(' => {
                 self.cursor.next();
-                self.open(before, self.flags)?;
+                self.open(before, self.flags, self.capture)?;
             }
             ')' => self.close()?,
             '|' => {
@@ -194,7 +203,7 @@ impl<'a> Translator<'a> {
 
     // ---- groups ----
 
-    fn open(&mut self, before: &'a str, flags_inside: u8) -> Result<(), PatternError> {
+    fn open(&mut self, before: &'a str, flags_inside: u8, capture: Capture) -> Result<(), PatternError> {
         if self.outer.len() == NESTING_MAX {
             return Err(self.cursor.error(before, "more than 40 nested groups; reduce the nesting"));
         }
@@ -202,7 +211,7 @@ impl<'a> Translator<'a> {
         let inside = Level { start: self.out.len(), ..Level::default() };
         self.outer.push((std::mem::replace(&mut self.level, inside), self.flags, before));
         self.flags = flags_inside;
-        self.out.push_str("(?:");
+        self.out.push_str(if capture == Capture::Yes { "(" } else { "(?:" });
         Ok(())
     }
 
@@ -243,7 +252,7 @@ impl<'a> Translator<'a> {
                     any_since_sign = false;
                     continue;
                 }
-                Some(':') if any_since_sign => return self.open(before, flags),
+                Some(':') if any_since_sign => return self.open(before, flags, Capture::No),
                 Some(')') if any_since_sign => {
                     self.flags = flags;
                     return Ok(());
@@ -274,7 +283,7 @@ impl<'a> Translator<'a> {
         if !self.names.insert(name) {
             return Err(self.cursor.error(before, "duplicate group name; choose a different name"));
         }
-        self.open(before, self.flags)
+        self.open(before, self.flags, self.capture)
     }
 
     // ---- repetitions ----

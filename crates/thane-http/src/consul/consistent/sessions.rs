@@ -20,6 +20,7 @@ use crate::consul::blocking::{self, parse_duration};
 use crate::params::{Content, Name};
 use crate::{Api, ApiError, Params};
 
+const CREATE: &str = "/v1/session/create";
 /// The check that represents the member's health.
 const MEMBER_CHECK: &str = "serfHealth";
 /// Consul gives a session twice its TTL, and clients count on that.
@@ -30,7 +31,7 @@ const LOCK_DELAY: Duration = Duration::from_secs(15);
 
 pub(super) fn routes() -> Router<Api> {
     Router::new()
-        .route("/v1/session/create", put(create))
+        .route(CREATE, put(create))
         .route("/v1/session/destroy/{*id}", put(destroy))
         .route("/v1/session/renew/{*id}", put(renew))
         .route("/v1/session/info/{*id}", get(info))
@@ -140,6 +141,18 @@ impl Fields {
             },
         }
     }
+}
+
+/// Rejects a request between datacenters that creates a session without a `Node`. The default is the caller's node, whose health the other
+/// datacenter cannot observe. Consul rejects this too.
+pub(in crate::consul) fn ensure_session_names_node(path: &str, body: &[u8]) -> Result<(), ApiError> {
+    if path == CREATE && Fields::read(body)?.text("Node")?.is_empty() {
+        return Err(ApiError::internal(
+            "Missing node registration: a session in another datacenter cannot depend on this agent's health; \
+             set Node to a member of that datacenter, and set a TTL",
+        ));
+    }
+    Ok(())
 }
 
 async fn create(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {

@@ -29,12 +29,12 @@ fn local(operation: &mut Operation) {
 }
 
 /// An endpoint that can be forwarded to another datacenter.
-fn forwarded(operation: &mut Operation) {
+pub(super) fn forwarded(operation: &mut Operation) {
     operation.with(local).params("dc ns partition");
 }
 
 /// A read that supports blocking queries.
-fn blocking(operation: &mut Operation) {
+pub(super) fn blocking(operation: &mut Operation) {
     operation.params("index wait stale consistent cached").with(returns_index);
 }
 
@@ -47,7 +47,7 @@ fn body_limits(operation: &mut Operation) {
     operation.errors("body-timeout too-large");
 }
 
-fn required_body(operation: &mut Operation) {
+pub(super) fn required_body(operation: &mut Operation) {
     operation.requires_body().with(body_limits);
 }
 
@@ -333,7 +333,7 @@ fn integrations(api: &mut Document) {
 fn service_mesh(api: &mut Document) {
     api.group(
         "unsupported",
-        "Thane has no service mesh, configuration entries or prepared queries. These lists exist for compatibility and are always empty.",
+        "Thane has no service mesh or configuration entries. These lists exist for compatibility and are always empty.",
         |operation| _ = operation.with(local).returns(list(any())),
     );
     for (path, summary) in [
@@ -346,5 +346,4 @@ fn service_mesh(api: &mut Document) {
     }
     api.get("/v1/connect/intentions", "List intentions");
     api.get("/v1/config/{name}", "List the configuration entries of a kind");
-    api.get("/v1/query", "List prepared queries");
 }

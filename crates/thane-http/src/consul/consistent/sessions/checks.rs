@@ -28,6 +28,11 @@ pub(super) fn failed_check<'a>(api: &Api, session: &'a Session, mark: FailureMar
 pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
     let Some(mut failures) = api.upgrade().map(|api| Api(api).registry().failures()) else { return };
     let Some(kv) = replica(&api).await else { return };
+    // Dropping this stops the task.
+    let mut upkeep = JoinSet::new();
+    if let Some(api) = api.upgrade() {
+        upkeep.spawn(api.node.services().prepared_queries().run_upkeep(kv.clone()));
+    }
     let mut scanned = FailureMark::default();
     // Sessions stay here until they are gone, because their check may recover during an outage of the voters.
     let mut invalid = BTreeSet::new();

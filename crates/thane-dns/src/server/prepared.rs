@@ -1,0 +1,64 @@
+//! Responses for `NAME.query.consul`.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use domain::base::Message;
+use domain::base::iana::Rcode;
+use thane::services::prepared::{Options, Origin, PreparedQueries};
+use thane::services::{Catalog, Index};
+use thane::{Error, ErrorKind};
+
+use crate::lookup;
+use crate::query::Query;
+use crate::reply::Reply;
+use crate::zone::{Settings, Zone};
+
+/// Maximum time for a failover. Resolvers give up after five seconds.
+const PATIENCE: Duration = Duration::from_secs(4);
+
+/// Returns the address that a resolver has passed on for its client. (RFC 7871.)
+pub(super) fn client_subnet(question: &[u8]) -> Option<IpAddr> {
+    let subnet = Message::from_slice(question).ok()?.opt()?.opt().client_subnet()?;
+    Some(subnet.addr().into())
+}
+
+/// Executes a prepared query. Returns the reply, and the zone to encode it with: that has the query's TTL, and names the nodes in the
+/// datacenter of the instances.
+pub(super) async fn reply(
+    queries: &PreparedQueries,
+    name: &str,
+    origin: Origin,
+    query: &Query,
+    (catalog, zone): (&Catalog, &Zone),
+) -> (Reply, Zone) {
+    let mut options = Options::default();
+    (options.origin, options.patience) = (origin, PATIENCE);
+    let executed = async {
+        let prepared = queries.resolve(name).await?;
+        let outcome = queries.execute_resolved(&prepared, &options, |_| true).await?;
+        if outcome.matches.is_empty() {
+            return Err(Error::not_found("no instance matches"));
+        }
+        let settings = Settings {
+            datacenter: outcome.cell.as_ref().unwrap_or(&zone.settings.datacenter).clone(),
+            ttl: prepared.definition.dns_ttl.unwrap_or(zone.settings.ttl),
+            ..zone.settings.clone()
+        };
+        Ok((outcome, Zone::new(settings).map_err(|error| Error::internal(error.to_string()))?))
+    };
+    match executed.await {
+        // The local catalog says nothing about the names of another cell.
+        Ok((outcome, zone)) if outcome.cell.is_some() => {
+            (lookup::reply_with(&outcome.matches, query, &Index::default(), &zone), zone)
+        }
+        Ok((outcome, zone)) => (lookup::reply_with(&outcome.matches, query, &catalog.read(), &zone), zone),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            (lookup::reply_with(&[], query, &catalog.read(), zone), zone.clone())
+        }
+        Err(error) => {
+            tracing::debug!(target: "agent.dns", "the prepared query {name} has failed: {error}");
+            (Reply::failure(Rcode::SERVFAIL), zone.clone())
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! `/v1/query`: prepared queries.
+
+mod document;
+mod fallback;
+
+use std::net::IpAddr;
+
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+use serde::Serialize;
+use serde_json::json;
+use thane::ErrorKind;
+use thane::services::prepared::{Options, Origin, PreparedQueries, PreparedQuery};
+
+use self::document::{DnsDocument, QueryDocument};
+pub(super) use self::fallback::instances_in;
+use super::blocking::{self, Answer, Changes};
+use super::fingerprint::Fingerprint;
+use super::reads::with_age;
+use super::records::HealthEntry;
+use crate::params::{Content, Name};
+use crate::{Api, ApiError, Params};
+
+/// The path below which requests get the [`ClientIp`] extension.
+pub(crate) const PATH: &str = "/v1/query";
+
+/// The address that a request came from. A request that another cell has forwarded has none.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClientIp(pub(crate) IpAddr);
+
+pub(super) fn routes() -> Router<Api> {
+    Router::new()
+        .route(PATH, get(list).post(create))
+        .route("/v1/query/{name}", get(read).put(update).delete(delete))
+        .route("/v1/query/{name}/execute", get(execute))
+        .route("/v1/query/{name}/explain", get(explain))
+}
+
+fn queries(api: &Api) -> PreparedQueries {
+    api.node().services().prepared_queries()
+}
+
+/// As in Consul, every failure except a lookup of an unknown query is a 500.
+#[expect(clippy::needless_pass_by_value, reason = "it is given to `map_err`")]
+fn lookup_error(error: thane::Error) -> ApiError {
+    match error.kind() {
+        ErrorKind::NotFound => ApiError::not_found(error.message()),
+        _ => ApiError::internal(error),
+    }
+}
+
+async fn create(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {
+    let document = QueryDocument::parse(&body)?;
+    if !document.id.is_empty() {
+        return Err(ApiError::internal("ID must be empty when creating a new prepared query"));
+    }
+    let id = queries(&api).create(document.into_definition(&api)?).await.map_err(ApiError::internal)?;
+    blocking::json(&json!({ "ID": id }))
+}
+
+async fn update(State(api): State<Api>, Name(id): Name, Content(body): Content) -> Result<(), ApiError> {
+    let definition = QueryDocument::parse(&body)?.into_definition(&api)?;
+    queries(&api).update(&id, definition).await.map_err(ApiError::internal)
+}
+
+async fn delete(State(api): State<Api>, Name(id): Name) -> Result<(), ApiError> {
+    queries(&api).delete(&id).await.map_err(ApiError::internal)
+}
+
+async fn list(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+    respond(&api, &params, Ok).await
+}
+
+async fn read(State(api): State<Api>, Name(id): Name, params: Params) -> Result<Response, ApiError> {
+    respond(&api, &params, |mut all| {
+        all.retain(|query| query.id.eq_ignore_ascii_case(&id));
+        if all.is_empty() { Err(ApiError::not_found("Query not found")) } else { Ok(all) }
+    })
+    .await
+}
+
+/// Responds with the queries that `select` keeps, immediately or after they change.
+async fn respond(
+    api: &Api,
+    params: &Params,
+    select: impl Fn(Vec<PreparedQuery>) -> Result<Vec<PreparedQuery>, ApiError> + Send + Sync,
+) -> Result<Response, ApiError> {
+    let (services, queries) = (api.node().services(), queries(api));
+    services.loaded().await.map_err(ApiError::internal)?;
+    let changes =
+        blocking::waits(params)?.then(|| queries.changes()).transpose().map_err(ApiError::internal)?;
+    let evaluate = || {
+        let (all, changed) = queries.snapshot().map_err(ApiError::internal)?;
+        let selected = select(all)?;
+        let hash = selected.iter().fold(Fingerprint::new(), |hash, query| {
+            hash.text(&query.id).number(query.modified).number(query.is_shadowed.into())
+        });
+        Answer::json(&selected.into_iter().map(QueryDocument::of).collect::<Vec<_>>(), hash.finish(), changed)
+    };
+    Ok(with_age(blocking::respond(params, changes.map(QueryChanges), evaluate).await?, services.catalog()))
+}
+
+struct QueryChanges(thane::kv::Watch);
+
+impl Changes for QueryChanges {
+    async fn changed(&mut self) {
+        if self.0.next().await.is_none() {
+            // The node has stopped.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+async fn explain(State(api): State<Api>, Name(name): Name) -> Result<Response, ApiError> {
+    let query = queries(&api).resolve(&name).await.map_err(lookup_error)?;
+    unblockable(&api, &json!({ "Query": QueryDocument::of(query) }))
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Execution<'a> {
+    service: &'a str,
+    nodes: Vec<HealthEntry<'a>>,
+    #[serde(rename = "DNS")]
+    dns: DnsDocument,
+    datacenter: &'a str,
+    failovers: usize,
+}
+
+async fn execute(
+    State(api): State<Api>,
+    Name(name): Name,
+    client: Option<Extension<ClientIp>>,
+    headers: HeaderMap,
+    params: Params,
+) -> Result<Response, ApiError> {
+    let mut options = Options::default();
+    params.get("near").unwrap_or_default().clone_into(&mut options.near);
+    options.limit = limit(&params)?;
+    options.origin = match client {
+        Some(Extension(ClientIp(ip))) => Origin::Client(forwarded_for(&headers).unwrap_or(ip)),
+        None if params.has("dc") => Origin::OtherCell,
+        None => Origin::Local,
+    };
+    let queries = queries(&api);
+    let mut query = queries.resolve(&name).await.map_err(lookup_error)?;
+    query.definition.service.connect |= params.flag("connect")?.unwrap_or(false);
+    let outcome = queries.execute_resolved(&query, &options, |_| true).await.map_err(ApiError::internal)?;
+    let datacenter = outcome.cell.as_deref().unwrap_or(&api.settings().datacenter);
+    let execution = Execution {
+        service: &query.definition.service.name,
+        nodes: outcome.matches.iter().map(|found| HealthEntry::of_match(found, datacenter)).collect(),
+        dns: DnsDocument::of(&query.definition),
+        datacenter,
+        failovers: outcome.failovers,
+    };
+    unblockable(&api, &execution)
+}
+
+/// As in Consul, zero or less means no limit.
+fn limit(params: &Params) -> Result<Option<usize>, ApiError> {
+    let Some(text) = params.get("limit").filter(|text| !text.is_empty()) else { return Ok(None) };
+    let limit = text
+        .parse::<i64>()
+        .map_err(|_malformed| ApiError::internal(format!("Bad limit: {text:?} is not a number")))?;
+    Ok(usize::try_from(limit).ok().filter(|limit| *limit > 0))
+}
+
+/// The client behind a proxy. It only affects the order of instances, so the header needs no trust.
+fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
+    headers.get("x-forwarded-for")?.to_str().ok()?.split(',').next()?.trim().parse().ok()
+}
+
+/// Adds the headers of a read, which Go's client requires even where Consul cannot block.
+fn unblockable(api: &Api, body: &impl Serialize) -> Result<Response, ApiError> {
+    let mut response = blocking::json(body)?;
+    blocking::add_index(response.headers_mut(), 1);
+    Ok(with_age(response, api.node().services().catalog()))
+}
