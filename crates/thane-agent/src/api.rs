@@ -21,6 +21,7 @@ mod gate;
 pub(crate) mod keyring;
 pub(crate) mod locks;
 pub(crate) mod members;
+pub(crate) mod operator;
 pub(crate) mod order;
 pub(crate) mod queries;
 pub(crate) mod services;

@@ -8,6 +8,7 @@
 //! error for a value. They parse everything after their name themselves, since much of it may be data too: `-h`
 //! requests help only in a position where a flag is allowed.
 
+mod acl;
 mod backup;
 mod cells;
 mod checks;
@@ -31,6 +32,7 @@ mod lock;
 mod man;
 mod members;
 mod monitor;
+mod operator;
 mod order;
 mod progress;
 mod publish;
@@ -41,6 +43,7 @@ mod reachability;
 mod remedy;
 mod rtt;
 mod services;
+mod signed_change;
 mod signing_keys;
 mod sim;
 mod subscribe;
@@ -86,6 +89,12 @@ enum Run {
 
 /// The commands, sorted by name.
 const COMMANDS: &[Command] = &[
+    Command {
+        name: "acl",
+        synopsis: "Manage access policies and tokens",
+        flags: acl::flags,
+        run: Run::Group(acl::run, acl::COMMANDS),
+    },
     Command {
         name: "agent",
         synopsis: "Run an agent as a member of a cluster",
@@ -234,6 +243,12 @@ const COMMANDS: &[Command] = &[
         synopsis: "Follow an agent's log and events",
         flags: monitor::flags,
         run: Run::Parsed(monitor::run),
+    },
+    Command {
+        name: "operator",
+        synopsis: "Manage the key that signs policies and tokens",
+        flags: operator::flags,
+        run: Run::Group(operator::run, operator::COMMANDS),
     },
     Command {
         name: "order",

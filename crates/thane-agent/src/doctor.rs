@@ -4,6 +4,7 @@
 mod cells;
 mod checks;
 mod finding;
+mod operator;
 mod order;
 mod own;
 mod places;

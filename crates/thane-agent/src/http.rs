@@ -13,6 +13,7 @@ mod keyring;
 mod locks;
 mod members;
 pub(crate) mod openapi;
+mod operator;
 mod order;
 mod queries;
 mod request;
@@ -99,6 +100,8 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         .route("/cells", get(cells::list))
         .route("/cells/members", get(cells::members))
         .route("/cells/events/{*name}", post(cells::send_event))
+        .route("/acl", get(operator::acl))
+        .route("/operator/records", get(operator::records).post(operator::submit))
         .route("/order", get(order::status))
         .route("/order/voters/{*member}", put(order::add).delete(order::remove))
         .route("/order/leader/{*member}", put(order::lead))

@@ -40,8 +40,10 @@ mod output;
 mod own_network;
 mod page;
 mod places;
+mod policy_file;
 mod replicas;
 mod rpc_server;
+mod secret_files;
 mod terminal;
 
 use std::ffi::OsString;

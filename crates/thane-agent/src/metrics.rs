@@ -18,6 +18,7 @@ mod http;
 mod interval;
 mod library;
 mod names;
+mod operator;
 mod prepared_queries;
 mod prometheus;
 mod raft;

@@ -23,6 +23,8 @@ pub(crate) struct Replicas {
     pub(crate) stores: Vec<StoreReplica>,
     /// `None` if the agent runs without services.
     pub(crate) catalog: Option<Freshness>,
+    /// The operator records. `None` if the agent has no operator keys.
+    pub(crate) operator: Option<Freshness>,
 }
 
 /// The contents of a replica of the consistent keys, in numbers.
@@ -65,6 +67,7 @@ impl Replicas {
             consistent_usage: ConsistentUsage::read(node),
             stores,
             catalog: catalog_freshness(node).await,
+            operator: node.access().map(|access| access.freshness()),
         }
     }
 
@@ -72,7 +75,13 @@ impl Replicas {
     pub(crate) fn freshness(&self) -> impl Iterator<Item = (&'static str, Freshness)> {
         let stores = self.stores.iter().map(|store| (store.view(), store.freshness));
         let catalog = self.catalog.map(|freshness| ("catalog", freshness));
-        self.consistent.map(|freshness| (CONSISTENT, freshness)).into_iter().chain(stores).chain(catalog)
+        let operator = self.operator.map(|freshness| ("operator", freshness));
+        self.consistent
+            .map(|freshness| (CONSISTENT, freshness))
+            .into_iter()
+            .chain(stores)
+            .chain(catalog)
+            .chain(operator)
     }
 }
 

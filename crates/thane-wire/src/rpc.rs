@@ -53,6 +53,7 @@ mod explain;
 mod fields;
 mod kv;
 mod member_keys;
+mod operator;
 mod order;
 mod page;
 mod record;
@@ -81,6 +82,7 @@ pub use kv::{
     WriteKeys, Written,
 };
 pub use member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
+pub use operator::{ListOperatorRecords, OperatorRecordPage, OperatorSubmission, SubmitOperatorRecords};
 pub use order::{ChangeOrder, OrderStatus, OrderVoter};
 pub use page::PageAddress;
 pub use record::{EventName, MemberEvent, QueryEvent, QueryRecord, QueryRecordKind, Record, UserEvent};

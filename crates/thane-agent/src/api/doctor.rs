@@ -2,6 +2,7 @@
 
 mod diagnosis;
 mod history;
+mod operator;
 mod replicas;
 mod survey;
 

@@ -43,6 +43,8 @@ pub(crate) enum View {
     Catalog,
     /// This agent's own services and checks, which can be changed while the catalog is loading.
     Registry,
+    /// Policies and tokens.
+    OperatorRecords,
     /// The directory of cells.
     Cells,
 }
@@ -144,6 +146,7 @@ impl Backend {
                 self.agent.registry()?;
                 return node.services().loaded().await;
             }
+            View::OperatorRecords => return super::operator::access(node)?.loaded().await,
             View::Registry => return self.agent.registry().map(drop),
             View::ConsistentKeys if consistency == Consistency::Linearizable => {
                 // Boxed, so that the futures of all other operations stay small.

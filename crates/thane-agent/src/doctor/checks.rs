@@ -7,6 +7,7 @@ use thane_wire::rpc::{Explanation, Member};
 
 use super::SilentPeer;
 use super::finding::{Finding, Severity, some_of};
+use super::operator;
 use super::own;
 use super::places;
 use super::replicas;
@@ -46,6 +47,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(replicas::http_kv(own, peers));
     findings.extend(replicas::freshness(own));
     findings.extend(own::checks(own));
+    findings.extend([own].into_iter().chain(peers).flat_map(operator::checks));
     for peer in peers {
         findings.extend(differences(own, peer));
         findings.extend(clocks(own, peer));

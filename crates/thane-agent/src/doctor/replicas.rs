@@ -39,7 +39,21 @@ struct Capacity {
 const RECONNECT_MEMBERS: &str = "Check the network between this agent and the other members, and its -retry-join addresses. It catches up \
                                automatically. If the missing members are gone permanently, remove them with 'thane force-leave'.";
 
-const REPLICAS: [Replica; 4] = [
+const OPERATOR_RECORDS_FULL: &str = "At the limit, no token or policy can be created. Expired tokens count too: revoke them, and \
+                                   reuse long-lived tokens instead of creating many short-lived ones.";
+
+const REPLICAS: [Replica; 5] = [
+    Replica {
+        section: "replica_operator",
+        name: "operator records",
+        stale: ("operator-stale", Severity::Warning),
+        loading: "operator-loading",
+        reconnect: RECONNECT_MEMBERS,
+        capacities: &[
+            Capacity { unit: "records", kind: "operator-records-full", remedy: OPERATOR_RECORDS_FULL },
+            Capacity { unit: "bytes", kind: "operator-records-full", remedy: OPERATOR_RECORDS_FULL },
+        ],
+    },
     Replica {
         section: "replica_consistent",
         name: "consistent keys",

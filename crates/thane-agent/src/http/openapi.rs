@@ -9,6 +9,7 @@ mod consistent;
 mod events;
 mod keyring;
 mod members;
+mod operator;
 mod order;
 mod store;
 mod topics;
@@ -39,6 +40,7 @@ pub(crate) fn describe(api: &mut Document) {
     order::describe(api);
     consistent::describe(api);
     backup::describe(api);
+    operator::describe(api);
     cells::describe(api);
     keyring::describe(api);
     ui::describe(api);

@@ -74,6 +74,8 @@ const COUNTERPARTS: &[(&str, Counterpart)] = &[
     ("change-session", Routes(&["POST sessions", "PUT sessions/x", "DELETE sessions/x"])),
     ("list-sessions", Routes(&["GET sessions"])),
     ("take-lock", Routes(&["PUT locks/x"])),
+    ("operator-records", Routes(&["GET operator/records", "GET acl"])),
+    ("operator-submit", Routes(&["POST operator/records"])),
     ("export-keys", Routes(&["GET consistent", "GET kv", "GET shared"])),
     ("consistent-import", Routes(&["PUT /v1/kv/x"])),
     ("backup-save", Routes(&["GET backup", "GET /v1/snapshot"])),

@@ -14,7 +14,7 @@ use thane_services::{Counters, Registry};
 use super::raft::Raft;
 use super::requests::{self, HttpRequests};
 use super::text::Text;
-use super::{Metrics, prepared_queries, replicas};
+use super::{Metrics, operator, prepared_queries, replicas};
 use crate::replicas::Replicas;
 
 /// The parts of the agent that a scrape reads. Each is set when it starts, and a part that is turned off has no metrics.
@@ -54,6 +54,9 @@ impl Metrics {
                 raft.write(&mut text);
             }
             replicas::write(&mut text, &replicas);
+            if let Some(access) = node.access() {
+                operator::write(&mut text, &access.status());
+            }
         }
         if let Some(registry) = registry.get() {
             let states: Vec<Health> = registry.checks().iter().map(|own| own.check.health).collect();

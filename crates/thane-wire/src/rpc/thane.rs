@@ -17,6 +17,7 @@ use super::consistent::{
 use super::explain::{Diagnose, Explain, Explanation};
 use super::kv::{KeyEntry, KeyUpdates, KeysStatus, ReadKeys, WatchKeys, WriteKeys, Written};
 use super::member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
+use super::operator::{ListOperatorRecords, OperatorRecordPage, OperatorSubmission, SubmitOperatorRecords};
 use super::order::{ChangeOrder, OrderStatus, OrderVoter};
 use super::page::PageAddress;
 use super::services::{
@@ -203,6 +204,8 @@ commands! {
     "shared-write"        WriteSharedKeys   -> Written, Long;
     "shared-watch"        WatchSharedKeys   -> KeyUpdates, Long;
     "shared-status"       SharedKeysStatus  -> BTreeMap<String, String>;
+    "operator-records"    ListOperatorRecords -> OperatorRecordPage, Long;
+    "operator-submit"     SubmitOperatorRecords -> OperatorSubmission, Long;
     "export-keys"         ExportKeys        -> ExportPage, Long;
     "consistent-import"   ImportConsistentKeys -> (), Long;
     "backup-save"         SaveBackup        -> BackupPart, Endless;

@@ -179,8 +179,7 @@ impl OperatorKey {
     /// If a record's present signature is invalid.
     pub fn resign(&self, known: &Snapshot) -> Result<Vec<Record>, Error> {
         self.ensure_trusted(known)?;
-        let in_effect =
-            known.records().iter().filter(|record| known.trusts(record) || record.is_revocation());
+        let in_effect = known.records().iter().filter(|record| known.is_in_effect(record));
         let resign = |record: &Record| {
             if !record.has_valid_signature() {
                 return Err(Error::invalid(format!(

@@ -142,6 +142,11 @@ impl Snapshot {
         self.keys.contains(&OperatorPublicKey(*record.signer()))
     }
 
+    /// Returns whether a stored record counts. A revocation does even if its key is no longer trusted.
+    pub fn is_in_effect(&self, record: &Record) -> bool {
+        record.is_revocation() || self.trusts(record)
+    }
+
     /// Returns the name of the policy or token that a record is about, or else its ID in hexadecimal.
     pub fn name_in(record: &Record) -> String {
         let name = match record.kind() {
@@ -155,7 +160,7 @@ impl Snapshot {
 
     fn in_effect(&self, kind: &'static str) -> impl Iterator<Item = &Record> {
         let of_kind = self.records.iter().filter(move |record| record.kind() == kind);
-        of_kind.filter(|record| record.is_revocation() || self.trusts(record))
+        of_kind.filter(|record| self.is_in_effect(record))
     }
 
     /// Returns the policies, and the names of those that this release cannot decode.

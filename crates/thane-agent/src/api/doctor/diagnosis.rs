@@ -16,6 +16,8 @@
 //! | `handler_failed.N` | a script that has failed: when it last did, and how often |
 //! | `kv` | the status of the key-value store |
 //! | `replica_consistent`, `replica_store`, `replica_shared` | a replica's `freshness`, `age_ms`, usage and limits |
+//! | `replica_operator`, `policies_missing` | the same for the operator records; policies that valid tokens name in vain |
+//! | `exposure.N` | a setting or file permission that exposes the agent |
 //! | `http_kv` | the `-http-kv` setting of this agent and of the members that were surveyed |
 //! | `survey` | `skipped`: the number of live members whose setting is unknown |
 //! | `checks_failing` | failing health checks of the agent's machine, and why they fail |
@@ -45,6 +47,7 @@ use thane::{AnswerWay, Node, State};
 use thane_wire::rpc::Stats;
 
 use super::history::{History, Readings};
+use super::operator;
 use super::replicas;
 use super::survey::Surveys;
 use crate::api::explain::Clock;
@@ -75,6 +78,7 @@ impl Backend {
         let (mut sections, survey) =
             tokio::join!(self.diagnostics.diagnose(node, ask), surveys.get(&self.agent, ask));
         sections.extend(replicas::sections(&self.agent, survey).await);
+        operator::add_sections(node, &mut sections);
         add_services(&self.agent, &mut sections);
         add_cells(node, &mut sections).await;
         let members = node.members().await;
@@ -310,6 +314,7 @@ async fn add_order(node: &Node, sections: &mut Stats) {
 /// Reads the counters of the core, the sockets (`io_...`) and the agent (`agent_...`).
 async fn readings(node: &Node) -> Readings {
     let mut readings: Readings = node.counters().await.iter().collect();
+    readings.extend(operator::counters(node));
     let io = node.io_counters().await;
     readings.extend([
         ("io_packets_unsent", io.packets_unsent),

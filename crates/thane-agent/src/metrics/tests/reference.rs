@@ -10,7 +10,7 @@ use thane::topics::authority::{Voter, VoterStatus};
 use super::super::raft::{Group, Raft};
 use super::super::requests::{self, HttpRequests};
 use super::super::text::Text;
-use super::super::{MetricsConfig, replicas, scrape};
+use super::super::{MetricsConfig, operator, replicas, scrape};
 use super::{check_format, read_sample, start, tell_all};
 use crate::events::kv::Store;
 use crate::replicas::{ConsistentUsage, Replicas, StoreReplica};
@@ -22,13 +22,14 @@ const RULES: &str = include_str!("../../../packaging/prometheus/thane.rules.yml"
 const RULE_TESTS: &str = include_str!("../../../packaging/prometheus/thane.rules.test.yml");
 
 /// The sections of the reference, with the prefixes of their metrics. A metric goes into the first section that matches.
-const SECTIONS: [(&str, &[&str]); 11] = [
+const SECTIONS: [(&str, &[&str]); 12] = [
     ("Raft", &["raft_"]),
     ("Freshness", &["view_"]),
     ("Consistent keys, sessions and locks", &["consistent_", "lock"]),
     ("Store", &["kv_"]),
     ("Services and health checks", &["services_", "health_checks", "prepared_"]),
     ("HTTP, DNS and RPC", &["http_", "dns_", "rpc_"]),
+    ("Policies and tokens", &["operator_"]),
     ("Topics", &["topic_"]),
     ("Cells", &["cell_"]),
     ("Events, queries and handlers", &["user_event", "quer", "handler_", "missing_events"]),
@@ -57,8 +58,9 @@ async fn every_metric() -> String {
     let (consistent, consistent_usage) = (Some(Freshness::Current), Some(ConsistentUsage::default()));
     replicas::write(
         &mut text,
-        &Replicas { consistent, consistent_usage, stores: vec![store], catalog: None },
+        &Replicas { consistent, consistent_usage, stores: vec![store], catalog: None, operator: None },
     );
+    operator::write(&mut text, &thane::access::Status::default());
     scrape::write_checks(&mut text, &[], thane_services::Counters::default());
     crate::metrics::prepared_queries::write(
         &mut text,

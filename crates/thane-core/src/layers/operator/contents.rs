@@ -55,6 +55,17 @@ pub struct Status {
     pub is_disk_failing: bool,
 }
 
+impl Status {
+    /// Returns the limits on [`Status::grants`], which shrink once revocations exceed the share reserved for them.
+    pub fn grants_max(&self) -> Usage {
+        let revocations = self.all.minus(self.grants);
+        Usage {
+            records: GRANTS_MAX.min(RECORDS_MAX.saturating_sub(revocations.records)),
+            bytes: GRANT_BYTES_MAX.min(BYTES_MAX.saturating_sub(revocations.bytes)),
+        }
+    }
+}
+
 /// The result of merging a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Merged {

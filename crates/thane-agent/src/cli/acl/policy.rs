@@ -1,0 +1,70 @@
+//! `thane acl policy`.
+
+use std::time::SystemTime;
+
+use crate::cli::connection::connect;
+use crate::cli::signed_change::{SignedChange, fetch, read_text, warn, with_operator_key};
+use crate::cli::{Failure, Output};
+use crate::goflags::{FlagSet, Parsed};
+use crate::policy_file::{self, PolicyFile};
+
+pub(super) fn flags() -> FlagSet {
+    with_operator_key(FlagSet::new(
+        "acl policy",
+        "acl policy set|show|delete [flags] NAME [FILE|-]",
+        "'set' creates or replaces the policy NAME from a Consul policy file, in HCL or JSON. The change applies to all of\n\
+         its tokens. 'show' prints a policy's rules as HCL, and needs no operator key. 'delete' removes a policy; its\n\
+         tokens keep what their other policies grant. The policies admin, dashboard and discovery are built in.",
+    ))
+    .example("thane acl policy set -operator-key=operator.key vault vault.hcl")
+    .example("thane acl policy show dashboard")
+    .example("thane acl policy delete -operator-key=operator.key vault")
+}
+
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let words: Vec<_> = parsed.args().iter().map(String::as_str).collect();
+    match words[..] {
+        ["set", name, file] => set(parsed, name, file, output),
+        ["show", name] => show(parsed, name, output),
+        ["delete", name] => delete(parsed, name, output),
+        _ => Err(Failure::Usage("Specify 'set NAME FILE', 'show NAME' or 'delete NAME'.")),
+    }
+}
+
+fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> Result<(), Failure> {
+    let PolicyFile { rules, warnings } =
+        policy_file::parse(file, &read_text(file)?).map_err(|errors| Failure::told(errors.join("\n")))?;
+    for warning in &warnings {
+        warn(warning);
+    }
+    if rules.iter().len() == 0 {
+        warn(&format!("'{file}' has no rules, so the policy grants nothing"));
+    }
+    let change = SignedChange::begin(parsed, "setting the policy")?;
+    let done = if change.known.policy(name).is_some() { "Updated" } else { "Created" };
+    let signed = change.key.set_policy(&change.known, name, &rules, SystemTime::now());
+    change.submit(signed.map(|record| vec![record]))?;
+    Ok(output.line(&format!("{done} policy '{name}'."))?)
+}
+
+fn show(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+    let known = fetch(&mut connect(parsed)?, "reading the policy")?;
+    let rules = known.policy(name).ok_or_else(|| {
+        Failure::mendable(format!("There is no policy named '{name}'."), "'thane acl list' lists the names.")
+    })?;
+    Ok(output.line(policy_file::render(rules).trim_end())?)
+}
+
+fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+    let (change, now) = (SignedChange::begin(parsed, "deleting the policy")?, SystemTime::now());
+    let valid = change.known.tokens().filter(|token| !token.is_expired(now));
+    let users = valid.filter(|token| token.policies.iter().any(|policy| policy == name)).count();
+    let signed = change.key.delete_policy(&change.known, name, now);
+    change.submit(signed.map(|record| vec![record]))?;
+    if users > 0 {
+        warn(&format!(
+            "{users} of the tokens used this policy; its rules, including any that deny, no longer apply to them"
+        ));
+    }
+    Ok(output.line(&format!("Deleted policy '{name}'."))?)
+}

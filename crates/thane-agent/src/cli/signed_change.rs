@@ -1,0 +1,139 @@
+//! The steps that `thane acl` and `thane operator` share: fetch the agent's records, sign a change, and submit it.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read as _};
+use std::path::Path;
+
+use thane::Error;
+use thane::access::{OperatorKey, Record, Snapshot};
+use thane_config::document::folder::{FILE_BYTES_MAX, contents};
+use thane_wire::rpc::{ListOperatorRecords, OperatorSubmission, SubmitOperatorRecords};
+
+use super::Failure;
+use super::connection::{connect, failed, with_connection};
+use crate::client::Client;
+use crate::format::for_terminal;
+use crate::goflags::{FlagSet, Parsed};
+use crate::hostport::error_text;
+use crate::output::complain;
+use crate::secret_files::is_readable_by_others;
+
+/// Adds the flags that select the agent and the operator key.
+pub(super) fn with_operator_key(flags: FlagSet) -> FlagSet {
+    with_connection(flags).string(
+        "operator-key",
+        "",
+        "File with the private key from 'thane operator keygen'.",
+    )
+}
+
+/// A change that is being prepared.
+pub(super) struct SignedChange {
+    pub(super) key: OperatorKey,
+    /// The agent's records before the change.
+    pub(super) known: Snapshot,
+    client: Client,
+    /// Describes the change in error messages.
+    what: &'static str,
+}
+
+impl SignedChange {
+    pub(super) fn begin(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
+        let key = read_key(parsed.string("operator-key"))?;
+        let mut client = connect(parsed)?;
+        let known = fetch(&mut client, what)?;
+        Ok(Self { key, known, client, what })
+    }
+
+    /// Submits the result of signing, and warns about the members and cells that it has not reached.
+    pub(super) fn submit(mut self, signed: Result<Vec<Record>, Error>) -> Result<(), Failure> {
+        let what = self.what;
+        let records = signed.map_err(|error| Failure::told(format!("Error {what}: {error}")))?;
+        let mut total = OperatorSubmission { is_durable: true, ..OperatorSubmission::default() };
+        for page in Record::pages(&records) {
+            let records = page.iter().map(|record| record.as_bytes().to_vec()).collect();
+            let done =
+                self.client.call(&SubmitOperatorRecords { records }).map_err(|error| failed(what, &error))?;
+            total.outdated += done.outdated;
+            total.missed_cells.extend(done.missed_cells);
+            (total.is_durable, total.failed_members) = (done.is_durable, done.failed_members);
+        }
+        if total.outdated > 0 {
+            return Err(Failure::mendable(
+                format!("Error {what}: a concurrent change has replaced {} of the records", total.outdated),
+                "Check the result with 'thane acl list', and repeat the command if necessary.",
+            ));
+        }
+        warn_of_gaps(&total);
+        Ok(())
+    }
+}
+
+/// Fetches all of an agent's operator records.
+pub(super) fn fetch(client: &mut Client, what: &str) -> Result<Snapshot, Failure> {
+    let invalid = |reason: &dyn std::fmt::Display| {
+        Failure::told(format!("Error {what}: the agent sent an invalid operator record or key: {reason}"))
+    };
+    let (mut records, mut from) = (BTreeMap::new(), 0);
+    loop {
+        let page = client.call(&ListOperatorRecords { from }).map_err(|error| failed(what, &error))?;
+        for encoded in &page.records {
+            let record = Record::decode(encoded).map_err(|error| invalid(&error))?;
+            records.insert((record.kind().to_owned(), record.id().clone()), record);
+        }
+        if let Some(next) = page.next.filter(|next| *next > from) {
+            from = next;
+            continue;
+        }
+        if page.is_stale {
+            warn("the agent is cut off from other members, and may be missing changes");
+        }
+        let keys: Result<_, Error> = page.keys.iter().map(|key| key.parse()).collect();
+        return Ok(Snapshot::new(keys.map_err(|error| invalid(&error))?, records.into_values().collect()));
+    }
+}
+
+fn read_key(file: &str) -> Result<OperatorKey, Failure> {
+    if file.is_empty() {
+        return Err(Failure::Usage("This command requires -operator-key."));
+    }
+    let key =
+        read_text(file)?.parse().map_err(|error| Failure::told(format!("Cannot use '{file}': {error}")))?;
+    if is_readable_by_others(Path::new(file)) {
+        warn(&format!("every user of this machine can read the operator key; run: chmod 600 {file}"));
+    }
+    Ok(key)
+}
+
+/// Reads a text file, or standard input if `file` is `-`.
+pub(super) fn read_text(file: &str) -> Result<String, Failure> {
+    let unreadable = |reason: String| Failure::told(format!("Cannot read '{file}': {reason}"));
+    let bytes = if file == "-" { read_stdin() } else { contents(Path::new(file), FILE_BYTES_MAX) };
+    let bytes = bytes.map_err(|error| unreadable(error_text(&error)))?;
+    Ok(thane_wire::text::decode(&bytes).map_err(|error| unreadable(error.to_string()))?.into_owned())
+}
+
+fn read_stdin() -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let read = io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if read as u64 > FILE_BYTES_MAX { Err(ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
+}
+
+fn warn_of_gaps(submission: &OperatorSubmission) {
+    if !submission.is_durable {
+        warn(
+            "the agent has no data directory, so the change is lost unless a member that has one receives it",
+        );
+    }
+    if !submission.failed_members.is_empty() {
+        let members = submission.failed_members.join(", ");
+        warn(&format!("these members have failed, and apply the change only when they return: {members}"));
+    }
+    for (cell, reason) in &submission.missed_cells {
+        warn(&format!("the cell '{cell}' does not have the change yet: {reason}"));
+    }
+}
+
+pub(super) fn warn(text: &str) {
+    complain(&format!("Warning: {}\n", for_terminal(text)));
+}

@@ -1,0 +1,72 @@
+//! Checks of the operator records. `replicas` checks their freshness and capacity.
+
+use super::finding::{Finding, Severity, some_of};
+use super::view::View;
+use crate::format::span;
+
+const SUBJECT: &str = "operator records";
+
+/// The counters of rejected records: the counter, the kind and severity of its finding, the reason, and the remedy.
+const REJECTIONS: [(&str, &str, Severity, &str, &str); 3] = [
+    (
+        "operator_rejected_untrusted",
+        "operator-keys-differ",
+        Severity::Warning,
+        "their key is not in its operator_public_keys",
+        "Give all agents the same operator_public_keys, and reload them. Until then, they disagree about policies and tokens.",
+    ),
+    (
+        "operator_rejected_forged",
+        "operator-record-forged",
+        Severity::Error,
+        "their signature is invalid",
+        "A member or a client is sending damaged or forged records. They have no effect, but check who has the gossip key.",
+    ),
+    (
+        "operator_rejected_full",
+        "operator-records-full",
+        Severity::Error,
+        "the limit on records has been reached",
+        "No token or policy can be created. Revoke unused and expired tokens, which moves them to the share for revocations.",
+    ),
+];
+
+pub(super) fn checks(view: &View) -> Vec<Finding> {
+    let name = view.name();
+    let mut findings = Vec::new();
+    let mut add = |severity, kind, what: String, remedy| {
+        findings.push(Finding::new(severity, kind, SUBJECT, what, remedy))
+    };
+    for (counter, kind, severity, reason, remedy) in REJECTIONS {
+        if view.number("recent", counter) > 0 {
+            let window = span(view.window());
+            add(
+                severity,
+                kind,
+                format!("{name} has rejected records in the last {window}, because {reason}"),
+                remedy,
+            );
+        }
+    }
+    if view.text("replica_operator", "disk") == "failing" {
+        let what =
+            format!("{name} cannot write them to its disk, so a restart would undo recent revocations there");
+        add(Severity::Error, "operator-disk", what, "Free space in the data directory, or repair its disk.");
+    }
+    let untrusted = view.number("replica_operator", "untrusted");
+    if untrusted > 0 {
+        let what = format!(
+            "{untrusted} on {name} are signed by a key that is no longer trusted; only revocations among them still count"
+        );
+        let remedy = "If that key was removed by mistake, add it to operator_public_keys again. Then run 'thane operator resign' \
+                      before you remove it.";
+        add(Severity::Note, "operator-records-untrusted", what, remedy);
+    }
+    let missing: Vec<_> = view.section("policies_missing").keys().map(String::as_str).collect();
+    if !missing.is_empty() {
+        let what = format!("valid tokens name policies that do not exist: {}", some_of(&missing));
+        let remedy = "Find the tokens with 'thane acl list'. Set the policies, or revoke the tokens.";
+        add(Severity::Note, "policy-missing", what, remedy);
+    }
+    findings
+}

@@ -1,0 +1,176 @@
+//! Policy files in Consul's rule language, as HCL or JSON. (Consul: `acl/policy.go`.)
+
+use std::fmt::Write as _;
+
+use thane::access::{Grant, Kind, Rule, Rules, Scope};
+use thane_config::document::{self, Entry, Format, Tree, Value, nearest, place};
+
+const PREFIX: &str = "_prefix";
+/// Consul's rules for its service mesh. Ignoring them grants nothing.
+const IGNORED_RULES: [&str; 2] = ["mesh", "peering"];
+
+/// The contents of a valid policy file.
+#[derive(Debug)]
+pub(crate) struct PolicyFile {
+    pub(crate) rules: Rules,
+    /// Each starts with its position, as `FILE:LINE:COLUMN`.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Parses a policy. `shown` is the name of its file in messages.
+///
+/// # Errors
+/// Every problem, each starting with its position.
+pub(crate) fn parse(shown: &str, text: &str) -> Result<PolicyFile, Vec<String>> {
+    let tree = document::parse(text, Format::Hcl).map_err(|error| {
+        let remedy = error.remedy.map(|remedy| format!(": {remedy}")).unwrap_or_default();
+        vec![format!("{}: {error}{remedy}", place(shown, text, error.at.unwrap_or(text.len())))]
+    })?;
+    let mut reader = Reader::default();
+    for entry in reader.entries(&tree, "a policy must be a JSON object") {
+        reader.rule(entry);
+    }
+    let located = |notes: Vec<Note>| -> Vec<_> {
+        let shown_notes = notes.into_iter().take(NOTES_MAX);
+        shown_notes.map(|(at, message)| format!("{}: {message}", place(shown, text, at))).collect()
+    };
+    if reader.errors.is_empty() {
+        Ok(PolicyFile { rules: reader.rules.into_iter().collect(), warnings: located(reader.warnings) })
+    } else {
+        Err(located(reader.errors))
+    }
+}
+
+/// Formats rules as a policy file in HCL.
+pub(crate) fn render(rules: &Rules) -> String {
+    let mut text = String::new();
+    for Rule { kind, scope, name, grant } in rules.iter() {
+        let (suffix, grant) = (if *scope == Scope::Prefix { PREFIX } else { "" }, grant.word());
+        _ = if kind.is_named() {
+            writeln!(text, "{kind}{suffix} \"{}\" {{ policy = \"{grant}\" }}", escaped(name))
+        } else {
+            writeln!(text, "{kind} = \"{grant}\"")
+        };
+    }
+    text
+}
+
+/// Escapes a name for an HCL string, in which `${` would turn escapes off.
+fn escaped(name: &str) -> String {
+    let mut text = String::new();
+    for character in name.chars() {
+        match character {
+            '"' | '\\' => text.extend(['\\', character]),
+            _ if character.is_control() || character == '{' && text.ends_with('$') => {
+                _ = write!(text, "\\u{:04x}", u32::from(character));
+            }
+            _ => text.push(character),
+        }
+    }
+    text
+}
+
+/// Maximum number of errors or warnings that are reported for one file.
+const NOTES_MAX: usize = 20;
+
+/// A byte offset and a message.
+type Note = (usize, String);
+
+#[derive(Default)]
+struct Reader {
+    rules: Vec<Rule>,
+    warnings: Vec<Note>,
+    errors: Vec<Note>,
+}
+
+impl Reader {
+    /// Returns the entries of a block. HCL's JSON form may also write it as a list of objects.
+    fn entries<'a>(&mut self, tree: &'a Tree, expected: &str) -> Vec<&'a Entry> {
+        match &tree.value {
+            Value::Map(entries) => entries.iter().collect(),
+            Value::List(blocks) => blocks.iter().flat_map(|block| self.entries(block, expected)).collect(),
+            _ => {
+                self.errors.push((tree.at, expected.to_owned()));
+                Vec::new()
+            }
+        }
+    }
+
+    /// Like Go's HCL decoder, this ignores the case of keywords.
+    fn rule(&mut self, entry: &Entry) {
+        let word = entry.name.to_ascii_lowercase();
+        let (stem, scope) =
+            word.strip_suffix(PREFIX).map_or((&*word, Scope::Exact), |stem| (stem, Scope::Prefix));
+        match Kind::from_word(stem) {
+            Some(kind) if kind.is_named() => {
+                let expected = format!("write this rule as: {word} \"NAME\" {{ policy = \"read\" }}");
+                for named in self.entries(&entry.tree, &expected) {
+                    self.named_rule(kind, scope, named, &expected);
+                }
+            }
+            Some(kind) if scope == Scope::Exact => {
+                // As in Consul, the last assignment counts, and an empty one grants nothing.
+                self.rules.retain(|rule| rule.kind != kind);
+                if entry.tree.value != Value::Text(String::new()) {
+                    let grant = self.grant(&entry.tree);
+                    self.rules.extend(grant.map(|grant| Rule::new(kind, scope, "", grant)));
+                }
+            }
+            _ if IGNORED_RULES.contains(&&*word) => self.ignore(entry),
+            _ => {
+                let named = Kind::ALL.into_iter().filter(|kind| kind.is_named());
+                let prefixed = named.map(|kind| format!("{kind}{PREFIX}"));
+                let words: Vec<_> = Kind::ALL.iter().map(ToString::to_string).chain(prefixed).collect();
+                self.unknown("rule", entry, words.iter().map(String::as_str));
+            }
+        }
+    }
+
+    fn named_rule(&mut self, kind: Kind, scope: Scope, named: &Entry, expected: &str) {
+        let (errors_before, mut grant) = (self.errors.len(), None);
+        for field in self.entries(&named.tree, expected) {
+            match &*field.name.to_ascii_lowercase() {
+                "policy" => grant = self.grant(&field.tree).max(grant),
+                "intentions" if kind == Kind::Service => self.ignore(field),
+                _ => self.unknown("field", field, ["policy"].into_iter()),
+            }
+        }
+        match grant {
+            Some(grant) => self.rules.push(Rule::new(kind, scope, &named.name, grant)),
+            None if self.errors.len() == errors_before => {
+                self.errors.push((named.at, format!("the rule has no policy; {expected}")));
+            }
+            None => {}
+        }
+    }
+
+    fn grant(&mut self, tree: &Tree) -> Option<Grant> {
+        let word =
+            if let Value::Text(text) = &tree.value { text.to_ascii_lowercase() } else { String::new() };
+        match &*word {
+            "read" | "list" => Some(Grant::Read),
+            "write" => Some(Grant::Write),
+            "deny" => Some(Grant::Deny),
+            _ => {
+                let found = tree.value.to_string();
+                let message =
+                    format!("invalid policy {found:?}; use \"read\", \"list\", \"write\" or \"deny\"");
+                self.errors.push((tree.at, message));
+                None
+            }
+        }
+    }
+
+    fn ignore(&mut self, entry: &Entry) {
+        self.warnings
+            .push((entry.at, format!("ignoring {:?}, because Thane has no service mesh", entry.name)));
+    }
+
+    fn unknown<'a>(&mut self, what: &str, entry: &Entry, known: impl Iterator<Item = &'a str>) {
+        let meant = nearest(&entry.name, known).map(|word| format!("; did you mean {word:?}?"));
+        self.errors.push((entry.at, format!("unknown {what} {:?}{}", entry.name, meant.unwrap_or_default())));
+    }
+}
+
+#[cfg(test)]
+mod tests;
