@@ -40,3 +40,9 @@ pub(crate) fn texts(data: &[u8]) {
         decoders::small_texts(text);
     }
 }
+
+pub(crate) fn policy(data: &[u8]) {
+    if let Ok(shown) = decoders::policy_file(&String::from_utf8_lossy(data)) {
+        assert_eq!(decoders::policy_file(&shown).as_ref(), Ok(&shown));
+    }
+}

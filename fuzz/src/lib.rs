@@ -17,6 +17,7 @@ mod files;
 mod kv;
 mod layer;
 mod mishearing;
+mod operator;
 mod services;
 mod topics;
 mod wire;
@@ -83,11 +84,24 @@ pub const TARGETS: &[Target] = &[
         run: agent::mdns,
     },
     Target {
+        name: "operator",
+        about: "the operator records of three members, with damaged messages",
+        bytes_max: 512,
+        run: operator::members,
+    },
+    Target {
+        name: "operator_record",
+        about: "signed records and their bodies",
+        bytes_max: 1024,
+        run: operator::record,
+    },
+    Target {
         name: "packet",
         about: "packets with all their layers, and messages",
         bytes_max: 4096,
         run: wire::packet,
     },
+    Target { name: "policy", about: "policy files in HCL and JSON", bytes_max: 1024, run: agent::policy },
     Target { name: "recording", about: "recordings, played", bytes_max: 4096, run: files::recording },
     Target {
         name: "rpc_request",

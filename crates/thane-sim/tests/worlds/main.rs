@@ -19,6 +19,7 @@ mod leaving;
 mod moved;
 mod near;
 mod network;
+mod operator;
 mod ordered;
 mod papers;
 mod partition;
