@@ -16,7 +16,7 @@ use crate::cells::{Listing, service};
 const CALL_MAX: Duration = Duration::from_secs(4);
 /// Maximum time for a session with another cell. The next one continues a copy that took longer.
 const SESSION_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of cells to try in one turn, until one responds.
+/// Maximum number of cells to try in one turn, until one that is current responds.
 const ATTEMPTS_MAX: usize = 3;
 
 impl Access {
@@ -78,14 +78,16 @@ impl Access {
                 Some(Err(error)) => {
                     tracing::debug!(target: "thane::serf", kind = "operator_cell", "cannot compare operator records with the cell {}: {error}", cell.name);
                 }
-                Some(Ok(())) | None => break,
+                // A cell that is loading itself may be missing what a third one has.
+                Some(Ok(session)) if !(session.is_complete() && session.is_peer_current()) => {}
+                Some(Ok(_)) | None => break,
             }
         }
         // If the node has stopped, there is no next turn.
         _ = self.command(OperatorCommand::Reconciled).await;
     }
 
-    async fn reconcile_with(&self, cell: &str) -> Result<(), Error> {
+    async fn reconcile_with(&self, cell: &str) -> Result<Session, Error> {
         let (mut session, first) = Session::begin(&self.replica.view);
         let mut next = Some(first);
         while let Some(request) = next {
@@ -99,6 +101,6 @@ impl Access {
             }
             next = step.request;
         }
-        Ok(())
+        Ok(session)
     }
 }
