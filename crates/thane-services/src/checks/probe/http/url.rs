@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
@@ -35,6 +36,9 @@ pub(super) struct Url {
 
 impl Url {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
+        if unescaped_password(text).is_some() {
+            return Err("invalid port, or a password in which / ? and # are not percent-encoded".to_owned());
+        }
         Self::resolve(None, &Reference::split(text))
     }
 
@@ -140,12 +144,26 @@ pub(super) fn is_absolute(text: &str) -> bool {
 
 /// Replaces the password of a URL with asterisks.
 pub(super) fn redacted(text: &str) -> Cow<'_, str> {
+    if let Some(password) = unescaped_password(text) {
+        return format!("{}***{}", &text[..password.start], &text[password.end..]).into();
+    }
     match Reference::split(text).userinfo.and_then(|userinfo| userinfo.split_once(':')) {
         Some((user, password)) => {
             text.replacen(&format!("//{user}:{password}@"), &format!("//{user}:***@"), 1).into()
         }
         None => text.into(),
     }
+}
+
+/// Locates a password that contains `/`, `?` or `#`. Such a character ends the authority early, so that the start of the
+/// password looks like an invalid port and the rest like a path.
+fn unescaped_password(text: &str) -> Option<Range<usize>> {
+    let start = text.find("//")? + "//".len();
+    let end_of_authority = start + text[start..].find(['/', '?', '#'])?;
+    let (colon, at) = (start + text[start..end_of_authority].find(':')?, text.rfind('@')?);
+    let authority = Reference::split(text).authority?;
+    let has_valid_port = !authority.ends_with(':') && host_and_port(authority, Some(0)).is_some();
+    (at > end_of_authority && !has_valid_port).then_some(colon + 1..at)
 }
 
 /// The components of an absolute or relative URL.
@@ -222,6 +240,16 @@ mod tests {
             assert_eq!(base.join(location).unwrap().to_string(), expected, "{location}");
         }
         assert_eq!(base.join("ftp://a/"), Err("unsupported protocol scheme \"ftp\"".to_owned()));
+    }
+
+    #[test]
+    fn a_password_with_unescaped_delimiters_is_never_shown() {
+        for password in ["tanger/ine", "tanger?ine", "tanger#ine", "/tangerine", "tan:ger/ine"] {
+            let text = format!("http://me:{password}@a:80/x");
+            assert_eq!(redacted(&text), "http://me:***@a:80/x");
+            assert!(!Url::parse(&text).unwrap_err().contains("tan"), "{text}");
+        }
+        assert_eq!(redacted("http://a:80/x@y"), "http://a:80/x@y");
     }
 
     #[test]
