@@ -7,9 +7,10 @@ mod dial;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read as _, Write as _};
-use std::net::TcpStream;
+use std::mem::MaybeUninit;
 use std::time::{Duration, Instant};
 
+use socket2::Socket;
 pub(crate) use thane::MemberFilter;
 use thane::{ErrorCode, ErrorKind};
 use thane_wire::DecodeError;
@@ -106,7 +107,7 @@ pub(crate) enum KeyAction<'a> {
 /// A connection to an agent that has completed the handshake and authentication.
 #[derive(Debug)]
 pub(crate) struct Client {
-    stream: TcpStream,
+    stream: Socket,
     decoder: ResponseDecoder,
     /// The sequence number of the last request.
     seq: u64,
@@ -119,7 +120,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects to the agent at `address` (`host:port`). An empty `token` skips authentication.
+    /// Connects to the agent at `address` (`host:port` or `unix:///path`). An empty `token` skips authentication.
     ///
     /// # Errors
     /// If the connection fails, the peer is not an agent, or the agent rejects the token.
@@ -130,7 +131,7 @@ impl Client {
     /// Like `connect`, but with a custom response timeout.
     fn connect_within(address: &str, token: &str, answer_timeout: Duration) -> Result<Self, ConnectError> {
         let stream = dial::dial(address, CONNECT_TIMEOUT).map_err(ConnectError::Dial)?;
-        let prepared = stream.set_write_timeout(Some(WRITE_TIMEOUT)).and_then(|()| stream.set_nodelay(true));
+        let prepared = stream.set_write_timeout(Some(WRITE_TIMEOUT));
         prepared.map_err(|error| ConnectError::Lost(RpcError::io(&error)))?;
         let (decoder, pending) = (ResponseDecoder::new(), VecDeque::new());
         let mut client = Self { stream, decoder, seq: 0, pending, answer_timeout, cell: None };
@@ -143,7 +144,8 @@ impl Client {
 
     /// Whether the connection is still open. Between requests, the only data that can arrive is records.
     pub(crate) fn is_open(&self) -> bool {
-        let looks = self.stream.set_nonblocking(true).and_then(|()| self.stream.peek(&mut [0]));
+        let looks =
+            self.stream.set_nonblocking(true).and_then(|()| self.stream.peek(&mut [MaybeUninit::uninit()]));
         let is_open = match looks {
             Ok(bytes) => bytes > 0,
             Err(error) => error.kind() == io::ErrorKind::WouldBlock,

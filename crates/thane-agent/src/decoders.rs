@@ -28,6 +28,14 @@ pub fn backup(bytes: &[u8]) -> Result<(), String> {
     crate::backup::Backup::read(bytes).map(drop).map_err(|error| error.to_string())
 }
 
+/// Parses a policy file, and returns its rules as `thane acl policy show` prints them.
+///
+/// # Errors
+/// The errors, formatted for display.
+pub fn policy_file(text: &str) -> Result<String, Vec<String>> {
+    crate::policy_file::parse("policy.hcl", text).map(|file| crate::policy_file::render(&file.rules))
+}
+
 /// Reads a tags file.
 ///
 /// # Errors

@@ -3,6 +3,7 @@
 
 mod cells;
 mod checks;
+mod exposure;
 mod finding;
 mod operator;
 mod order;

@@ -21,6 +21,7 @@ mod doctor;
 mod drop_counters;
 mod events;
 mod exit;
+mod exposure;
 mod faults;
 mod format;
 mod goflags;
@@ -45,6 +46,7 @@ mod replicas;
 mod rpc_server;
 mod secret_files;
 mod terminal;
+mod unix_socket;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

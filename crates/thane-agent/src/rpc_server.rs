@@ -12,6 +12,7 @@ mod cells;
 mod client;
 mod commands;
 mod dispatch;
+mod halves;
 mod monitor;
 mod outbox;
 mod queries;
@@ -24,7 +25,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::net::{TcpListener, TcpStream};
+use thane_http::{Listener, Socket};
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
@@ -34,6 +35,7 @@ use crate::connection_limiter::{Activity, ConnectionLimiter};
 use crate::drop_counters::NoticeLimit;
 use crate::hostport;
 use crate::listen::listen;
+use crate::unix_socket::{self, SocketFile};
 
 /// Maximum number of connected clients. A new client evicts the one that has been silent longest. If all clients have
 /// sent a request, the new connection is closed immediately.
@@ -52,33 +54,35 @@ struct Shared {
 /// A listening server.
 #[derive(Debug)]
 pub(crate) struct RpcServer {
-    listener: TcpListener,
+    listener: Listener,
+    _socket_file: Option<SocketFile>,
     auth: AuthKey,
 }
 
 impl RpcServer {
-    /// Listens on `address`, `HOST:PORT`; an empty host means all addresses.
+    /// Listens on `address`, `HOST:PORT` or `unix:///PATH`; an empty host means all addresses.
     ///
     /// # Errors
     /// Go's message, which scripts match (`listen tcp 127.0.0.1:7373: bind: address already in use`), and a suggested
     /// fix.
     pub(crate) async fn bind(address: &str, auth: AuthKey) -> Result<Self, String> {
+        if let Some(path) = unix_socket::path(address) {
+            let (listener, file) = unix_socket::listen(path)?;
+            return Ok(Self { listener, _socket_file: Some(file), auth });
+        }
         let parts = hostport::split_with_port(address)
             .and_then(|(host, port)| hostport::port(port).map(|port| (host, port)));
         let (host, port) =
             parts.map_err(|problem| format!("listen tcp: {problem}; use -rpc-addr=HOST:PORT"))?;
         match listen(host, port).await {
-            Ok(listener) => Ok(Self { listener, auth }),
+            Ok(listener) => Ok(Self { listener: listener.into(), _socket_file: None, auth }),
             Err(error) => Err(format!("listen tcp {address}: {}", bind_failure(host, &error))),
         }
     }
 
-    /// Returns the address that the server listens on.
-    ///
-    /// # Errors
-    /// Any error from the operating system.
-    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+    /// Returns the address that the server listens on, or `None` for a Unix socket.
+    pub(crate) fn local_addr(&self) -> Option<SocketAddr> {
+        self.listener.tcp_addr()
     }
 
     /// Serves clients until dropped, which closes all connections.
@@ -121,9 +125,7 @@ impl RpcServer {
     }
 }
 
-async fn serve(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, activity: Activity) {
-    // Responses are small, and the client waits for each one.
-    _ = stream.set_nodelay(true);
+async fn serve(stream: Socket, peer: SocketAddr, shared: Arc<Shared>, activity: Activity) {
     client::serve(stream, peer, shared, &activity).await;
 }
 
@@ -149,6 +151,7 @@ fn bind_failure(host: &str, error: &io::Error) -> String {
 mod tests {
     use thane_wire::rpc::{Request, ResponseHeader, ValueDecoder};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
 
     use super::*;
     use crate::api::testing::backend;

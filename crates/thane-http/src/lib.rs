@@ -32,7 +32,7 @@ use thane_services::Registry;
 pub use self::consul::{FLAGS_PREFIX, Snapshot, answer_members, event_for, flags_entry, stored_flags};
 pub use self::error::ApiError;
 pub use self::params::Params;
-pub use self::server::{Limits, Observer, Refusal, Responded, Site, Tls, serve};
+pub use self::server::{Limits, Listener, Observer, Refusal, Responded, Site, Socket, Tls, serve};
 
 /// The media type of most responses.
 const JSON: &str = "application/json";

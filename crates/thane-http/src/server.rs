@@ -13,6 +13,7 @@ mod redirect;
 mod refusals;
 mod site;
 pub(crate) mod size;
+mod socket;
 mod stall_budget;
 mod upload;
 
@@ -20,7 +21,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -29,7 +30,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
@@ -39,6 +39,7 @@ pub use self::observer::{Observer, Responded};
 pub use self::refusals::Refusal;
 use self::refusals::RefusalLog;
 pub use self::site::Site;
+pub use self::socket::{Listener, Socket};
 use crate::consul::prepared;
 
 /// The pause after an operating system error, such as too many open files.
@@ -71,9 +72,9 @@ impl Default for Limits {
     }
 }
 
-/// A certificate and its key.
+/// A certificate and its key. Clones share them, so that [`Tls::replace`] reaches a running server.
 #[derive(Clone)]
-pub struct Tls(TlsAcceptor);
+pub struct Tls(Arc<RwLock<TlsAcceptor>>);
 
 impl std::fmt::Debug for Tls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -101,12 +102,23 @@ impl Tls {
             .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret));
         let mut config = config.map_err(|error| cannot(certificate, &error))?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Self(TlsAcceptor::from(Arc::new(config))))
+        Ok(Self(Arc::new(RwLock::new(TlsAcceptor::from(Arc::new(config))))))
+    }
+
+    /// Uses another certificate and key for all new connections. Open connections are not affected.
+    pub fn replace(&self, renewed: &Self) {
+        let renewed = renewed.acceptor();
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = renewed;
+    }
+
+    fn acceptor(&self) -> TlsAcceptor {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 /// Serves requests until the future is dropped, which closes all connections.
-pub async fn serve(listener: TcpListener, site: Site, limits: Limits, tls: Option<Tls>) {
+pub async fn serve(listener: impl Into<Listener>, site: Site, limits: Limits, tls: Option<Tls>) {
+    let listener = listener.into();
     let server = Arc::new(Server { site, limits, tls, refusals: RefusalLog::default() });
     let slots = Slots::default();
     let mut connections = JoinSet::new();
@@ -153,7 +165,7 @@ impl Server {
     }
 
     /// Rejects a connection without waiting for its request, so that it holds no file descriptor.
-    fn turn_away(&self, stream: &TcpStream, client: IpAddr, refusal: Refusal, text: &str) {
+    fn turn_away(&self, stream: &Socket, client: IpAddr, refusal: Refusal, text: &str) {
         self.report(refusal, client);
         // A TLS client would not understand a plain response.
         if self.tls.is_none() {
@@ -166,14 +178,13 @@ impl Server {
         }
     }
 
-    async fn connect(self: Arc<Self>, stream: TcpStream, slot: Slot) {
-        // Responses are written whole, and the client waits for their last packet.
-        _ = stream.set_nodelay(true);
+    async fn connect(self: Arc<Self>, stream: Socket, slot: Slot) {
         match &self.tls {
             None => self.converse(stream, slot.address).await,
-            Some(Tls(acceptor)) => {
+            Some(tls) => {
                 let secured = async {
-                    let handshake = tokio::time::timeout(self.limits.handshake_time, acceptor.accept(stream));
+                    let handshake =
+                        tokio::time::timeout(self.limits.handshake_time, tls.acceptor().accept(stream));
                     if let Ok(Ok(stream)) = handshake.await {
                         self.converse(stream, slot.address).await;
                     }

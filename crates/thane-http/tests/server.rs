@@ -408,16 +408,18 @@ async fn a_path_with_two_slashes_is_redirected_unless_it_names_something() {
 }
 
 #[tokio::test]
-async fn the_same_is_served_over_tls() {
+async fn the_same_is_served_over_tls_with_the_latest_certificate() {
     let agent = agent(Settings::default(), Limits::default()).await;
     // A key for tests alone: it protects nothing.
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tls");
     let (certificate, key) = (folder.join("certificate.pem"), folder.join("key.pem"));
     assert!(Tls::read(&key, &certificate).unwrap_err().contains("key.pem"));
-    let tls = Tls::read(&certificate, &key).unwrap();
+    let tls = Tls::read(&folder.join("previous.pem"), &key).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let server = tokio::spawn(serve(listener, agent.site.clone(), Limits::default(), Some(tls)));
+    let server = tokio::spawn(serve(listener, agent.site.clone(), Limits::default(), Some(tls.clone())));
+    tokio::task::yield_now().await;
+    tls.replace(&Tls::read(&certificate, &key).unwrap());
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&certificate).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

@@ -1,16 +1,15 @@
 //! Starts the service registry, and the HTTP and DNS servers through which clients discover services.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use thane::kv::WriteError;
-use thane_http::{Api, KeysFrom, Tls};
+use thane_http::{Api, KeysFrom, Listener, Tls};
 use thane_services::Registry;
 use thane_services::definition::Specs;
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tracing::warn;
 
@@ -24,6 +23,7 @@ use crate::http::{self, ConsulControl};
 use crate::listen::listen;
 use crate::page::Page;
 use crate::page::agent::AgentSource;
+use crate::unix_socket::{self, SocketFile};
 
 /// Maximum time that a DNS query waits while the catalog is loading. Most resolvers give up after 5 s.
 const DNS_LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -107,7 +107,7 @@ impl ServingSettings {
 
     /// The HTTP address, if it is certain to need a token. A host name is not resolved.
     pub(super) fn exposed_http_addr(&self) -> Option<&str> {
-        let address = self.http_addr.as_deref()?;
+        let address = self.http_addr.as_deref().filter(|address| unix_socket::path(address).is_none())?;
         let (host, _port) = host_and_port("http-addr", address).ok()?;
         (host.is_empty() || host.parse().is_ok_and(|ip| !is_loopback(ip))).then_some(address)
     }
@@ -119,7 +119,12 @@ impl ServingSettings {
     pub(super) fn read_tls(&self) -> Result<Option<Tls>, String> {
         let files = self.tls.as_ref().filter(|_| self.http_addr.is_some());
         let tls = files.map(|(certificate, key)| Tls::read(certificate, key));
-        tls.transpose().map_err(|reason| format!("Error starting HTTPS: {reason}"))
+        tls.transpose().map_err(|reason| format!("Error loading the HTTPS certificate: {reason}"))
+    }
+
+    /// The file with the private key for HTTPS, if the agent serves it.
+    pub(super) fn tls_key_file(&self) -> Option<&Path> {
+        self.tls.as_ref().filter(|_| self.http_addr.is_some()).map(|(_certificate, key)| key.as_path())
     }
 
     /// Whether the flags ask for services.
@@ -135,6 +140,9 @@ pub(super) struct Serving {
     _dns: Option<DnsThread>,
     /// Serves the HTTP requests and DNS queries that other cells forward.
     _for_cells: Vec<thane::cells::Serving>,
+    _socket_file: Option<SocketFile>,
+    /// The certificate in use, which a reload replaces.
+    pub(super) tls: Option<Tls>,
 }
 
 impl Serving {
@@ -202,11 +210,11 @@ impl Serving {
             for_cells =
                 vec![api.answer_cells(), dns.map_err(|reason| format!("Error starting DNS: {reason}"))?];
         }
-        let mut api_addr = None;
+        let (mut api_addr, mut socket_file, tls) = (None, None, serving.read_tls()?);
         if let (Some(address), Some(api)) = (&serving.http_addr, api) {
-            let listener = bind("http-addr", address, token).await?;
-            let tls = serving.read_tls()?;
-            if let Ok(mut local) = listener.local_addr() {
+            let listener;
+            (listener, socket_file) = bind("http-addr", address, token).await?;
+            if let Some(mut local) = listener.tcp_addr() {
                 if local.ip().is_unspecified() {
                     local.set_ip(agent.node.advertise_addr().ip());
                 }
@@ -223,10 +231,10 @@ impl Serving {
             if let Some(metrics) = &agent.metrics {
                 site = site.observed_by(metrics.http_observer());
             }
-            servers.spawn(thane_http::serve(listener, site, files.http_limits(), tls));
+            servers.spawn(thane_http::serve(listener, site, files.http_limits(), tls.clone()));
         }
         servers.spawn(announce_api(agent.node.clone(), api_addr));
-        Ok(Self { _servers: servers, _dns: dns, _for_cells: for_cells })
+        Ok(Self { _servers: servers, _dns: dns, _for_cells: for_cells, _socket_file: socket_file, tls })
     }
 }
 
@@ -270,8 +278,15 @@ pub(super) async fn register(registry: &Registry, definitions: Specs) -> Result<
 }
 
 /// Listens on the address given by a flag. A non-loopback address requires a token.
-async fn bind(flag: &str, address: &str, token: Option<&str>) -> Result<TcpListener, String> {
+async fn bind(
+    flag: &str,
+    address: &str,
+    token: Option<&str>,
+) -> Result<(Listener, Option<SocketFile>), String> {
     let failed = |reason: String| format!("Error starting the -{flag} listener on {address}: {reason}");
+    if let Some(path) = unix_socket::path(address) {
+        return unix_socket::listen(path).map(|(listener, file)| (listener, Some(file))).map_err(failed);
+    }
     let (host, port) = host_and_port(flag, address).map_err(failed)?;
     let listener = listen(host, port).await.map_err(|error| failed(error.to_string()))?;
     let ip = listener.local_addr().map_err(|error| failed(error.to_string()))?.ip();
@@ -281,7 +296,7 @@ async fn bind(flag: &str, address: &str, token: Option<&str>) -> Result<TcpListe
                 .to_owned(),
         ));
     }
-    Ok(listener)
+    Ok((listener.into(), None))
 }
 
 fn host_and_port<'a>(flag: &str, address: &'a str) -> Result<(&'a str, u16), String> {

@@ -367,6 +367,12 @@ impl Settings {
         self.serving.is_on() || !services.is_empty() || !checks.is_empty()
     }
 
+    /// The files that contain keys or tokens.
+    pub(super) fn secret_files(&self) -> Vec<PathBuf> {
+        let keys = self.keyring_file.as_deref().into_iter().chain(self.serving.tls_key_file());
+        keys.map(PathBuf::from).chain(self.config.secret_files().iter().cloned()).collect()
+    }
+
     /// Whether traffic is encrypted.
     pub(super) fn is_encrypted(&self) -> bool {
         self.encrypt_key.is_some() || self.keyring_file.is_some()

@@ -1,6 +1,7 @@
 //! Starts an agent from its settings, in the same order as Serf.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +60,9 @@ pub(super) struct Running {
     /// The key watches that feed handlers. Stops when dropped.
     pub(super) watched: Watched,
     /// The HTTP and DNS servers. They stop when dropped.
-    pub(super) _serving: Serving,
+    pub(super) serving: Serving,
+    /// The RPC's address, unless it is a Unix socket.
+    pub(super) rpc_addr: Option<SocketAddr>,
     /// An exclusive claim on the tags file, so that no other agent writes it.
     _tags_claim: Option<Claim>,
 }
@@ -134,11 +137,11 @@ pub(super) async fn start(
     let (own_name, catalog) = (agent.node.name().to_owned(), agent.node.services().catalog().clone());
     delivery.spawn(deliver_events(events, Arc::clone(&agent.hub), own_name, catalog));
     tokio::spawn(reap_orphans());
-    let rpc_addr = shown_rpc_addr(&settings.rpc_addr, &server);
+    let (rpc_addr, shown_rpc_addr) = (server.local_addr(), shown_rpc_addr(&settings.rpc_addr, &server));
     let mut clients = JoinSet::new();
     clients.spawn(server.run(backend));
     console.output("Serf agent running!");
-    banner::show(console, &rows(settings, &agent, rpc_addr));
+    banner::show(console, &rows(settings, &agent, shown_rpc_addr));
     tell_service_manager();
     if let Some(warning) = &place.warning {
         warn!(target: "agent", "{warning}");
@@ -155,7 +158,8 @@ pub(super) async fn start(
         order,
         followed,
         watched,
-        _serving: serving,
+        serving,
+        rpc_addr,
         _tags_claim: tags_claim,
     })
 }
@@ -390,7 +394,7 @@ pub(super) fn checked_protocol(given: i64) -> Result<Option<u8>, String> {
 /// Returns the address as given, with port 0 replaced by the port that was actually bound.
 fn shown_rpc_addr(given: &str, server: &RpcServer) -> String {
     match (given.strip_suffix(":0"), server.local_addr()) {
-        (Some(host), Ok(found)) => format!("{host}:{}", found.port()),
+        (Some(host), Some(found)) => format!("{host}:{}", found.port()),
         _ => given.to_owned(),
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thane::Stopped;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
@@ -15,6 +15,7 @@ use super::signals::{self, Caught, Signals};
 use super::start::{Running, start};
 use crate::api::agent::{Agent, Leaving};
 use crate::exit::Exit;
+use crate::exposure::{Exposure, Surface};
 use crate::format::for_terminal;
 use crate::goflags::{GoDuration, Parsed};
 use crate::handlers::HandlerSpec;
@@ -160,6 +161,7 @@ enum End {
 
 impl Supervisor<'_> {
     async fn run(mut self) -> Exit {
+        self.warn_of_exposure().await;
         let end = match Signals::catch() {
             Ok(mut signals) => match self.start_join(&mut signals).await {
                 None => self.wait(&mut signals).await,
@@ -359,13 +361,54 @@ impl Supervisor<'_> {
         self.replace_tags(&new).await;
         let mut later = self.settings.changed_for_later(&new);
         later.extend(self.replace_operator_keys(&new).await);
+        let certificate = self.replace_certificate(&new).await;
+        later.extend(certificate.iter().flatten());
         if later.is_empty() {
             info!(target: "agent", "configuration reloaded");
         } else {
             info!(target: "agent", "configuration reloaded; restart the agent to apply changes to {}", later.join(", "));
         }
         self.latest = new;
-        Ok(())
+        self.warn_of_exposure().await;
+        certificate.map(drop).inspect_err(|reason| error!(target: "agent", "{reason}"))
+    }
+
+    /// Reads the certificate and its key again. Returns the setting's name if the change takes a restart, as turning
+    /// HTTPS on or off does.
+    async fn replace_certificate(&self, new: &Settings) -> Result<Option<&'static str>, String> {
+        let (in_use, serving) = match (&self.running.serving.tls, new.serving.tls_key_file()) {
+            (Some(in_use), Some(_)) => (in_use, new.serving.clone()),
+            (None, None) => return Ok(None),
+            _ => return Ok(Some("http_cert_file")),
+        };
+        let read = match timeout(RELOAD_LIMIT, spawn_blocking(move || serving.read_tls())).await {
+            Ok(Ok(read)) => read,
+            _ => Err("Error loading the HTTPS certificate: its disk is not responding".to_owned()),
+        };
+        if let Some(renewed) =
+            read.map_err(|reason| format!("{reason}; the previous certificate stays in use"))?
+        {
+            in_use.replace(&renewed);
+        }
+        Ok(None)
+    }
+
+    /// Logs how the current settings expose the agent, and makes them known to `doctor`.
+    async fn warn_of_exposure(&self) {
+        let Running { agent, rpc_addr, .. } = &self.running;
+        agent.surface.send_replace(Surface {
+            rpc_addr: *rpc_addr,
+            has_token: self.latest.rpc_auth.is_some(),
+            unencrypted_addr: (!self.settings.is_encrypted()).then(|| agent.node.local_addr()),
+            has_handlers: !self.latest.handlers.is_empty(),
+            secret_files: self.latest.secret_files(),
+        });
+        for Exposure { kind, what, remedy } in agent.exposures().await {
+            // That is how Serf's RPC is meant to be used remotely, so only `doctor` mentions it.
+            if kind != Exposure::RPC_PLAINTEXT {
+                warn!(target: "agent", "{what}. {remedy}");
+            }
+        }
     }
 
     async fn register_services(&self, new: &Settings) -> Result<(), String> {

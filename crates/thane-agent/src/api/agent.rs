@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use thane::{Error, ErrorCode, LeaveError, Network, Replay, SetTagsError, Tags, announced_tags};
 use thane_services::Registry;
@@ -18,6 +19,7 @@ use tracing::{error, info, warn};
 pub(crate) use self::json::{Joined, Left, TagsChange};
 pub(crate) use self::operations::{ChangeTags, Join, Leave, ReadMetrics, ReadStats, ReadTags, Reload};
 use crate::events::hub::Hub;
+use crate::exposure::{Exposure, Surface};
 use crate::logging::Log;
 use crate::metrics::Metrics;
 
@@ -74,6 +76,8 @@ pub(crate) struct Agent {
     pub(crate) http: OnceLock<String>,
     /// The backend of `/v1/kv`, if the agent serves that route to clients or to other cells.
     pub(crate) http_kv: OnceLock<thane_http::KeysFrom>,
+    /// The settings that decide who can reach this agent. A reload replaces them.
+    pub(crate) surface: watch::Sender<Surface>,
 }
 
 /// The progress of the agent's own leave.
@@ -107,7 +111,20 @@ impl Agent {
             loses_services: AtomicBool::new(false),
             http: OnceLock::new(),
             http_kv: OnceLock::new(),
+            surface: watch::Sender::default(),
         }
+    }
+
+    /// Lists the ways in which this agent is currently exposed. A disk that does not respond yields none.
+    pub(crate) async fn exposures(&self) -> Vec<Exposure> {
+        const DISK_PATIENCE: Duration = Duration::from_secs(2);
+        let surface = self.surface.borrow().clone();
+        if surface.secret_files.is_empty() {
+            // This spares most agents a thread.
+            return surface.exposures();
+        }
+        let listing = spawn_blocking(move || surface.exposures());
+        tokio::time::timeout(DISK_PATIENCE, listing).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     /// Sets the metrics that the agent reports to.

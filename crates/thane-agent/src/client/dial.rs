@@ -1,17 +1,22 @@
-//! Opens TCP connections. Errors use the messages of Go's dialer, which people search for and scripts match.
+//! Opens connections to agents. Errors use the messages of Go's dialer, which people search for and scripts match.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use crate::hostport;
+use socket2::Socket;
 
-/// Connects to `address`, which must be `host:port`. If the host has several addresses, each is tried in turn.
+use crate::{hostport, unix_socket};
+
+/// Connects to `address`, which is `host:port` or `unix:///path`. If the host has several addresses, each is tried in turn.
 ///
 /// # Errors
 ///
 /// Go's message for the failure at the first address.
-pub(super) fn dial(address: &str, timeout: Duration) -> Result<TcpStream, String> {
+pub(super) fn dial(address: &str, timeout: Duration) -> Result<Socket, String> {
+    if let Some(path) = unix_socket::path(address) {
+        return unix_socket::dial(path, timeout);
+    }
     if address.is_empty() {
         return Err("dial tcp: missing address".to_owned());
     }
@@ -21,7 +26,11 @@ pub(super) fn dial(address: &str, timeout: Duration) -> Result<TcpStream, String
     let mut first_error = None;
     for candidate in candidates {
         match TcpStream::connect_timeout(&candidate, timeout) {
-            Ok(stream) => return Ok(stream),
+            Ok(stream) => {
+                // Requests are small, and the client waits for each response.
+                _ = stream.set_nodelay(true);
+                return Ok(stream.into());
+            }
             Err(error) => {
                 let text = match error.kind() {
                     io::ErrorKind::TimedOut => format!("dial tcp {candidate}: i/o timeout"),
@@ -49,7 +58,7 @@ fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
 mod tests {
     use std::net::TcpListener;
 
-    use socket2::{Domain, Socket, Type};
+    use socket2::{Domain, Type};
 
     use super::*;
 
@@ -90,7 +99,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         for address in [address.to_string(), format!(":{}", address.port())] {
             let stream = dial(&address, Duration::from_secs(1)).unwrap();
-            assert_eq!(stream.peer_addr().unwrap(), listener.local_addr().unwrap());
+            assert_eq!(stream.peer_addr().unwrap().as_socket(), listener.local_addr().ok());
         }
     }
 }

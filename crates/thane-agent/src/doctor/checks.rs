@@ -6,6 +6,7 @@ use std::time::Duration;
 use thane_wire::rpc::{Explanation, Member};
 
 use super::SilentPeer;
+use super::exposure;
 use super::finding::{Finding, Severity, some_of};
 use super::operator;
 use super::own;
@@ -48,6 +49,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(replicas::freshness(own));
     findings.extend(own::checks(own));
     findings.extend([own].into_iter().chain(peers).flat_map(operator::checks));
+    findings.extend([own].into_iter().chain(peers).flat_map(exposure::checks));
     for peer in peers {
         findings.extend(differences(own, peer));
         findings.extend(clocks(own, peer));

@@ -5,15 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_http::Socket;
 use thane_wire::DecodeError;
 use thane_wire::rpc::{Request, RequestDecoder, RpcCommand as _, TakeLock};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::ReadHalf;
 use tracing::{debug, error, warn};
 
 use super::Shared;
 use super::commands::{Next, Session};
+use super::halves::{self, ReadHalf};
 use super::outbox::Outbox;
 use super::writer::{PATIENCE, Writer};
 use crate::connection_limiter::Activity;
@@ -30,8 +29,8 @@ const READ_BYTES: usize = 4096;
 const HANG_UP_GRACE: Duration = Duration::from_millis(250);
 
 /// Serves a connection until either side closes it.
-pub(super) async fn serve(mut stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, activity: &Activity) {
-    let (read_half, mut write_half) = stream.split();
+pub(super) async fn serve(mut socket: Socket, peer: SocketAddr, shared: Arc<Shared>, activity: &Activity) {
+    let (read_half, mut write_half) = halves::split(&mut socket);
     let outbox = Arc::new(Outbox::new(peer));
     let mut session = Session::new(shared, Arc::clone(&outbox));
     let written = {
@@ -173,7 +172,7 @@ async fn next_step(
 /// Completes when the client has closed the connection without sending another request.
 async fn hang_up(socket: &mut ReadHalf<'_>) {
     tokio::time::sleep(HANG_UP_GRACE).await;
-    if socket.peek(&mut [0]).await.is_ok_and(|bytes| bytes > 0) {
+    if socket.has_data().await {
         std::future::pending::<()>().await;
     }
 }

@@ -7,9 +7,9 @@ use std::io::{self, ErrorKind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::net::tcp::WriteHalf;
 use tokio::time::timeout;
 
+use super::halves::WriteHalf;
 use super::outbox::{Batch, Outbox, Supply};
 
 /// Maximum time that a client may go without reading pending output. Differs from Serf, which waits forever and buffers

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 
 use super::exchange::{Exchange, Phase};
 use super::framing::Framing;
+use super::socket::Socket;
 use super::stall_budget::StallBudget;
 
 /// Maximum time that a client may leave a response unread.
@@ -28,19 +28,19 @@ const PROBE_DELAY: Duration = Duration::from_secs(1);
 /// Time between checks for a reset.
 const RESET_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A TCP connection, with or without TLS.
+/// A connection, with or without TLS.
 pub(super) trait Transport: AsyncRead + AsyncWrite + Unpin {
-    fn socket(&self) -> &TcpStream;
+    fn socket(&self) -> &Socket;
 }
 
-impl Transport for TcpStream {
-    fn socket(&self) -> &TcpStream {
+impl Transport for Socket {
+    fn socket(&self) -> &Socket {
         self
     }
 }
 
-impl Transport for TlsStream<TcpStream> {
-    fn socket(&self) -> &TcpStream {
+impl Transport for TlsStream<Socket> {
+    fn socket(&self) -> &Socket {
         self.get_ref().0
     }
 }

@@ -103,7 +103,9 @@ fn read_file(path: &Path) -> Result<Contents, Rejected> {
     let shown = path.display().to_string();
     let text = contents(path, FILE_BYTES_MAX)
         .map_err(|error| format!("Error reading '{shown}': open {shown}: {}", error_text(&error)))?;
-    understand(&shown, &text)
+    let (mut layer, definitions) = understand(&shown, &text)?;
+    layer.set_file(path);
+    Ok((layer, definitions))
 }
 
 /// Decodes a file that contains either settings or definitions. The format is JSON unless the extension says otherwise.

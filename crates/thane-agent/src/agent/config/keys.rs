@@ -168,7 +168,7 @@ pub(super) const KEYS: &[Key] = &[
          with the same name use that address; all others use the advertised address. Thane only.",
     )
     .flag(Topic::Network, "advertise-network"),
-    Key::new("rpc_addr", Kind::Text, "Address to serve RPC on, as HOST:PORT. The other thane commands connect to it.")
+    Key::new("rpc_addr", Kind::Text, "Address to serve RPC on, as HOST:PORT or unix:///PATH. The other thane commands connect to it.")
         .flag(Topic::Apis, "rpc-addr")
         .also(&["rpc_address", "client_addr"])
         .default("127.0.0.1:7373"),
@@ -339,7 +339,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "http_addr",
         Kind::Text,
-        "Address to serve the Consul and Thane HTTP APIs on, as HOST:PORT. Consul uses 127.0.0.1:8500. Thane only.",
+        "Address to serve the Consul and Thane HTTP APIs on, as HOST:PORT or unix:///PATH. Consul uses 127.0.0.1:8500. Thane only.",
     )
     .flag(Topic::Apis, "http-addr"),
     Key::new(
@@ -351,8 +351,8 @@ pub(super) const KEYS: &[Key] = &[
     .default("store"),
     Key::new("http_hosts", Kind::List, "Additional hostname that clients may use to reach the HTTP address. Thane only.")
         .flag(Topic::Apis, "http-host"),
-    Key::new("http_cert_file", Kind::Text, "PEM file with the HTTPS certificate and its chain. Thane only."),
-    Key::new("http_key_file", Kind::Text, "PEM file with the HTTPS certificate's private key. Thane only."),
+    Key::new("http_cert_file", Kind::Text, "PEM file with the HTTPS certificate and its chain. Thane only.").reloads(),
+    Key::new("http_key_file", Kind::Text, "PEM file with the HTTPS certificate's private key. Thane only.").reloads(),
     Key::new(
         "dns_addr",
         Kind::Text,

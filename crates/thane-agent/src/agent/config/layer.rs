@@ -1,6 +1,7 @@
 //! The values from one configuration source, and the merging of sources. (Serf: `config.go`, `MergeConfig`.)
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use super::keys::{ENCRYPTION, KEYS, Key, Kind, key};
 use crate::goflags::{GoDuration, parse_duration};
@@ -39,6 +40,8 @@ pub(in crate::agent) struct Layer {
     warnings: Vec<String>,
     /// The places where encryption was requested with an empty key.
     asked_in_vain: Vec<String>,
+    /// The files that have set a secret.
+    secret_files: Vec<PathBuf>,
 }
 
 impl Layer {
@@ -74,10 +77,23 @@ impl Layer {
         self.asked_in_vain.push(place);
     }
 
+    /// Records that this source is a file, in case it has a secret.
+    pub(super) fn set_file(&mut self, file: &Path) {
+        if KEYS.iter().any(|key| key.kind == Kind::Secret && self.text(key.name).is_some()) {
+            self.secret_files.push(file.to_owned());
+        }
+    }
+
+    /// The configuration files that contain a key or a token.
+    pub(in crate::agent) fn secret_files(&self) -> &[PathBuf] {
+        &self.secret_files
+    }
+
     /// Merges a later source into this one.
     pub(super) fn merge(&mut self, later: Self) {
         self.warnings.extend(later.warnings);
         self.asked_in_vain.extend(later.asked_in_vain);
+        self.secret_files.extend(later.secret_files);
         for (name, setting) in later.settings {
             let Key { kind, zero_counts, .. } = *key(name);
             if (setting.is_empty(kind) && !zero_counts) || kind == Kind::Ignored {

@@ -52,6 +52,7 @@ use super::replicas;
 use super::survey::Surveys;
 use crate::api::explain::Clock;
 use crate::api::{Agent, Backend, store};
+use crate::exposure::Exposure;
 use crate::places::{Measured, Silence};
 use crate::{drop_counters, faults};
 
@@ -79,6 +80,7 @@ impl Backend {
             tokio::join!(self.diagnostics.diagnose(node, ask), surveys.get(&self.agent, ask));
         sections.extend(replicas::sections(&self.agent, survey).await);
         operator::add_sections(node, &mut sections);
+        add_exposures(&self.agent, &mut sections).await;
         add_services(&self.agent, &mut sections);
         add_cells(node, &mut sections).await;
         let members = node.members().await;
@@ -87,6 +89,14 @@ impl Backend {
         places.update(node.name(), &members, &measured);
         sections.extend(silence_sections(&places.silent(&members), &Clock::now(node.now())));
         sections
+    }
+}
+
+async fn add_exposures(agent: &Agent, sections: &mut Stats) {
+    for (number, Exposure { kind, what, remedy }) in agent.exposures().await.into_iter().enumerate() {
+        let fields = [("kind", kind.to_owned()), ("what", what), ("remedy", remedy)];
+        sections
+            .insert(format!("exposure.{number}"), fields.map(|(key, text)| (key.to_owned(), text)).into());
     }
 }
 

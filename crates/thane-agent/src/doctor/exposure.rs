@@ -1,0 +1,14 @@
+//! Reports the ways in which an agent says that it is exposed.
+
+use super::finding::{Finding, Severity};
+use super::view::View;
+use crate::exposure::Exposure;
+
+pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
+    view.sections("exposure").map(|section| {
+        let text = |key: &str| section.get(key).map_or("", String::as_str);
+        // An agent of a later release may know more kinds.
+        let kind = Exposure::KINDS.into_iter().find(|kind| *kind == text("kind")).unwrap_or("exposed");
+        Finding::new(Severity::Warning, kind, view.name(), text("what"), text("remedy"))
+    })
+}

@@ -1,0 +1,112 @@
+//! Settings and file permissions that leave an agent open to others. The log reports them at the start, and `doctor`
+//! for as long as they last.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use crate::secret_files::is_readable_by_others;
+
+/// The settings that decide who can reach an agent.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Surface {
+    /// The RPC's address, unless it is a Unix socket.
+    pub(crate) rpc_addr: Option<SocketAddr>,
+    pub(crate) has_token: bool,
+    /// The gossip address, if there is no gossip key.
+    pub(crate) unencrypted_addr: Option<SocketAddr>,
+    pub(crate) has_handlers: bool,
+    /// Files that contain keys or tokens.
+    pub(crate) secret_files: Vec<PathBuf>,
+}
+
+/// One way in which an agent is exposed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Exposure {
+    pub(crate) kind: &'static str,
+    pub(crate) what: String,
+    pub(crate) remedy: String,
+}
+
+impl Exposure {
+    pub(crate) const RPC_OPEN: &str = "rpc-open";
+    pub(crate) const RPC_PLAINTEXT: &str = "rpc-plaintext";
+    pub(crate) const HANDLERS_OPEN: &str = "handlers-open";
+    pub(crate) const SECRET_READABLE: &str = "secret-readable";
+    pub(crate) const KINDS: [&str; 4] =
+        [Self::RPC_OPEN, Self::RPC_PLAINTEXT, Self::HANDLERS_OPEN, Self::SECRET_READABLE];
+}
+
+impl Surface {
+    /// Lists the exposures. This reads the permissions of files, so it may block.
+    pub(crate) fn exposures(&self) -> Vec<Exposure> {
+        let rpc = self.rpc_addr.filter(|addr| !is_loopback(addr.ip())).map(|addr| self.rpc_exposure(addr));
+        let gossip = self.unencrypted_addr.filter(|addr| self.has_handlers && !is_loopback(addr.ip()));
+        let handlers = gossip.map(|addr| Exposure {
+            kind: Exposure::HANDLERS_OPEN,
+            what: format!("this agent has event handlers but no gossip key, so any host that reaches {addr} can run them"),
+            remedy: "Generate a key with 'thane keygen', and set it as encrypt_key on all agents.".to_owned(),
+        });
+        let files =
+            self.secret_files.iter().filter(|file| is_readable_by_others(file)).map(|file| Exposure {
+                kind: Exposure::SECRET_READABLE,
+                what: format!(
+                    "{} contains a secret, and every user of this machine can read it",
+                    file.display()
+                ),
+                remedy: format!("Run 'chmod o-r {}', and consider replacing the secret.", file.display()),
+            });
+        rpc.into_iter().chain(handlers).chain(files).collect()
+    }
+
+    fn rpc_exposure(&self, addr: SocketAddr) -> Exposure {
+        let (kind, what, remedy) = if self.has_token {
+            (
+                Exposure::RPC_PLAINTEXT,
+                format!(
+                    "the RPC listens on {addr}, beyond loopback, and has no TLS, so its credentials and data cross the network in plain text"
+                ),
+                "Listen on loopback or on a Unix socket, and give remote clients HTTPS or a tunnel.",
+            )
+        } else {
+            (
+                Exposure::RPC_OPEN,
+                format!(
+                    "the RPC listens on {addr} without a token, so any host that reaches it controls this agent, and can read the gossip keys"
+                ),
+                "Set rpc_auth, or listen on loopback or on a Unix socket.",
+            )
+        };
+        Exposure { kind, what, remedy: remedy.to_owned() }
+    }
+}
+
+fn is_loopback(ip: IpAddr) -> bool {
+    ip.to_canonical().is_loopback()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_beyond_loopback_are_exposed() {
+        for (addr, has_token, has_handlers, expected) in [
+            ("127.0.0.1:1", false, true, &[][..]),
+            ("[::ffff:127.0.0.1]:1", false, true, &[]),
+            ("0.0.0.0:1", false, false, &[Exposure::RPC_OPEN]),
+            ("[::]:1", true, false, &[Exposure::RPC_PLAINTEXT]),
+            ("10.0.0.1:1", false, true, &[Exposure::RPC_OPEN, Exposure::HANDLERS_OPEN]),
+        ] {
+            let addr = addr.parse().ok();
+            let surface = Surface {
+                rpc_addr: addr,
+                has_token,
+                unencrypted_addr: addr,
+                has_handlers,
+                ..Surface::default()
+            };
+            let kinds: Vec<_> = surface.exposures().iter().map(|exposure| exposure.kind).collect();
+            assert_eq!(kinds, expected, "{surface:?}");
+        }
+    }
+}
