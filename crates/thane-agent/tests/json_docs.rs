@@ -42,7 +42,7 @@ fn ask(arguments: &[String]) -> Answer {
     // The leave is for another agent, so that the one that is asked all the time stays.
     let agent = match &*arguments[0] {
         "leave" => "127.0.0.2:7373",
-        "cells" => "127.0.0.3:7373",
+        "cells" | "acl" => "127.0.0.3:7373",
         _ => "127.0.0.1:7373",
     };
     let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), here(agent))]);
@@ -128,7 +128,7 @@ fn examples_are_what_the_commands_print() {
     let data = std::env::temp_dir().join(format!("thane-json-{}", std::process::id()));
     let _a =
         start("a", "127.0.0.1", &["-services", "-order-voters=a", &format!("-data-dir={}", data.display())]);
-    let _c = start("c", "127.0.0.3", &["-cell=eu"]);
+    let _c = start("c", "127.0.0.3", &["-cell=eu", &format!("-operator-public-keys={KEY}")]);
     let _b = start(
         "b",
         "127.0.0.2",

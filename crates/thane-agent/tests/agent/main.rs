@@ -24,6 +24,7 @@ mod dns;
 mod dns_server;
 mod doctor;
 mod end;
+mod exposure;
 #[cfg(target_os = "linux")]
 mod goldens;
 mod handler_goldens;
@@ -35,6 +36,7 @@ mod locks;
 #[cfg(target_os = "linux")]
 mod log_goldens;
 mod openapi;
+mod operator;
 mod order;
 #[cfg(target_os = "linux")]
 mod own_host;
@@ -48,4 +50,5 @@ mod start;
 mod stress;
 mod topics;
 mod topics_kept;
+mod unix_sockets;
 mod voters;

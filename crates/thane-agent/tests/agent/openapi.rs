@@ -5,9 +5,12 @@ mod validator;
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use thane::access::{NewToken, OperatorKey, Snapshot};
 
 use self::client::{Client, Response, STREAM, operations, query_parameters};
 use self::validator::resolve;
@@ -102,8 +105,12 @@ fn the_document_has_exactly_the_query_parameters_that_are_accepted() {
 fn requests_and_responses_match_their_schemas() {
     let folders = Folders::new("openapi");
     let (data, encrypt) = (format!("-data-dir={}", folders.of("a")), format!("-encrypt={KEY}"));
-    let agent =
-        Served::start(203, &["-node=a", "-cell=eu", "-order-voters=a", "-http-kv=order", &data, &encrypt]);
+    let operator = OperatorKey::generate().unwrap();
+    let trusted = format!("-operator-public-keys={}", operator.public_key());
+    let agent = Served::start(
+        203,
+        &["-node=a", "-cell=eu", "-order-voters=a", "-http-kv=order", &data, &encrypt, &trusted],
+    );
     let peer = Agent::start(&["-node=b", "-cell=eu", "-tag=role=db", &encrypt]);
     let mut client = Client::new(&agent);
     let deadline = Instant::now() + DEADLINE;
@@ -119,6 +126,7 @@ fn requests_and_responses_match_their_schemas() {
     consul_services(&mut client, &agent);
     consul_locks(&mut client, &agent);
     cluster(&mut client, &agent);
+    operator_records(&mut client, &agent, &operator);
     backups(&mut client, &agent);
     client.call(&agent, "200 POST /v1/thane/leave");
     without_optional_features(&mut client, &Served::start(204, &["-node=c"]));
@@ -357,6 +365,17 @@ fn cluster(client: &mut Client, agent: &Served) {
     client.stream(agent, "200 GET /v1/thane/ui/events?wait=0").until("members");
 }
 
+fn operator_records(client: &mut Client, agent: &Served, operator: &OperatorKey) {
+    let (known, token) =
+        (Snapshot::new(vec![operator.public_key()], Vec::new()), NewToken::generate("app", ["admin"]));
+    let record = operator.create_token(&known, &token.unwrap(), SystemTime::now()).unwrap();
+    let script = r#"200 POST /v1/thane/operator/records {"records": ["RECORD"]}
+                    400 POST /v1/thane/operator/records {"records": ["AAAA"]}
+                    200 GET /v1/thane/operator/records?from=0
+                    200 GET /v1/thane/acl"#;
+    client.run(agent, &script.replace("RECORD", &STANDARD.encode(record.as_bytes())));
+}
+
 fn backups(client: &mut Client, agent: &Served) {
     let script = "200 GET /v1/thane/backup?stale
                   200 GET /v1/snapshot
@@ -377,6 +396,7 @@ fn without_optional_features(client: &mut Client, agent: &Served) {
            200 DELETE /v1/kv/a
            501 PUT /v1/session/create
            501 PUT /v1/txn [{"KV": {"Verb": "get", "Key": "a"}}]
+           501 GET /v1/thane/acl
            501 GET /v1/thane/cells
            501 GET /v1/thane/shared
            501 PUT /v1/thane/order/voters/c

@@ -1,0 +1,206 @@
+//! `thane operator` and `thane acl` with real agents.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::harness::Agent;
+use crate::topics::agent;
+use crate::voters::{Folders, output_of, said, wait_until_said};
+
+/// An operator's files, and the data directories of the agents.
+struct Desk(Folders);
+
+impl Desk {
+    fn new(name: &str) -> Self {
+        let folders = Folders::new(name);
+        fs::create_dir_all(folders.of("")).unwrap();
+        fs::write(folders.of("app.hcl"), "key_prefix \"app/\" {\n  policy = \"write\"\n}\n").unwrap();
+        Self(folders)
+    }
+
+    /// Returns the public key.
+    fn keygen(&self, file: &str) -> String {
+        let output =
+            Command::new(env!("CARGO_BIN_EXE_thane")).args(["operator", "keygen", &self.0.of(file)]).output();
+        String::from_utf8(output.unwrap().stdout).unwrap().trim_end().to_owned()
+    }
+
+    fn start(&self, name: &str, seed: Option<&Agent>, key: &str, flags: &[&str]) -> Agent {
+        let own = [format!("-data-dir={}", self.0.of(name)), format!("-operator-public-keys={key}")];
+        agent(name, seed, &[&[&*own[0], &*own[1]], flags].concat())
+    }
+
+    /// Splits a command, in which `@` stands for the directory of the files.
+    fn words(&self, line: &str) -> Vec<String> {
+        line.split(' ').map(|word| word.replace('@', &self.0.of(""))).collect()
+    }
+
+    /// Runs a command that must succeed, and returns its standard output and its standard error.
+    fn run(&self, agent: &Agent, line: &str) -> (String, String) {
+        let output = output_of(agent, &self.words(line).iter().map(String::as_str).collect::<Vec<_>>());
+        assert!(output.status.success(), "{line}: {output:?}");
+        (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
+    }
+
+    fn fails(&self, agent: &Agent, line: &str, reason: &str) {
+        let (succeeded, text) = said(agent, &self.words(line).iter().map(String::as_str).collect::<Vec<_>>());
+        assert!(!succeeded && text.contains(reason), "{line}: {text}");
+    }
+
+    /// Returns `NAME:STATUS` for each token.
+    fn tokens(&self, agent: &Agent) -> Vec<String> {
+        let list: Value = serde_json::from_str(&self.run(agent, "acl list -format=json").0).unwrap();
+        let entry = |token: &Value| {
+            format!("{}:{}", token["name"].as_str().unwrap(), token["status"].as_str().unwrap())
+        };
+        list["tokens"].as_array().unwrap().iter().map(entry).collect()
+    }
+}
+
+fn wait_for_status(agent: &Agent, status: &str) {
+    wait_until_said(agent, &["acl", "list", "-format=json"], &format!(r#""status": "{status}""#));
+}
+
+#[test]
+fn changes_reach_every_agent_and_survive_a_restart() {
+    let desk = Desk::new("operator-changes");
+    let key = desk.keygen("key");
+    assert_eq!(fs::metadata(desk.0.of("key")).unwrap().permissions().mode() & 0o777, 0o600);
+    let a = desk.start("a", None, &key, &[&format!("-record={}", desk.0.of("recording"))]);
+    let mut b = desk.start("b", Some(&a), &key, &[]);
+    let plain = agent("plain", Some(&a), &[]);
+    desk.fails(&a, "operator keygen @key", "already exists");
+    desk.fails(&plain, "acl list", "operator_public_keys");
+
+    assert_eq!(desk.run(&a, "acl policy set -operator-key=@key app @app.hcl").0, "Created policy 'app'.\n");
+    let (secret, warnings) = desk.run(&a, "acl token create -operator-key=@key -policy=app app-1");
+    assert_eq!((secret.trim_end().len(), &*warnings), (64, ""));
+    fs::write(desk.0.of("secret"), &secret).unwrap();
+    let again = "acl token create -operator-key=@key -policy=app -secret-file=@secret app-1";
+    assert_eq!(desk.run(&a, again).0, secret);
+    desk.fails(&a, "acl token create -operator-key=@key -policy=app app-1", "another secret");
+    wait_for_status(&b, "valid");
+    wait_until_said(&b, &["acl", "policy", "show", "app"], r#"key_prefix "app/" { policy = "write" }"#);
+
+    desk.run(&b, "acl token revoke -operator-key=@key app-1");
+    b.kill();
+    let alone = desk.start("b", None, &key, &[]);
+    assert_eq!(desk.tokens(&alone), ["app-1:revoked"]);
+    desk.fails(&alone, again, "has been revoked");
+    desk.run(&alone, "acl policy delete -operator-key=@key app");
+    desk.fails(&alone, "acl policy show app", "no policy named 'app'");
+
+    a.signal("TERM");
+    let (_, log) = a.wait();
+    let recording = fs::read(desk.0.of("recording")).unwrap();
+    assert!(
+        !log.contains(secret.trim_end()) && !String::from_utf8_lossy(&recording).contains(secret.trim_end())
+    );
+    desk.run(&alone, "sim replay @recording");
+}
+
+#[test]
+fn bad_input_changes_nothing() {
+    let desk = Desk::new("operator-input");
+    let a = desk.start("a", None, &desk.keygen("key"), &[]);
+    let stranger = desk.keygen("other");
+    fs::write(desk.0.of("typo.hcl"), "\nkey_prefx \"a\" { policy = \"read\" }").unwrap();
+    fs::write(desk.0.of("short"), "hunter2").unwrap();
+    for (line, reason) in [
+        ("acl policy set app @app.hcl", "requires -operator-key"),
+        ("acl policy set -operator-key=@app.hcl app @app.hcl", "not a private operator key"),
+        ("acl policy set -operator-key=@other app @app.hcl", &stranger),
+        ("acl policy set -operator-key=@key app @typo.hcl", "typo.hcl:2:1: unknown rule"),
+        ("acl policy set -operator-key=@key admin @app.hcl", "built in"),
+        ("acl policy delete -operator-key=@key app", "no policy named"),
+        ("acl token create -operator-key=@key -secret-file=@short app", "7 characters"),
+        ("acl token create -operator-key=@key -ttl=-1h app", "must be positive"),
+        ("acl token revoke -operator-key=@key app", "no token named"),
+        ("acl token app", "Specify 'create NAME'"),
+    ] {
+        desk.fails(&a, line, reason);
+    }
+    assert_eq!(desk.tokens(&a), [""; 0]);
+    desk.fails(&a, "acl policy show app", "no policy named");
+}
+
+#[test]
+fn the_operator_key_is_replaced_without_a_restart() {
+    let desk = Desk::new("operator-rotation");
+    let (old, new) = (desk.keygen("old"), desk.keygen("new"));
+    let trust = |keys: &[&str]| {
+        fs::write(desk.0.of("a.json"), format!(r#"{{"operator_public_keys": {keys:?}}}"#)).unwrap()
+    };
+    trust(&[&old]);
+    let a = agent("a", None, &[&format!("-config-file={}", desk.0.of("a.json"))]);
+    let mut reloads = 0;
+    let mut reload = |keys: &[&str]| {
+        trust(keys);
+        a.signal("HUP");
+        reloads += 1;
+        a.wait_until("a reload", |log| log.matches("configuration reloaded\n").count() == reloads);
+    };
+    for line in ["create -policy=admin kept", "create -policy=admin gone", "revoke gone"] {
+        let (_, warnings) = desk.run(&a, &format!("acl token {line} -operator-key=@old"));
+        assert!(warnings.contains("no data directory"), "{warnings}");
+    }
+    reload(&[&new]);
+    assert_eq!(desk.tokens(&a), ["gone:revoked"], "only the revocation outlives its key");
+    assert!(said(&a, &["doctor", "-format=json"]).1.contains("operator-records-untrusted"));
+
+    reload(&[&old, &new]);
+    assert!(
+        desk.run(&a, "operator resign -operator-key=@new -dry-run").0.ends_with("Would sign 2 records.\n")
+    );
+    let (listed, _) = desk.run(&a, "operator resign -operator-key=@new");
+    assert!(
+        listed.contains("kept") && listed.contains(&old) && listed.contains("Signed 2 records"),
+        "{listed}"
+    );
+    reload(&[&new]);
+    assert_eq!(desk.tokens(&a), ["gone:revoked", "kept:valid"]);
+    desk.fails(&a, "acl token revoke -operator-key=@old kept", "does not trust this operator key");
+}
+
+#[test]
+fn records_reach_other_cells_even_if_they_missed_the_command() {
+    let desk = Desk::new("operator-cells");
+    let key = desk.keygen("key");
+    let eu = desk.start("a", None, &key, &["-cell=eu"]);
+    desk.run(&eu, "acl token create -operator-key=@key -policy=admin early");
+    let mut us = desk.start("b", Some(&eu), &key, &["-cell=us"]);
+    assert_eq!(desk.tokens(&us), ["early:valid"], "a new cell loads before it responds");
+
+    wait_until_said(&eu, &["cells"], "2 cells");
+    desk.run(&eu, "acl token create -operator-key=@key -policy=admin late");
+    assert_eq!(desk.tokens(&us), ["early:valid", "late:valid"]);
+
+    us.kill();
+    let (_, warnings) = desk.run(&eu, "acl token revoke -operator-key=@key early");
+    assert!(warnings.contains("the cell 'us' does not have the change yet"), "{warnings}");
+    wait_for_status(&desk.start("b", Some(&eu), &key, &["-cell=us"]), "revoked");
+}
+
+#[test]
+fn a_restore_adds_records_and_never_undoes_a_revocation() {
+    let desk = Desk::new("operator-backup");
+    let key = desk.keygen("key");
+    let a = desk.start("a", None, &key, &[]);
+    for name in ["kept", "leaked"] {
+        desk.run(&a, &format!("acl token create -operator-key=@key -policy=admin {name}"));
+    }
+    assert!(desk.run(&a, "backup save @backup").0.contains("2 operator records"));
+    desk.run(&a, "acl token revoke -operator-key=@key leaked");
+    desk.run(&a, "backup restore @backup");
+    assert_eq!(desk.tokens(&a), ["kept:valid", "leaked:revoked"]);
+
+    let rebuilt = desk.start("rebuilt", None, &key, &[]);
+    desk.run(&rebuilt, "backup restore -only=operator @backup");
+    assert_eq!(desk.tokens(&rebuilt), ["kept:valid", "leaked:valid"]);
+    let foreign = desk.start("foreign", None, &desk.keygen("other"), &[]);
+    desk.fails(&foreign, "backup restore @backup", &key);
+    desk.run(&foreign, "backup restore -only=store @backup");
+}
