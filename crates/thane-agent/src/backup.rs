@@ -42,6 +42,8 @@ pub(crate) struct Backup {
     pub(crate) catalog: Option<Vec<StoreKey>>,
     /// The prepared queries, as the system store has them.
     pub(crate) queries: Option<Vec<StoreKey>>,
+    /// The signed policies, tokens and revocations.
+    pub(crate) operator: Option<Vec<thane::access::Record>>,
 }
 
 /// Where and when a backup was taken.

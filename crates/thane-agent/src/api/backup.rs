@@ -3,6 +3,7 @@
 //! A backup spans several views, so these are methods of [`Caller`] that pass through the gate once for each of them.
 
 mod json;
+mod operator;
 mod restore;
 mod save;
 mod store;

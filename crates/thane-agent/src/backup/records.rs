@@ -44,6 +44,9 @@ pub(super) enum Record {
     /// Starts the section of prepared queries.
     Queries,
     Query(StoreKey),
+    /// Starts the section of operator records.
+    Operator,
+    Signed(thane::access::Record),
 }
 
 wire! {
@@ -58,7 +61,9 @@ wire! {
         8 Catalog,
         9 CatalogEntry(key),
         10 Queries,
-        11 Query(key)
+        11 Query(key),
+        12 Operator,
+        13 Signed(record)
     }
     struct StoreKey { key, value: Typed, expires }
     struct Message { publisher, number, time, payload }
@@ -114,6 +119,10 @@ pub(super) fn of(backup: Backup) -> Vec<Record> {
         records.push(Record::Queries);
         records.extend(keys.into_iter().map(Record::Query));
     }
+    if let Some(signed) = backup.operator {
+        records.push(Record::Operator);
+        records.extend(signed.into_iter().map(Record::Signed));
+    }
     records
 }
 
@@ -143,6 +152,8 @@ impl Record {
             Self::CatalogEntry(key) => {
                 started(backup.catalog.as_mut().filter(|_| key.key.starts_with(external::PREFIX)))?.push(key);
             }
+            Self::Operator => backup.operator = Some(Vec::new()),
+            Self::Signed(record) => started(backup.operator.as_mut())?.push(record),
             Self::Queries => backup.queries = Some(Vec::new()),
             Self::Query(key) => {
                 started(backup.queries.as_mut().filter(|_| key.key.starts_with(prepared::PREFIX)))?.push(key);

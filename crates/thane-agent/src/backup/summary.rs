@@ -20,6 +20,8 @@ pub(crate) struct Summary {
     /// Each external node, service and check counts as one key.
     pub(crate) catalog: Option<Keys>,
     pub(crate) queries: Option<Keys>,
+    /// Each policy, token and revocation counts as one key.
+    pub(crate) operator: Option<Keys>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
@@ -56,6 +58,8 @@ impl Summary {
             Record::StoreKey(key) => started(self.store.as_mut())?.add(&key.key, size(&key.value)),
             Record::Catalog => self.catalog = Some(Keys::default()),
             Record::CatalogEntry(key) => started(self.catalog.as_mut())?.add(&key.key, size(&key.value)),
+            Record::Operator => self.operator = Some(Keys::default()),
+            Record::Signed(record) => started(self.operator.as_mut())?.add("", record.as_bytes().len()),
             Record::Queries => self.queries = Some(Keys::default()),
             Record::Query(key) => started(self.queries.as_mut())?.add(&key.key, size(&key.value)),
             Record::Topics => self.topics = Some(Vec::new()),

@@ -48,6 +48,7 @@ fn sample() -> Backup {
         ]),
         catalog: None,
         queries: None,
+        operator: None,
     }
 }
 
@@ -113,6 +114,14 @@ fn the_first_records_of_prepared_queries_are_still_read() {
     let section = b"\xf0\xc6\0\0\0\x01\x0a\xf0\xc6\0\0\0\x18\x0b\xa7query/1\x81\xa5Value\xa6opaque\xc0";
     let backup = read_unverified(&[&records::header(0), &section[..]].concat()).unwrap();
     assert_eq!(backup.queries, sample_with_queries().queries);
+}
+
+#[test]
+fn the_first_operator_records_are_still_read() {
+    let record = [&b"\x01\xa6policy\xc4\x01p\x07\xc4\x01\xc0\xc4\x20"[..], &[1; 32], &[2; 64]].concat();
+    let section = [&b"\xf0\xc6\0\0\0\x01\x0c\xf0\xc6\0\0\0\x74\x0d\xc4\x71"[..], &record].concat();
+    let backup = read_unverified(&[records::header(0), section].concat()).unwrap();
+    assert_eq!(backup.operator, Some(vec![thane::access::Record::decode(&record).unwrap()]));
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "backup",
         "backup [flags] COMMAND",
-        "A backup is one file with a cluster's consistent keys, its store, its topics, its external services and its prepared queries.",
+        "A backup is one file with a cluster's consistent keys, its store, its topics, its external services, its prepared queries, and its policies and tokens.",
     )))
     .example("thane backup save nightly.backup")
 }
@@ -150,7 +150,7 @@ fn restore_flags() -> FlagSet {
          their messages are published again. A damaged file is rejected before anything changes.",
     )))
     .mixed()
-    .list("only", "Restore only this section: consistent, store, topics, catalog or queries. Can be repeated.")
+    .list("only", "Restore only this section: consistent, store, topics, catalog, queries or operator. Can be repeated.")
     .int("above", 0, "Continue revisions and fencing tokens above this number.")
     .example("thane backup restore nightly.backup")
     .example("thane backup restore -only=consistent nightly.backup")

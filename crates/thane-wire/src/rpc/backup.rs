@@ -62,6 +62,8 @@ pub struct RestoreReport {
     pub catalog_entries: Option<u64>,
     /// The number of prepared queries that were restored.
     pub prepared_queries: Option<u64>,
+    /// The number of operator records that were missing, and were restored.
+    pub operator_records: Option<u64>,
     /// The number of topics that now have the backup's history.
     pub topics: Option<u64>,
     /// The number of messages that were published to them.
@@ -134,6 +136,7 @@ wire! {
     map RestoreReport {
         catalog_entries: "CatalogEntries" if set,
         consistent_keys: "ConsistentKeys" if set, kept_topics: "KeptTopics", messages: "Messages" if set,
+        operator_records: "OperatorRecords" if set,
         prepared_queries: "PreparedQueries" if set, revision: "Revision" if set, store_keys: "StoreKeys" if set, topics: "Topics" if set,
     }
     map ExportKeys { after: "After", prefix: "Prefix", space: "Space", is_stale: "Stale" }

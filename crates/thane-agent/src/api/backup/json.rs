@@ -17,6 +17,8 @@ pub(crate) struct RestoreDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
     prepared_queries: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    operator_records: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     topics: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     messages: Option<u64>,
@@ -31,6 +33,7 @@ impl RestoreDocument {
             store_keys,
             catalog_entries,
             prepared_queries,
+            operator_records,
             topics,
             messages,
             kept_topics,
@@ -41,6 +44,7 @@ impl RestoreDocument {
             store_keys,
             catalog_entries,
             prepared_queries,
+            operator_records,
             topics,
             messages,
             kept_topics,

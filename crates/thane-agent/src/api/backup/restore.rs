@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use thane::access::{Access, Record};
 use thane::consistent::{ConsistentKv, KeysBackup};
 use thane::kv::Kv;
 use thane::services::{external, prepared};
@@ -12,12 +13,13 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::{error, info};
 
+use super::operator::{self, OpenOperatorRecords};
 use super::{OpenCatalog, OpenConsistentKeys, OpenTopics, Reserve, has_voters, in_background, store, topics};
 use crate::api::store::InspectStore;
 use crate::api::{Caller, Consistency};
 use crate::backup::{self, Backup, StoreKey, TopicHistory};
 
-const SECTIONS: [&str; 5] = ["consistent", "store", "topics", "catalog", "queries"];
+const SECTIONS: [&str; 6] = ["consistent", "store", "topics", "catalog", "queries", "operator"];
 /// Maximum size of a file. Compression adds a little to data that it cannot shrink.
 const FILE_BYTES_MAX: u64 = backup::BYTES_MAX + backup::BYTES_MAX / 16;
 
@@ -75,6 +77,7 @@ struct Plan {
     store: Option<(Kv, Vec<StoreKey>)>,
     catalog: Option<(Kv, Vec<StoreKey>)>,
     queries: Option<(Kv, Vec<StoreKey>)>,
+    operator: Option<(Access, Vec<Record>)>,
     topics: Option<(Node, Vec<TopicHistory>)>,
 }
 
@@ -134,6 +137,17 @@ impl Caller {
                 None => return Err(unsupported("prepared queries", "this agent runs without services")),
             }
         }
+        if let Some(records) = backup.operator {
+            match self.call_if_enabled(OpenOperatorRecords).await? {
+                Some(access) => {
+                    plan.operator = Some((access.clone(), operator::restorable(&access, records)?))
+                }
+                None if records.is_empty() => {}
+                None => {
+                    return Err(unsupported("policies or tokens", "this agent has no operator_public_keys"));
+                }
+            }
+        }
         let node = self.call_if_enabled(OpenTopics).await?;
         let has_voters = if let Some(node) = &node { has_voters(node).await? } else { false };
         if let Some(keys) = backup.consistent {
@@ -182,6 +196,7 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
         backup.topics.is_some(),
         backup.catalog.is_some(),
         backup.queries.is_some(),
+        backup.operator.is_some(),
     ];
     for name in only {
         match SECTIONS.iter().position(|section| section == name) {
@@ -192,13 +207,14 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
             }
         }
     }
-    let [consistent, store, topics, catalog, queries] =
+    let [consistent, store, topics, catalog, queries, operator] =
         SECTIONS.map(|section| only.is_empty() || only.iter().any(|name| name == section));
     backup.consistent.take_if(|_| !consistent);
     backup.store.take_if(|_| !store);
     backup.topics.take_if(|_| !topics);
     backup.catalog.take_if(|_| !catalog);
     backup.queries.take_if(|_| !queries);
+    backup.operator.take_if(|_| !operator);
     Ok(())
 }
 
@@ -238,6 +254,10 @@ impl Plan {
         if let Some((system, keys)) = &self.queries {
             let progress = |percent| show(format!("Restoring prepared queries: {percent}%"));
             report.prepared_queries = Some(store::restore(system, prepared::PREFIX, keys, progress).await?);
+        }
+        if let Some((access, records)) = &self.operator {
+            show("Restoring policies and tokens".to_owned());
+            report.operator_records = Some(access.submit(records).await?.ensure_accepted()?.tally.new.into());
         }
         if let Some((node, saved)) = &self.topics {
             topics::restore(node, saved, report, show).await?;

@@ -1,11 +1,13 @@
 //! Taking a backup.
 
+use thane::access::Access;
 use thane::kv::Kv;
 use thane::services::{external, prepared};
 use thane::{Error, Freshness};
 use thane_wire::rpc::BackupPart;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::operator::{self, OpenOperatorRecords};
 use super::{
     OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics,
 };
@@ -37,8 +39,11 @@ impl Caller {
         let node = self.call_if_enabled(OpenTopics).await?;
         let kv = self.call_if_enabled(InspectStore(Kv::clone)).await?;
         let system = self.call_if_enabled(OpenCatalog).await?;
-        let is_stale = |kv: &Kv| matches!(kv.freshness(), Freshness::Stale { .. });
-        if consistency == Consistency::Linearizable && kv.iter().chain(&system).any(is_stale) {
+        let access = self.call_if_enabled(OpenOperatorRecords).await?;
+        let freshness =
+            kv.iter().chain(&system).map(Kv::freshness).chain(access.as_ref().map(Access::freshness));
+        let is_stale = freshness.into_iter().any(|freshness| matches!(freshness, Freshness::Stale { .. }));
+        if consistency == Consistency::Linearizable && is_stale {
             return Err(Error::unavailable(
                 "this agent is cut off from other members, so its data may be incomplete; use another agent, or save what it has with -stale",
             ));
@@ -65,7 +70,8 @@ impl Caller {
             let entries = ReadAtOneMoment(vec![prepared::PREFIX.to_owned()]).read(system).await?;
             backup.queries = Some(store::saved(entries)?);
         }
-        if backup.store.is_none() && backup.topics.is_none() && backup.catalog.is_none() {
+        backup.operator = access.as_ref().map(operator::saved);
+        if backup.store.is_none() && backup.topics.is_none() && backup.catalog.is_none() && access.is_none() {
             return Err(Error::disabled(
                 "this agent has no data to back up: it runs with disable_kv and disable_topics",
             ));

@@ -11,7 +11,7 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
     if format == Format::Json {
         return Ok(output.line(&as_json(summary)?)?);
     }
-    let Summary { manifest, revision, consistent, store, topics, catalog, queries } = summary;
+    let Summary { manifest, revision, consistent, store, topics, catalog, queries, operator } = summary;
     let cell = manifest.cell.as_ref().map(|cell| format!(" in cell {cell}")).unwrap_or_default();
     let stale = if manifest.stale { ", without contacting the voters" } else { "" };
     let consistent = consistent.as_ref().zip(*revision).map(|(section, revision)| {
@@ -30,6 +30,9 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
     let queries = queries
         .as_ref()
         .map(|section| format!("{}, {}", prepared_queries(section.keys), size(section.bytes)));
+    let operator = operator
+        .as_ref()
+        .map(|section| format!("{}, {}", count(section.keys, "operator record"), size(section.bytes)));
     let rows = [
         ("created", Some(format!("{} by {}{cell}{stale}", manifest.created, manifest.member))),
         ("format", Some(format!("{} (Thane {})", manifest.format, manifest.release))),
@@ -38,6 +41,7 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
         ("topics", topics),
         ("catalog", catalog),
         ("queries", queries),
+        ("operator", operator),
     ];
     let rows = rows.map(|(name, text)| [name.to_owned(), text.unwrap_or_else(|| ABSENT.to_owned())]);
     Ok(output.table(&rows, 1, |_column, _cell| None)?)
@@ -56,6 +60,9 @@ pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> Result<()
     }
     if let Some(queries) = report.prepared_queries.filter(|queries| *queries > 0) {
         lines.push(format!("Restored {}.", prepared_queries(queries)));
+    }
+    if let Some(records) = report.operator_records {
+        lines.push(format!("Restored {}.", count(records, "missing operator record")));
     }
     if let Some((topics, messages)) = report.topics.zip(report.messages) {
         lines.push(format!(

@@ -17,7 +17,7 @@ pub(super) fn describe(api: &mut Document) {
         .query(
             "only",
             string(),
-            "The sections to restore, separated by commas: `consistent`, `store`, `topics`, `catalog`, `queries`.",
+            "The sections to restore, separated by commas: `consistent`, `store`, `topics`, `catalog`, `queries`, `operator`.",
         )
         .query("above", integer(), "Revisions and fencing tokens continue above this number.")
         .takes_as(BYTES, any())
@@ -29,6 +29,7 @@ pub(super) fn describe(api: &mut Document) {
                 .optional("store_keys", integer(), "")
                 .optional("catalog_entries", integer(), "")
                 .optional("prepared_queries", integer(), "")
+                .optional("operator_records", integer(), "The number of records that were missing.")
                 .optional("topics", integer(), "")
                 .optional("messages", integer(), "The number of messages that were published again.")
                 .field(

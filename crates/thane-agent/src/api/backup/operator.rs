@@ -1,0 +1,44 @@
+//! The operator records in a backup. A restore merges them, so it can bring back lost records but never undo a change.
+
+use std::collections::BTreeSet;
+
+use thane::Error;
+use thane::access::{Access, OperatorPublicKey, Record};
+
+use super::restore::unsupported;
+use crate::api::operator::access;
+use crate::api::{Context, Operation, View};
+
+/// Returns the operator records, once they are loaded.
+pub(super) struct OpenOperatorRecords;
+
+impl Operation for OpenOperatorRecords {
+    type Output = Access;
+    const VIEW: View = View::OperatorRecords;
+
+    async fn run(self, cx: Context<'_>) -> Result<Access, Error> {
+        access(cx.node())
+    }
+}
+
+/// Returns the records of trusted keys. No agent would accept the others.
+pub(super) fn saved(access: &Access) -> Vec<Record> {
+    let known = access.snapshot();
+    known.records().iter().filter(|record| known.trusts(record)).cloned().collect()
+}
+
+/// Returns the records to submit. Those of a key that has since been replaced are left out if the agent has their
+/// successors, and are an error otherwise.
+pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Record>, Error> {
+    let known = access.snapshot();
+    let present: BTreeSet<_> =
+        known.records().iter().filter(|record| known.is_in_effect(record)).map(Record::id).collect();
+    let (trusted, others): (Vec<_>, Vec<_>) = saved.into_iter().partition(|record| known.trusts(record));
+    match others.iter().find(|record| !present.contains(record.id())) {
+        Some(lost) => {
+            let key = OperatorPublicKey(*lost.signer());
+            Err(unsupported("policies or tokens", &format!("their key {key} is not in operator_public_keys")))
+        }
+        None => Ok(trusted),
+    }
+}
