@@ -12,6 +12,8 @@ mod push_offer;
 mod push_pull;
 mod saturation;
 
+pub(crate) use self::push_offer::PushOffer;
+
 /// Fan-out: the number of members that one round reaches.
 const TARGETS: u32 = 3;
 
@@ -21,7 +23,7 @@ pub const RULES: [&'static dyn Rule; 6] = [
     &hops::Hops,
     &decay::Decay,
     &push_pull::PushPull,
-    &push_offer::PushOffer,
+    &PushOffer::THOROUGH,
     &anti_entropy::AntiEntropy,
 ];
 

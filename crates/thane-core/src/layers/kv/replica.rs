@@ -14,14 +14,14 @@ use super::identity::{Identity, print_of, short};
 use super::limits::WRITERS_MAX;
 use super::messages::{self, Change, ChangeId, Digests, Message, Part};
 use super::persistence::Persistence;
-use super::shared::{Imports, Scope, Terms};
+use super::shared::{DIRECTORY_PREFIX, Imports, Scope, Terms};
 use super::timer;
 use super::version_vector::VersionVector;
 use super::write::{Dot, TIME_MAX, Write};
 use crate::api::notice::{self, Level};
 use crate::layer::{Heard, LayerContext};
 use crate::layers::replication::{Encoded, Judge, PATIENCE, Rumor, Rumors};
-use crate::layers::stop::{self, Turn};
+use crate::layers::stop::{PushOffer, Turn};
 use crate::util::interval_set::GAPS_MAX;
 use crate::util::time::Time;
 
@@ -331,7 +331,10 @@ impl Replica {
     }
 
     fn spread(&mut self, cx: &mut LayerContext<'_>, news: News, by: Option<&str>, hops: u32) {
-        let rule = stop::named("push-offer").unwrap_or(stop::RULES[0]);
+        // Every member of a fleet pays for each cell's hourly summary, even when the fleet is idle.
+        let is_summary = self.scope == Scope::Fleet
+            && news.change.as_ref().is_some_and(|change| change.key.starts_with(DIRECTORY_PREFIX));
+        let rule = if is_summary { &PushOffer::BRIEF } else { &PushOffer::THOROUGH };
         self.rumors.begin(cx, &Arc::new(news), rule, by, hops);
     }
 

@@ -2,14 +2,22 @@
 
 use super::{Progress, Rule, TARGETS, Turn};
 
-/// Number of copies and offers after which a member stops.
-const TOLD_MAX: u32 = 12;
 /// The factor by which the number of informed members grows each round.
 const GROWTH: usize = 1 + TARGETS as usize;
 
 /// Sends first, and offers later.
 #[derive(Debug)]
-pub(super) struct PushOffer;
+pub(crate) struct PushOffer {
+    /// Number of copies and offers after which a member stops. An update misses a member with a probability of about
+    /// `exp(-told_max)`.
+    told_max: u32,
+}
+
+impl PushOffer {
+    pub(crate) const THOROUGH: Self = Self { told_max: 12 };
+    /// For routine updates, where it is cheaper to let anti-entropy reach the last few members a second later.
+    pub(crate) const BRIEF: Self = Self { told_max: 6 };
+}
 
 impl Rule for PushOffer {
     fn name(&self) -> &'static str {
@@ -17,7 +25,7 @@ impl Rule for PushOffer {
     }
 
     fn turn(&self, progress: Progress, members: usize, _chance: f64) -> Turn {
-        if progress.sent >= TOLD_MAX {
+        if progress.sent >= self.told_max {
             return Turn::End;
         }
         let age = progress.hops.saturating_add(progress.rounds);
@@ -44,7 +52,7 @@ mod tests {
             (0, 4, 12, 1000, Turn::End),
         ] {
             let progress = Progress { hops, rounds, sent, heard_again: 0 };
-            assert_eq!(PushOffer.turn(progress, members, 0.5), wanted, "{progress:?} of {members}");
+            assert_eq!(PushOffer::THOROUGH.turn(progress, members, 0.5), wanted, "{progress:?} of {members}");
         }
     }
 }
