@@ -38,8 +38,13 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     };
     if fan_out::is_wanted(parsed)? {
         let event = Request::Event { name: name.clone(), payload: payload.map(<[u8]>::to_vec), coalesce };
-        return fan_out::fan_out(parsed, "sending event", &event, |_, _, output| Ok(output.line(&text)?))?
-            .finish(parsed, output);
+        return fan_out::fan_out(
+            parsed,
+            "sending event",
+            &event,
+            output,
+            |_, output| Ok(output.line(&text)?),
+        );
     }
     connect(parsed)?.event(name, payload, coalesce).map_err(|error| failed("sending event", &error))?;
     Ok(output.line(&text)?)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -17,6 +18,8 @@ use crate::output::{Failure, Output, complain};
 /// Maximum number of cells in which a multi-request command runs concurrently. Each uses one of the agent's 256
 /// connections.
 const PARALLEL_MAX: usize = 64;
+/// Results that arrive within this time are printed together, ordered by cell. Later results are printed as they arrive.
+const FIRST_BATCH: Duration = Duration::from_millis(500);
 
 pub(super) fn with_cell(flags: FlagSet) -> FlagSet {
     flags.string("cell", "", "Run the command in this cell. Thane only.")
@@ -61,20 +64,30 @@ pub(super) fn each(
     let (mut report, next) = (Report::default(), AtomicUsize::new(0));
     let (tell, results) = mpsc::channel();
     thread::scope(|threads| {
-        for _ in 0..cells.len().min(PARALLEL_MAX) {
-            threads.spawn(|| {
+        for tell in std::iter::repeat_n(tell, cells.len().min(PARALLEL_MAX)) {
+            let (cells, next) = (&cells, &next);
+            threads.spawn(move || {
                 while let Some(cell) = cells.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let ran = Output::capture(|output| run(&parsed.with_string("cell", cell), output));
                     _ = tell.send((cell.clone(), ran));
                 }
             });
         }
-    });
-    for (cell, (result, printed)) in results.try_iter() {
-        report.printed.insert(cell.clone(), printed);
-        report.results.insert(cell, result);
-    }
+        batches(&results).try_for_each(|batch| {
+            batch.into_iter().for_each(|(cell, ran)| report.add(cell, ran));
+            report.print_text(parsed, output)
+        })
+    })?;
     report.finish(parsed, output)
+}
+
+/// Groups the cells' results as they arrive, until all senders are gone. Each batch is ordered by cell.
+fn batches<T>(results: &mpsc::Receiver<(String, T)>) -> impl Iterator<Item = BTreeMap<String, T>> {
+    let first_ends = Instant::now() + FIRST_BATCH;
+    std::iter::from_fn(move || {
+        let more = || results.recv_timeout(first_ends.saturating_duration_since(Instant::now())).ok();
+        Some(std::iter::once(results.recv().ok()?).chain(std::iter::from_fn(more)).collect())
+    })
 }
 
 /// Sends one request to the cells concurrently. `show` prints one cell's response.
@@ -82,16 +95,42 @@ pub(super) fn fan_out(
     parsed: &Parsed,
     what: &str,
     request: &Request,
-    mut show: impl FnMut(&str, Remote, &mut Output) -> Result<(), Failure>,
+    output: &mut Output,
+    mut show: impl FnMut(Remote, &mut Output) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let report = gather(parsed, what, request, |responses, report| {
+        for (cell, response) in responses {
+            report.add(cell, Output::capture(|output| show(response, output)));
+        }
+        report.print_text(parsed, output)
+    });
+    report?.finish(parsed, output)
+}
+
+/// Sends one request to the cells concurrently, and passes their responses to `take` as they arrive.
+pub(super) fn gather(
+    parsed: &Parsed,
+    what: &str,
+    request: &Request,
+    mut take: impl FnMut(Vec<(String, Remote)>, &mut Report) -> Result<(), Failure>,
 ) -> Result<Report, Failure> {
     let (mut report, progress) = (Report::default(), Progress::start("waiting for the cells"));
-    let asked = connect(parsed)?.ask_cells(request, |cell, answer| {
-        let (result, printed) =
-            Output::capture(|output| show(&cell, answer.map_err(|error| failed(what, &error))?, output));
-        report.printed.insert(cell.clone(), printed);
-        report.results.insert(cell, result);
-        progress.note(&format!("{} cells have responded, waiting for more", report.results.len()));
-    });
+    let (mut client, (tell, answers)) = (connect(parsed)?, mpsc::channel());
+    let asked = thread::scope(|threads| {
+        let asking =
+            threads.spawn(move || client.ask_cells(request, |cell, answer| _ = tell.send((cell, answer))));
+        for batch in batches(&answers) {
+            let mut responses = Vec::new();
+            for (cell, answer) in batch {
+                let result = answer.map(|response| responses.push((cell.clone(), response)));
+                report.results.insert(cell, result.map_err(|error| failed(what, &error)));
+            }
+            progress.clear();
+            take(responses, &mut report)?;
+            progress.note(&format!("{} cells have responded, waiting for more", report.results.len()));
+        }
+        Ok::<_, Failure>(asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })?;
     if asked.is_err() && !report.results.is_empty() {
         let done: Vec<_> =
             report.results.iter().filter(|(_, it)| it.is_ok()).map(|(cell, _)| cell.as_str()).collect();
@@ -106,22 +145,40 @@ pub(super) fn fan_out(
 /// The outcome of a command in each cell.
 #[derive(Debug, Default)]
 pub(super) struct Report {
+    /// The output that has not been printed yet.
     printed: BTreeMap<String, Vec<u8>>,
+    /// The length of the longest cell name with output so far.
+    width: usize,
     results: BTreeMap<String, Result<(), Failure>>,
 }
 
 impl Report {
-    /// Prints the output of all cells, and lists the cells in which the command failed.
-    pub(super) fn finish(mut self, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-        self.printed.retain(|_, printed| !printed.is_empty());
-        if !Format::wants_json(parsed) {
-            let width = self.printed.keys().map(String::len).max().unwrap_or_default();
-            for (cell, printed) in &self.printed {
-                for line in printed.strip_suffix(b"\n").unwrap_or(printed).split(|byte| *byte == b'\n') {
-                    output.line_with_bytes(&format!("{cell:width$}  "), line)?;
-                }
+    fn add(&mut self, cell: String, (result, printed): (Result<(), Failure>, Vec<u8>)) {
+        if !printed.is_empty() {
+            self.width = self.width.max(cell.len());
+            self.printed.insert(cell.clone(), printed);
+        }
+        self.results.insert(cell, result);
+    }
+
+    /// Prints the output that has arrived, unless it is JSON, which must form one document.
+    fn print_text(&mut self, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+        if Format::wants_json(parsed) {
+            return Ok(());
+        }
+        for (cell, printed) in std::mem::take(&mut self.printed) {
+            for line in printed.strip_suffix(b"\n").unwrap_or(&printed).split(|byte| *byte == b'\n') {
+                output.line_with_bytes(&format!("{cell:0$}  ", self.width), line)?;
             }
-        } else if let Some(document) = self.document(parsed) {
+        }
+        Ok(())
+    }
+
+    /// Prints the JSON document of all cells, and lists the cells in which the command failed.
+    fn finish(self, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+        if Format::wants_json(parsed)
+            && let Some(document) = self.document(parsed)
+        {
             output.line(&as_json(&document)?)?;
         }
         self.verdict(parsed)

@@ -65,7 +65,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Lists the members of all selected cells in one table.
+/// Lists the members of all selected cells. Cells that respond late are printed as they arrive.
 fn of_cells(
     parsed: &Parsed,
     MemberFilter { name, status, tags }: MemberFilter,
@@ -74,26 +74,39 @@ fn of_cells(
     let (format, request) =
         (Format::of(parsed)?, Request::MembersFiltered { tags: Some(tags), status, name });
     let mut cells = BTreeMap::new();
-    let report = fan_out::fan_out(parsed, "retrieving members", &request, |cell, answer, _| {
-        if let Some(ResponseBody::Members(members)) = answer.response.body {
-            cells.insert(cell.to_owned(), members);
+    let report = fan_out::gather(parsed, "retrieving members", &request, |responses, _| {
+        for (cell, answer) in responses {
+            if let Some(ResponseBody::Members(members)) = answer.response.body {
+                cells.insert(cell, members);
+            }
         }
-        Ok(())
+        match format {
+            Format::Text => print_cells(parsed, &std::mem::take(&mut cells), output),
+            Format::Json => Ok(()),
+        }
     })?;
+    if format == Format::Json {
+        output.line(&as_json(&Members::of_cells(&cells))?)?;
+    }
+    report.verdict(parsed)
+}
+
+fn print_cells(
+    parsed: &Parsed,
+    cells: &BTreeMap<String, Vec<Member>>,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let rows = cells.iter().flat_map(|(cell, members)| {
         detailed_rows(members).into_iter().map(|[a, b, c, d, e, f]| [cell.clone(), a, b, c, d, e, f])
     });
     let colour = |column: usize, text: &str| colour(column.checked_sub(1)?, text);
-    match format {
-        Format::Text if parsed.bool("detailed") => {
-            output.table(&rows.collect::<Vec<_>>(), TAGS + 1, colour)?;
-        }
-        Format::Text => {
-            output.table(&rows.map(|[brief @ .., _, _]| brief).collect::<Vec<_>>(), TAGS + 1, colour)?;
-        }
-        Format::Json => output.line(&as_json(&Members::of_cells(&cells))?)?,
+    if cells.values().all(Vec::is_empty) {
+        Ok(())
+    } else if parsed.bool("detailed") {
+        Ok(output.table(&rows.collect::<Vec<_>>(), TAGS + 1, colour)?)
+    } else {
+        Ok(output.table(&rows.map(|[brief @ .., _, _]| brief).collect::<Vec<_>>(), TAGS + 1, colour)?)
     }
-    report.verdict(parsed)
 }
 
 /// The indexes of the status column and of the tags column, which may be long.

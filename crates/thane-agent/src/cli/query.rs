@@ -97,12 +97,16 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         Ok(())
     };
     if fan_out::is_wanted(parsed)? {
-        let report =
-            fan_out::fan_out(parsed, "sending query", &Request::Query(query.clone()), |_, answer, output| {
+        return fan_out::fan_out(
+            parsed,
+            "sending query",
+            &Request::Query(query.clone()),
+            output,
+            |answer, output| {
                 let mut records = answer.records.into_iter();
                 show(&mut || records.next().map(Some).ok_or(RpcError::Unexpected), output)
-            });
-        return report?.finish(parsed, output);
+            },
+        );
     }
     client.query(&query).map_err(|error| failed("sending query", &error))?;
     show(&mut || client.next_record(None), output)
