@@ -124,6 +124,12 @@ pub const TARGETS: &[Target] = &[
         run: cells::cells,
     },
     Target {
+        name: "links",
+        about: "forged frames on links between cells",
+        bytes_max: 512,
+        run: cells::links,
+    },
+    Target {
         name: "services",
         about: "the services of three members, which mishear each other",
         bytes_max: 1024,

@@ -30,7 +30,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use thane_core::cells::{
-    BODY_BYTES_MAX, CELL_TAG, CELLS_MAX, CallError, Cell, CellError, GATEWAY_TAG, Listing, Pong, Summary,
+    BODY_BYTES_MAX, CELL_TAG, CELLS_MAX, CallError, Cell, CellError, Distance, GATEWAY_TAG, Links, Listing,
+    Pong, RESPONSE_BYTES_MAX, Summary,
 };
 use thane_core::cells::{Directory, PING, Request};
 pub use thane_core::kv::DIRECTORY_PREFIX;
@@ -38,6 +39,7 @@ use thane_wire::wire::{self, Wire};
 use thiserror::Error;
 use tokio::task::JoinSet;
 
+use self::switchboard::Execution;
 pub use self::switchboard::Serving;
 pub(crate) use self::switchboard::Switchboard;
 use crate::node::Node;
@@ -179,6 +181,25 @@ impl Cells {
         Ok(self.send(request, patience).await?.0)
     }
 
+    /// Like [`Cells::call`], but for a request that is harmless to execute more than once, such as a lookup.
+    ///
+    /// The request is sent without first checking that the link to the cell is alive, which saves a round trip. If the
+    /// link turns out to be dead, the request is sent again on another link.
+    ///
+    /// # Errors
+    /// If the call fails. Whatever the error, the request may have been executed.
+    pub async fn call_repeatable(
+        &self,
+        cell: &str,
+        service: u8,
+        body: impl Into<Bytes>,
+        patience: Duration,
+    ) -> Result<Bytes, CallError> {
+        let request =
+            Request { cell: cell.to_owned(), service, body: body.into(), retry_for: Duration::ZERO };
+        Ok(self.send_as(Execution::Repeatable, request, patience).await?.0)
+    }
+
     /// [Calls](Self::call) all these cells concurrently.
     pub fn ask(
         &self,
@@ -203,6 +224,25 @@ impl Cells {
     pub fn serve<F>(&self, service: u8, execute: impl Fn(Bytes) -> F + Send + Sync + 'static) -> Serving
     where
         F: Future<Output = Result<Bytes, String>> + Send + 'static,
+    {
+        self.serve_in_parts(service, move |body| {
+            let executed = execute(body);
+            async { Ok(vec![executed.await?]) }
+        })
+    }
+
+    /// Like [`Cells::serve`], but the response is the concatenation of several parts. They are copied only as fast as
+    /// the link sends them, so many concurrent responses can share one large buffer.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn serve_in_parts<F>(
+        &self,
+        service: u8,
+        execute: impl Fn(Bytes) -> F + Send + Sync + 'static,
+    ) -> Serving
+    where
+        F: Future<Output = Result<Vec<Bytes>, String>> + Send + 'static,
     {
         self.node.inner.switchboard.register(service, Arc::new(move |body| Box::pin(execute(body))))
     }

@@ -1,13 +1,14 @@
 //! TCP streams: one task each, with bounded queues in both directions.
 //!
 //! While the driver is busy, incoming data stays in the kernel and applies backpressure to the peer: a task reads the
-//! next chunk only after the previous one has entered the queue that all streams share. Outgoing data waits in a short
+//! next chunk only after the previous one has entered the queue that all streams share. Outgoing data waits in a bounded
 //! per-task queue. When the core closes a stream, it is unregistered immediately, and its task flushes the remaining
 //! data within a time limit and exits.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -15,15 +16,18 @@ use thane_core::{StreamFailure, StreamId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
 /// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 16 * 1024;
 /// Maximum number of events queued for the driver across all streams. Their chunks total at most 1 MiB.
 const EVENTS_MAX: usize = 64;
-/// Maximum number of writes queued for one stream. The core writes a request or response in a few pieces.
-const WRITES_MAX: usize = 16;
+/// Maximum number of bytes queued for one stream, which exceeds the window of a link between cells. Each write counts
+/// as at least `WRITE_BYTES_MIN`, and at most `WRITE_BYTES_MAX`, so that a few writes of any size always fit.
+const QUEUED_BYTES_MAX: usize = 16 << 20;
+const WRITE_BYTES_MIN: usize = 128;
+const WRITE_BYTES_MAX: usize = QUEUED_BYTES_MAX / 16;
 /// Maximum number of tasks, including those still flushing after the core has closed their stream. The core's own limit
 /// on open streams is lower.
 const TASKS_MAX: usize = 1024;
@@ -66,9 +70,14 @@ pub(crate) struct Streams {
     flush_max: Duration,
 }
 
+/// Bytes to write, with their share of the stream's queue.
+type Write = (Bytes, OwnedSemaphorePermit);
+
 #[derive(Debug)]
 struct Handle {
-    writes: mpsc::Sender<Bytes>,
+    writes: mpsc::UnboundedSender<Write>,
+    /// The free space in `writes`.
+    room: Arc<Semaphore>,
     connected: bool,
     task: AbortHandle,
     /// Dropping it signals the task that the core has closed the stream.
@@ -125,11 +134,12 @@ impl Streams {
         if !self.has_room() {
             return Err(Overflow);
         }
-        let (writes, to_write) = mpsc::channel(WRITES_MAX);
+        let (writes, to_write) = mpsc::unbounded_channel();
+        let room = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
         let (open, closed) = oneshot::channel();
         let ends = Ends { stream, events: self.sender.clone(), to_write, closed, flush_max: self.flush_max };
         let task = self.tasks.spawn(task(ends));
-        let before = self.open.insert(stream, Handle { writes, connected, task, _open: open });
+        let before = self.open.insert(stream, Handle { writes, room, connected, task, _open: open });
         assert!(before.is_none(), "{stream:?} was used twice");
         Ok(())
     }
@@ -149,11 +159,11 @@ impl Streams {
     /// Queues a write. Writing to a stream that has already failed does nothing.
     pub(crate) fn write(&mut self, stream: StreamId, bytes: Bytes) -> Result<(), Overflow> {
         let Some(handle) = self.open.get(&stream) else { return Ok(()) };
-        match handle.writes.try_send(bytes) {
-            // A task that has exited has already reported its failure to the core.
-            Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(Overflow),
-        }
+        let share = bytes.len().clamp(WRITE_BYTES_MIN, WRITE_BYTES_MAX) as u32;
+        let permit = Arc::clone(&handle.room).try_acquire_many_owned(share).map_err(|_full| Overflow)?;
+        // A task that has exited has already reported its failure to the core.
+        _ = handle.writes.send((bytes, permit));
+        Ok(())
     }
 
     /// Unregisters a stream. Its task flushes the remaining data and closes it, or is aborted if it never connected.
@@ -183,7 +193,7 @@ impl Streams {
 struct Ends {
     stream: StreamId,
     events: mpsc::Sender<StreamEvent>,
-    to_write: mpsc::Receiver<Bytes>,
+    to_write: mpsc::UnboundedReceiver<Write>,
     closed: oneshot::Receiver<()>,
     flush_max: Duration,
 }
@@ -232,10 +242,10 @@ async fn pump(
     events: &mpsc::Sender<StreamEvent>,
     reader: &mut OwnedReadHalf,
     writer: &mut OwnedWriteHalf,
-    mut to_write: mpsc::Receiver<Bytes>,
+    mut to_write: mpsc::UnboundedReceiver<Write>,
 ) -> io::Result<()> {
     let writing = async {
-        while let Some(bytes) = to_write.recv().await {
+        while let Some((bytes, _permit)) = to_write.recv().await {
             writer.write_all(&bytes).await?;
         }
         Ok(())

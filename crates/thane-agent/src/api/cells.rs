@@ -16,8 +16,9 @@ use super::access::Principal;
 use super::events::SendEvent;
 use super::{Backend, Caller, Context, Operation, View, members};
 
-/// Maximum time that a cell may take to respond to a ping.
-const PING_MAX: Duration = Duration::from_secs(3);
+/// Maximum time that a cell may take to respond to a ping. Opening a link with a round trip of 3 s takes most of it.
+/// The ping of an unreachable cell fails sooner.
+pub(super) const PING_MAX: Duration = Duration::from_secs(12);
 
 impl Operation for ListCells {
     type Output = Vec<CellEntry>;

@@ -74,7 +74,9 @@ pub(super) fn each(
             });
         }
         batches(&results).try_for_each(|batch| {
-            batch.into_iter().for_each(|(cell, ran)| report.add(cell, ran));
+            for (cell, ran) in batch {
+                report.add(cell, ran);
+            }
             report.print_text(parsed, output)
         })
     })?;

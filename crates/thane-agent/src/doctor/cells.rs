@@ -1,4 +1,4 @@
-//! Checks for cells that are silent or too large, and for members that are in the wrong cell or in none.
+//! Checks for cells that are unreachable, silent or too large, and for members that are in the wrong cell or in none.
 
 use std::time::Duration;
 
@@ -33,7 +33,22 @@ pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
             remedy,
         )
     });
-    silent.chain(large).chain(mixing(view)).chain(without_cell(view)).chain(not_found(view)).collect()
+    unreachable(view)
+        .chain(silent)
+        .chain(large)
+        .chain(mixing(view))
+        .chain(without_cell(view))
+        .chain(not_found(view))
+        .collect()
+}
+
+fn unreachable(view: &View) -> impl Iterator<Item = Finding> {
+    view.section("cells_unreachable").iter().map(|(cell, reason)| {
+        // An error states the problem and, after a semicolon, the fix.
+        let (problem, fix) = reason.split_once("; ").unwrap_or((reason, "run 'thane doctor' in that cell"));
+        let (what, remedy) = (format!("cannot be reached: {problem}"), format!("To fix this, {fix}."));
+        Finding::new(Severity::Warning, "cell-unreachable", format!("cell {cell}"), what, remedy)
+    })
 }
 
 fn mixing(view: &View) -> Option<Finding> {
@@ -95,6 +110,7 @@ mod tests {
             format!("{:?}", of_fleet(&View::new("", diagnosis, Vec::new())))
         };
         assert!(found("cells_silent", "us", "7200").contains("delete cells/us"));
+        assert!(found("cells_unreachable", "us", "it is closed; open it").contains("To fix this, open it."));
         assert!(found("cells_live", "us", "5001").contains("-cell=us/6"));
         assert_eq!(found("cells_live", "us", "5000"), "[]");
         assert!(found("recent", "cell_merges_refused", "2").contains("cells-mixing"));

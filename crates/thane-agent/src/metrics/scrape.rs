@@ -6,6 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use thane::Node;
+use thane::cells::Links;
 use thane::services::Health;
 use thane_dns::RequestCounts;
 use thane_http::Observer;
@@ -57,6 +58,9 @@ impl Metrics {
             if let Some(access) = node.access() {
                 operator::write(&mut text, &access.status());
             }
+            if node.cells().own().is_some() {
+                write_links(&mut text, &node.cells().links().await);
+            }
         }
         if let Some(registry) = registry.get() {
             let states: Vec<Health> = registry.checks().iter().map(|own| own.check.health).collect();
@@ -75,6 +79,21 @@ impl Metrics {
         }
         self.prometheus() + &text.into_string()
     }
+}
+
+/// Round trips have no series per cell, since every member of a large fleet would then export hundreds.
+pub(super) fn write_links(text: &mut Text, links: &Links) {
+    let help =
+        "Open links to and from other cells, including links between a gateway and its cell's members.";
+    text.labelled("thane_cell_links", help, "direction", &[("out", links.outgoing), ("in", links.incoming)]);
+    let help =
+        "Calls between cells in progress, including blocking queries. A gateway counts a relayed call twice.";
+    let calls = [("out", links.calls_outgoing), ("in", links.calls_incoming)];
+    text.labelled("thane_cell_calls_in_progress", help, "direction", &calls);
+    let longest = links.distances.values().map(|distance| distance.round_trip).max().unwrap_or_default();
+    let help =
+        "Longest smoothed round-trip time to a cell that this agent has called, or 0 if there is none.";
+    text.gauge("thane_cell_round_trip_max_seconds", help, longest.as_secs_f64());
 }
 
 /// Clients choose the names of checks and services, so they are not labels.

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane::cells::{Answers, BODY_BYTES_MAX, CallError, Serving};
+use thane::cells::{Answers, CallError, Serving};
 use thane::{Error, ErrorKind, Member, MemberFilter};
+use thane_wire::limits::RPC_BODY_BYTES_MAX;
 use thane_wire::rpc::{
     self, AskCells, CellAnswer, CellAnswers, Command, Request, RequestDecoder, Response, ResponseBody,
     ThaneRequest, encode_typed_error,
@@ -53,6 +54,8 @@ const QUERY_MAX: Duration = Duration::from_secs(3600);
 /// Maximum time that a poll waits before telling the client that nothing has arrived yet.
 const POLL_MAX: Duration = Duration::from_secs(5);
 const POLL_BYTES: usize = 1 << 20;
+/// Maximum size of all responses to a query. They reach the client in one poll, along with other cells' responses.
+const QUERY_BYTES_MAX: usize = RPC_BODY_BYTES_MAX - 2 * POLL_BYTES;
 
 /// A command in progress in other cells. Events and member lists use the library's own services, so contacts that embed
 /// the library can handle them too.
@@ -188,10 +191,11 @@ async fn whole_query(caller: &mut Caller, query: rpc::Query) -> Result<Vec<u8>, 
             bytes.extend(
                 queries::to_record(reply).map(|record| queries::encoded(record, 0)).unwrap_or_default(),
             );
-            if bytes.len() > BODY_BYTES_MAX {
-                return Err(Error::invalid(
-                    "the query was sent, but its responses exceed 1 MiB; query fewer members",
-                ));
+            if bytes.len() > QUERY_BYTES_MAX {
+                return Err(Error::invalid(format!(
+                    "the query was sent, but its responses exceed {} MiB; query fewer members",
+                    QUERY_BYTES_MAX >> 20
+                )));
             }
         }
     }

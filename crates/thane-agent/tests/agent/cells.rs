@@ -73,6 +73,7 @@ fn commands_run_in_other_cells_and_name_those_that_they_miss() {
     b.kill();
     fails(&a, "members -all-cells", "us: Error retrieving members: none of its contacts responds");
     assert_eq!(document(&a, "cells -format=json")["cells"][1]["status"], "unreachable");
+    assert_eq!(said(&a, &["doctor", "-format=json"]).1.matches("refused the connection").count(), 1);
 
     // Without a seed and at another address, it finds the fleet by its disk, and gets what it has missed.
     succeeds(&a, "kv -shared put config/color red");
@@ -149,6 +150,15 @@ fn a_cell_is_a_datacenter_also_through_a_gateway() {
     }
     wait_for(&b, "kv -shared get size", "large");
 
+    let value = "v".repeat(400_000);
+    for key in 0..4 {
+        assert!(http(&web, &format!("PUT /v1/kv/large/{key}?dc=us"), &value).ends_with("true"));
+    }
+    let large = http(&web, "GET /v1/kv/large/?dc=us&recurse", "");
+    let large: Vec<Value> = serde_json::from_str(large.split_once("\r\n\r\n").unwrap().1).unwrap();
+    assert_eq!(large.iter().filter(|key| key["Value"].as_str().unwrap().len() > value.len()).count(), 4);
+    assert!(http(&web, "GET /metrics", "").contains("thane_cell_links{direction=\"out\"} 1"));
+
     let first = http(&web, "GET /v1/kv/color?dc=us", "").to_lowercase();
     let index = first.lines().find_map(|line| line.strip_prefix("x-consul-index: ")).unwrap();
     std::thread::scope(|threads| {
@@ -165,4 +175,36 @@ fn a_cell_is_a_datacenter_also_through_a_gateway() {
     let mut answer = [0; 512];
     let length = socket.recv(&mut answer).unwrap();
     assert!(answer[..length].windows(4).any(|it| it == [10, 1, 2, 3]), "{:?}", &answer[..length]);
+}
+
+/// Follows "Sites behind NAT" in the manual. The gateway's public address leads nowhere from inside its site.
+#[test]
+fn members_behind_nat_reach_their_gateway_at_its_private_address() {
+    let router = TcpListener::bind("127.0.24.2:0").unwrap();
+    let private = TcpListener::bind("127.0.24.3:0").unwrap().local_addr().unwrap();
+    let far = agent("far", None, &["-cell=us"]);
+    let addresses = format!(
+        "-bind={private} -advertise={} -advertise-network=eu={private} -retry-join={}",
+        router.local_addr().unwrap(),
+        far.address("Bind addr")
+    );
+    let _gateway = agent("gateway", None, &words(&format!("-cell=eu -cell-gateway {addresses}")));
+    let inner =
+        agent("inner", None, &["-cell=eu", "-advertise-network=eu", &format!("-retry-join={private}")]);
+    wait_for(&inner, "members -cell=us", "far");
+}
+
+#[test]
+fn a_hung_cell_does_not_hold_back_the_results_of_other_cells() {
+    let a = agent("a", None, &["-cell=eu"]);
+    let b = agent("b", Some(&a), &["-cell=us"]);
+    wait_for(&a, "members -cell=us", "alive");
+    b.signal("STOP");
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_thane"));
+    command.args(["event", "-all-cells", "deploy"]).env("SERF_RPC_ADDR", a.address("RPC addr"));
+    let event = Agent::run(command);
+    event.wait_for("eu  Event 'deploy' dispatched");
+    b.signal("CONT");
+    let (status, printed) = event.wait();
+    assert!(status.success() && printed.contains("us  Event 'deploy' dispatched"), "{printed}");
 }

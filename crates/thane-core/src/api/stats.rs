@@ -214,7 +214,13 @@ counters! {
     cell_calls_unanswered,
     /// Requests from other cells that this node executed.
     cell_calls_served,
-    /// Streams from other cells rejected because there were too many, or they were meant for another cell or fleet.
+    /// Read requests to other cells that were sent again because their link stalled or broke.
+    cell_calls_repeated,
+    /// Links that this node opened to other cells or to its gateways.
+    cell_links_opened,
+    /// Links opened by this node that broke or stopped responding.
+    cell_links_broken,
+    /// Streams and calls from other cells rejected because this node was busy, not ready, or in another cell or fleet.
     cell_streams_refused,
     /// Times that a quarter of the cell failed within ten seconds.
     cell_mass_failures,

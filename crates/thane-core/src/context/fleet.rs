@@ -2,7 +2,7 @@
 
 use super::Context;
 use super::streams::Purpose;
-use crate::api::output::OpId;
+use crate::api::output::{OpId, StreamId};
 use crate::membership::capabilities::Capabilities;
 use crate::membership::cell;
 use crate::membership::entry::Entry;
@@ -27,6 +27,17 @@ pub(crate) struct Fleet {
     pub(crate) errands: Vec<Errand>,
     /// The join in progress for an [`Errand::Join`].
     pub(crate) joining: Option<OpId>,
+    /// The stream that failed last, and why.
+    pub(crate) last_fault: Option<(StreamId, StreamFault)>,
+}
+
+/// Why a stream failed, ordered from the least to the most telling.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StreamFault {
+    Silent,
+    Broken,
+    PortClosed,
+    WrongKey,
 }
 
 #[derive(Debug)]

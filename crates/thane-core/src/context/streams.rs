@@ -53,6 +53,8 @@ pub(crate) struct Stream {
     pub(crate) deadline: TimerKey,
     /// The timeout of the current stage, for the error message.
     pub(crate) allowed: Duration,
+    /// The minimum timeout of every stage, for a stream whose layer detects failures itself.
+    pub(crate) patience: Duration,
     pub(crate) begun: Time,
     pub(crate) bytes_received: usize,
     /// The shared message from a node in the same process that matches the data so far, and the number of bytes
@@ -144,6 +146,7 @@ impl Context {
                 connected,
                 deadline,
                 allowed,
+                patience: Duration::ZERO,
                 begun,
                 bytes_received: 0,
                 followed: None,
@@ -174,6 +177,7 @@ impl Context {
 
     pub(crate) fn rearm(&mut self, id: StreamId, allowed: Duration) {
         if let Some(stream) = self.streams.get_mut(&id) {
+            let allowed = allowed.max(stream.patience);
             self.timers.cancel(stream.deadline);
             stream.deadline = self.timers.set(self.now + allowed, Timer::StreamDeadline { stream: id });
             stream.allowed = allowed;

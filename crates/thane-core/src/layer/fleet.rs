@@ -1,13 +1,14 @@
 //! The part of the [`LayerContext`] that cells need: streams to addresses, and joins.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::LayerContext;
 use crate::api::output::StreamId;
 use crate::context::LifeState;
-use crate::context::fleet::{Errand, Fleet};
+use crate::context::fleet::{Errand, Fleet, StreamFault};
 use crate::context::streams::Purpose;
 use crate::membership::entry::Entry;
 use crate::snapshot::Peer;
@@ -22,6 +23,31 @@ impl LayerContext<'_> {
     pub(crate) fn open_to(&mut self, addr: SocketAddr, first: &[u8]) -> StreamId {
         let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
         self.cx.dial(addr, purpose, self.cx.config.tcp_timeout)
+    }
+
+    /// Like [`LayerContext::open_to`], but the stream times out only after this long without progress.
+    pub(crate) fn open_lasting(&mut self, addr: SocketAddr, first: &[u8], patience: Duration) -> StreamId {
+        let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
+        let stream = self.cx.dial(addr, purpose, patience);
+        self.set_patience(stream, patience);
+        stream
+    }
+
+    /// Sets a stream's minimum timeout, which applies from its next message.
+    pub(crate) fn set_patience(&mut self, stream: StreamId, patience: Duration) {
+        if let Some(stream) = self.cx.streams.get_mut(&stream) {
+            stream.patience = patience;
+        }
+    }
+
+    /// Why a stream has just ended.
+    pub(crate) fn fault_of(&self, stream: StreamId) -> StreamFault {
+        let last = self.cx.fleet.last_fault.filter(|(failed, _)| *failed == stream);
+        last.map_or(StreamFault::Broken, |(_, fault)| fault)
+    }
+
+    pub(crate) fn is_connected(&self, stream: StreamId) -> bool {
+        self.cx.streams.get(&stream).is_some_and(|stream| stream.connected)
     }
 
     pub(crate) fn is_open(&self, stream: StreamId) -> bool {

@@ -77,6 +77,11 @@ impl Layers {
         self.slots.iter_mut().find(|slot| slot.number == number)
     }
 
+    /// Returns the layer of this type, if it runs here.
+    pub(crate) fn find<L: Layer>(&self) -> Option<&L> {
+        self.slots.iter().find_map(|slot| (slot.layer.as_deref()? as &dyn std::any::Any).downcast_ref())
+    }
+
     fn numbers(&self) -> Vec<u8> {
         self.slots.iter().map(|slot| slot.number).collect()
     }

@@ -8,6 +8,7 @@
 //! | `placement` | finding or creating the local cell, healing it, and keeping its summary current |
 //! | `federation` | anti-entropy of the shared store between cells |
 //! | `outbound`, `inbound` | calls to and from other cells, executed at most once |
+//! | `link`, `quota` | the lasting streams that carry those calls, and their limits |
 //! | `mass_failure` | catching up on user events after much of a cell has failed |
 //!
 //! Cells communicate only over streams. The node itself keeps them apart, in `node/cell_guard.rs`.
@@ -15,13 +16,16 @@
 mod directory;
 mod federation;
 mod inbound;
+mod link;
 mod mass_failure;
 mod messages;
 mod outbound;
 mod placement;
+mod quota;
 mod roster;
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -31,10 +35,12 @@ use thane_wire::wire;
 pub use self::directory::{Directory, LEASE, Listing, RENEW_AFTER, SILENT_AFTER, Summary};
 use self::federation::Federation;
 use self::inbound::Inbound;
+use self::link::Rotation;
 use self::mass_failure::MassFailure;
 use self::messages::Message;
-pub use self::messages::{CallError, Command, Notification, PING, Pong, Request};
-use self::outbound::{Caller, Outbound};
+pub use self::messages::{CallError, Command, Notification, PING, Pong, Request, Transfer};
+pub use self::outbound::Distance;
+use self::outbound::{Caller, Delivery, Outbound};
 use self::placement::Placement;
 use crate::api::event::Event;
 use crate::api::output::StreamId;
@@ -48,8 +54,10 @@ pub type Told = Notification;
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = crate::membership::cell::LAYER;
-/// Maximum size of a request or response body: 1 MiB, plus space for framing.
+/// Maximum size of a request body, and of a response to or from an older release: 1 MiB, plus space for framing.
 pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
+/// Maximum size of a response: the 128 MiB that an agent's HTTP server allows, plus space for headers.
+pub const RESPONSE_BYTES_MAX: usize = (128 << 20) + (64 << 10);
 /// Maximum number of this layer's streams, in both directions. The rest of the usual 1,024 file descriptors are left
 /// for the local cell.
 pub const STREAMS_MAX: usize = 640;
@@ -60,6 +68,23 @@ mod timer {
     pub(super) const CALLS: u64 = 2;
     pub(super) const KEEP_ALIVE: u64 = 3;
     pub(super) const MASS_FAILURE: u64 = 4;
+    pub(super) const FLUSH: u64 = 20;
+}
+
+/// The state of a member's links to other cells, including the links between a gateway and the members behind it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Links {
+    /// The number of links that this member has opened.
+    pub outgoing: usize,
+    /// The number of links that other members have opened to this member.
+    pub incoming: usize,
+    /// The number of calls that this member is making or relaying.
+    pub calls_outgoing: usize,
+    /// The number of calls that this member is serving or relaying.
+    pub calls_incoming: usize,
+    /// The other cells that this member has called and that were reachable at the last attempt.
+    pub distances: BTreeMap<String, Distance>,
 }
 
 /// The layer that runs on every member of a cell.
@@ -70,6 +95,8 @@ pub(crate) struct Cells {
     federation: Federation,
     outbound: Outbound,
     inbound: Inbound,
+    /// The links that may have something to send.
+    unsent: Rotation<StreamId>,
     mass_failure: MassFailure,
 }
 
@@ -81,12 +108,38 @@ impl Cells {
             federation: Federation::default(),
             outbound: Outbound::default(),
             inbound: Inbound::default(),
+            unsent: Rotation::default(),
             mass_failure: MassFailure::default(),
         }
     }
 
     fn streams(&self) -> usize {
         self.outbound.streams() + self.inbound.streams() + self.federation.streams()
+    }
+
+    fn links(&self) -> Links {
+        let mut distances = self.outbound.distances().clone();
+        distances.remove(&self.own.name);
+        Links {
+            outgoing: self.outbound.links(),
+            incoming: self.inbound.links(),
+            calls_outgoing: self.outbound.calls(),
+            calls_incoming: self.inbound.calls(),
+            distances,
+        }
+    }
+
+    /// Ends an input that may have affected calls.
+    fn finish_input(&mut self, cx: &mut LayerContext<'_>) {
+        self.settle_calls(cx);
+        self.flush_links(cx);
+    }
+}
+
+impl Links {
+    /// Reads the state of a node's links. It is empty for a node without a cell.
+    pub fn of(node: &crate::Node) -> Self {
+        node.layer().map(Cells::links).unwrap_or_default()
     }
 }
 
@@ -125,18 +178,27 @@ impl Layer for Cells {
         match timer {
             timer::REVIEW => self.review(cx),
             timer::FEDERATE => self.federate(cx),
-            timer::CALLS => self.advance_calls(cx),
+            timer::CALLS => self.calls_due(cx),
+            timer::FLUSH => {}
             timer::KEEP_ALIVE => self.keep_alive(cx),
             _ => self.mass_failure.tick(cx),
         }
+        self.finish_input(cx);
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
         match wire::decode(&Bytes::copy_from_slice(command)).map_err(|error| error.to_string())? {
-            Command::Call { id, request } => self.call(cx, Caller::Application(id), request),
-            Command::Cancel { id } => self.outbound.cancel(cx, Caller::Application(id)),
-            Command::Answer { stream, answer } => self.inbound.answer(cx, StreamId(stream), answer),
+            Command::Call { id, request } => {
+                self.call(cx, Caller::Application(id), request, Delivery::default());
+            }
+            Command::Stream { id, request, is_repeatable } => {
+                self.call(cx, Caller::Application(id), request, Delivery::in_parts(is_repeatable));
+            }
+            Command::Cancel { id } => self.cancel(cx, Caller::Application(id)),
+            Command::Part { stream, bytes } => self.answer_part(cx, stream, bytes),
+            Command::Answer { stream, answer } => self.answer(cx, stream, answer),
         }
+        self.finish_input(cx);
         Ok(Bytes::new())
     }
 
@@ -169,6 +231,7 @@ impl Layer for Cells {
         } else {
             self.serve(cx, stream, message);
         }
+        self.finish_input(cx);
     }
 
     fn other_cell_met(&mut self, cx: &mut LayerContext<'_>, addr: SocketAddr) {

@@ -28,6 +28,11 @@ impl Node {
         self.layers.has_typed_errors
     }
 
+    /// Returns the layer of this type, if it runs here.
+    pub(crate) fn layer<L: Layer>(&self) -> Option<&L> {
+        self.layers.find()
+    }
+
     /// Calls a layer on behalf of the application.
     pub(crate) fn ask_layer<R>(
         &mut self,

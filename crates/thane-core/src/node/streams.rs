@@ -14,6 +14,7 @@ use crate::api::event::{AnswerWay, Path};
 use crate::api::measure::Measure;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
+use crate::context::fleet::StreamFault;
 use crate::context::streams::Conversation;
 use crate::context::streams::Purpose;
 use crate::context::streams::Stream;
@@ -196,6 +197,11 @@ impl Node {
                 // A layer that dials a member that has just gone simply tries another member. That is not a network
                 // failure.
                 self.cx.counters.streams_failed += u64::from(result.is_err() && stream.connected);
+                match &result {
+                    Err(error) if is_about_keys(error) => self.note_fault(id, StreamFault::WrongKey),
+                    Err(ExchangeError::TimedOut(_)) => self.note_fault(id, StreamFault::Silent),
+                    _ => {}
+                }
                 let layer = stream.talk.map_or(0, |talk| talk.layer);
                 self.layers.talk(
                     &mut self.cx,
@@ -465,6 +471,7 @@ impl Node {
                 }
                 return;
             }
+            Purpose::Talk { .. } if refused => self.note_fault(id, StreamFault::PortClosed),
             _ => {}
         }
         let error = if stream.connected {
@@ -477,6 +484,10 @@ impl Node {
         } else {
             self.outbound_over(id, &stream, error);
         }
+    }
+
+    fn note_fault(&mut self, id: StreamId, fault: StreamFault) {
+        self.cx.fleet.last_fault = Some((id, fault));
     }
 
     pub(super) fn stream_deadline(&mut self, id: StreamId) {

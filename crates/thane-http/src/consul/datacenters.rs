@@ -10,7 +10,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use thane::cells::{BODY_BYTES_MAX, CallError, Cells, Serving, service};
+use thane::cells::{BODY_BYTES_MAX, CallError, Cells, RESPONSE_BYTES_MAX, Serving, service};
 use tower_service::Service as _;
 
 use super::consistent::ensure_session_names_node;
@@ -72,7 +72,7 @@ pub(super) async fn get(
 ) -> Result<(u16, Body), thane::Error> {
     let message =
         encode(&RequestHead { method: "GET".to_owned(), uri }, &[]).map_err(thane::Error::internal)?;
-    let response = cells.call(cell, service::HTTP, message, patience).await?;
+    let response = cells.call_repeatable(cell, service::HTTP, message, patience).await?;
     let (ResponseHead { status, .. }, body) = decode(&response).map_err(thane::Error::internal)?;
     Ok((status, body))
 }
@@ -120,15 +120,16 @@ impl Api {
         let uri = format!("{}?{}", request.uri.path(), query.collect::<Vec<_>>().join("&"));
         let message = encode(&RequestHead { method: request.method.to_string(), uri }, &body)
             .map_err(ApiError::internal)?;
-        let answer =
-            self.node().cells().call(cell, service::HTTP, message, PATIENCE).await.map_err(|error| {
-                match error {
-                    CallError::Unreached(reason) => {
-                        ApiError::internal(format!("No path to datacenter: {reason}"))
-                    }
-                    other => ApiError::internal(format!("Datacenter {cell}: {other}")),
-                }
-            })?;
+        let cells = self.node().cells();
+        let answer = if request.method.is_safe() {
+            cells.call_repeatable(cell, service::HTTP, message, PATIENCE).await
+        } else {
+            cells.call(cell, service::HTTP, message, PATIENCE).await
+        };
+        let answer = answer.map_err(|error| match error {
+            CallError::Unreached(reason) => ApiError::internal(format!("No path to datacenter: {reason}")),
+            other => ApiError::internal(format!("Datacenter {cell}: {other}")),
+        })?;
         let (ResponseHead { status, headers }, body) = decode(&answer).map_err(ApiError::internal)?;
         let response =
             headers.into_iter().fold(Response::builder(), |it, (name, value)| it.header(name, value));
@@ -138,28 +139,29 @@ impl Api {
     /// Serves the requests that other cells forward, until the returned handle is dropped.
     pub fn answer_cells(&self) -> Serving {
         let routes = self.router();
-        self.node().cells().serve(service::HTTP, move |message| {
+        self.node().cells().serve_in_parts(service::HTTP, move |message| {
             let mut routes = routes.clone();
             async move {
                 let (RequestHead { method, uri }, body) = decode(&message)?;
                 let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| error.to_string())?;
                 // Earlier releases forward such a request unchecked.
-                ensure_session_names_node(uri.split('?').next().unwrap_or_default(), &body).map_err(|refusal| refusal.text)?;
+                ensure_session_names_node(uri.split('?').next().unwrap_or_default(), &body)
+                    .map_err(|refusal| refusal.text)?;
                 let request = Request::builder().method(&*method).uri(uri).body(Body::from(body)).ok();
                 let request = request
                     .filter(|it| is_forwarded(it.uri().path()))
                     .ok_or("this request cannot be forwarded between datacenters")?;
                 let Ok(response) = routes.call(request).await;
                 let (parts, body) = response.into_parts();
-                let body = to_bytes(body, BODY_BYTES_MAX).await;
-                let body = body.map_err(
-                    |_too_long| "the response exceeds 1 MiB; narrow the request, or send it to an agent in that datacenter",
-                )?;
+                let body = to_bytes(body, RESPONSE_BYTES_MAX).await;
+                let body = body.map_err(|_too_long| CallError::too_large().to_string())?;
                 let headers = parts
                     .headers
                     .iter()
                     .filter_map(|(name, it)| Some((name.to_string(), it.to_str().ok()?.to_owned())));
-                encode(&ResponseHead { status: parts.status.as_u16(), headers: headers.collect() }, &body)
+                let head = ResponseHead { status: parts.status.as_u16(), headers: headers.collect() };
+                // Identical requests share one cached body, so it is not copied.
+                Ok(vec![encode(&head, &[])?, body])
             }
         })
     }

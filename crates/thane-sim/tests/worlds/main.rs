@@ -16,6 +16,7 @@ mod joins;
 mod kv;
 mod lab;
 mod leaving;
+mod links;
 mod moved;
 mod near;
 mod network;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use thane_core::{Member, State, Status, Time, Versions};
 use thane_wire::wire::{self, Unbounded, wire};
 
-use super::{Answers, CallError, Cells, decode, service};
+use super::{Answers, CallError, Cells, PATIENCE, decode, service};
 use crate::member_filter::MemberFilter;
 use crate::node::Node;
 
@@ -100,7 +100,9 @@ impl Cells {
     async fn members_of(self, cell: String, filter: MemberFilter) -> Result<Vec<Member>, CallError> {
         let (mut request, mut members) = (PageRequest { filter, after: "".into() }, Vec::new());
         for _ in 0..PAGES_MAX {
-            let Page { records, is_last } = self.call_with(&cell, service::MEMBERS, &request).await?;
+            let page =
+                self.call_repeatable(&cell, service::MEMBERS, wire::encode(&request), PATIENCE).await?;
+            let Page { records, is_last } = decode(&page).map_err(CallError::Failed)?;
             request.after = records.last().map(|it| Arc::clone(&it.name)).unwrap_or_default();
             members.extend(records.into_iter().filter_map(|it| it.member(self.node.now())));
             if is_last {

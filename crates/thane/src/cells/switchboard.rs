@@ -7,19 +7,31 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::cells::{CallError, Command, NUMBER, Notification, Request};
+use thane_core::cells::{CallError, Command, NUMBER, Notification, RESPONSE_BYTES_MAX, Request, Transfer};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::{Cells, FleetError, events, keys, members, service};
 use crate::driver::LayerHandle;
 use crate::node::{Inner, Node};
 
+/// Maximum number of response bytes passed to the core at a time. The core copies them between two probes.
+const PART_BYTES: usize = 32 << 10;
+
+/// A response in consecutive pieces.
+type Parts = Vec<Bytes>;
 type Execute =
-    Arc<dyn Fn(Bytes) -> Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send>> + Send + Sync>;
+    Arc<dyn Fn(Bytes) -> Pin<Box<dyn Future<Output = Result<Parts, String>> + Send>> + Send + Sync>;
 /// A response and its round-trip time.
-type Timed = Result<(Bytes, Duration), CallError>;
+type Timed<T = Bytes> = Result<(T, Duration), CallError>;
+
+/// How often a request may be executed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Execution {
+    AtMostOnce,
+    Repeatable,
+}
 
 /// The core bounds the number of calls in both directions.
 #[derive(Default)]
@@ -28,10 +40,34 @@ pub(crate) struct Switchboard(Mutex<State>);
 #[derive(Default)]
 struct State {
     last_id: u64,
-    waiting: BTreeMap<u64, oneshot::Sender<Timed>>,
+    waiting: BTreeMap<u64, Outgoing>,
     services: BTreeMap<u8, (Handle, Execute)>,
     /// Keyed by the request's stream.
-    executing: BTreeMap<u64, AbortHandle>,
+    executing: BTreeMap<u64, Incoming>,
+}
+
+struct Outgoing {
+    parts: Parts,
+    reply: oneshot::Sender<Timed<Parts>>,
+}
+
+struct Incoming {
+    task: AbortHandle,
+    drained: Arc<Notify>,
+}
+
+impl State {
+    fn transfer(&mut self, transfer: Transfer) {
+        match transfer {
+            Transfer::Part { id, bytes } => {
+                self.waiting.entry(id).and_modify(|call| call.parts.push(bytes));
+            }
+            Transfer::Drained { stream } => {
+                self.executing.entry(stream).and_modify(|call| call.drained.notify_one());
+            }
+            _ => {}
+        }
+    }
 }
 
 /// A service that other cells can call: see [`Cells::serve`].
@@ -69,22 +105,34 @@ impl Switchboard {
 impl LayerHandle for Switchboard {
     fn notify(&self, what: &Bytes, node: &Weak<Inner>) {
         let mut state = self.state();
+        if let Ok(transfer) = Transfer::decode(what) {
+            return state.transfer(transfer);
+        }
         match (Notification::decode(what), node.upgrade()) {
             (Ok(Notification::Ended { id, answer, took }), _) => {
-                state.waiting.remove(&id).map(|reply| reply.send(answer.map(|body| (body, took))));
+                if let Some(Outgoing { mut parts, reply }) = state.waiting.remove(&id) {
+                    _ = reply.send(answer.map(|last| {
+                        parts.push(last);
+                        (parts, took)
+                    }));
+                }
             }
             (Ok(Notification::Abandoned { stream }), _) => {
-                state.executing.remove(&stream).iter().for_each(AbortHandle::abort);
+                state.executing.remove(&stream).iter().for_each(|call| call.task.abort());
             }
             (Ok(Notification::Called { stream, service, body }), Some(inner)) => {
-                let node = Node { inner };
+                let (node, drained) = (Node { inner }, Arc::new(Notify::new()));
+                let signal = Arc::clone(&drained);
                 let task = tokio::spawn(async move {
-                    let answer = execute(&node, service, body).await;
+                    let answer = match execute(&node, service, body).await {
+                        Ok(parts) => send_parts(&node, stream, parts, &signal).await,
+                        Err(error) => Err(error),
+                    };
                     node.inner.switchboard.state().executing.remove(&stream);
                     // If the node has stopped, the caller sees the stream break.
                     _ = node.command_layer(NUMBER, Command::Answer { stream, answer }.encode()).await;
                 });
-                state.executing.insert(stream, task.abort_handle());
+                state.executing.insert(stream, Incoming { task: task.abort_handle(), drained });
             }
             (Ok(Notification::Called { .. }), None) => {}
             (Err(error), _) => {
@@ -95,16 +143,38 @@ impl LayerHandle for Switchboard {
 
     fn close(&self) {
         let ended = std::mem::take(&mut *self.state());
-        ended.executing.values().for_each(AbortHandle::abort);
+        ended.executing.values().for_each(|call| call.task.abort());
     }
 }
 
-async fn execute(node: &Node, service: u8, body: Bytes) -> Result<Bytes, CallError> {
+/// Passes a response to the core as fast as the link takes it, and returns its last part.
+async fn send_parts(node: &Node, stream: u64, parts: Parts, drained: &Notify) -> Result<Bytes, CallError> {
+    if parts.iter().map(Bytes::len).sum::<usize>() > RESPONSE_BYTES_MAX {
+        return Err(CallError::too_large());
+    }
+    let mut buffer = Vec::new();
+    for mut part in parts {
+        while buffer.len() + part.len() > PART_BYTES {
+            buffer.extend_from_slice(&part.split_to(PART_BYTES - buffer.len()));
+            let command = Command::Part { stream, bytes: std::mem::take(&mut buffer).into() }.encode();
+            node.command_layer(NUMBER, command).await.map_err(|_stopped| CallError::Uncertain)?;
+            drained.notified().await;
+        }
+        buffer.extend_from_slice(&part);
+    }
+    Ok(buffer.into())
+}
+
+fn join(parts: Parts) -> Bytes {
+    <[Bytes; 1]>::try_from(parts).map_or_else(|parts| parts.concat().into(), |[whole]| whole)
+}
+
+async fn execute(node: &Node, service: u8, body: Bytes) -> Result<Parts, CallError> {
     let executed = match service {
         service::EVENTS => events::execute(node, &body).await,
         service::MEMBERS => members::execute(node, &body).await,
         service::KEYS => keys::execute(node, &body).await,
-        service::INSTANCES => return crate::services::prepared::serve(node, &body).await,
+        service::INSTANCES => return Ok(vec![crate::services::prepared::serve(node, &body).await?]),
         _ => {
             let found = node.inner.switchboard.state().services.get(&service).cloned();
             let (runtime, execute) = found.ok_or_else(|| {
@@ -112,10 +182,11 @@ async fn execute(node: &Node, service: u8, body: Bytes) -> Result<Bytes, CallErr
             })?;
             let mut task = JoinSet::new();
             task.spawn_on(async move { execute(body).await }, &runtime);
-            task.join_next().await.and_then(Result::ok).ok_or(CallError::Uncertain)?
+            let executed = task.join_next().await.and_then(Result::ok).ok_or(CallError::Uncertain)?;
+            return executed.map_err(CallError::Failed);
         }
     };
-    executed.map_err(CallError::Failed)
+    executed.map(|body| vec![body]).map_err(CallError::Failed)
 }
 
 /// Cancels a call when its caller stops waiting.
@@ -135,6 +206,10 @@ impl Drop for Waiting<'_> {
 
 impl Cells {
     pub(super) async fn send(&self, request: Request, patience: Duration) -> Timed {
+        self.send_as(Execution::AtMostOnce, request, patience).await
+    }
+
+    pub(super) async fn send_as(&self, execution: Execution, request: Request, patience: Duration) -> Timed {
         let node = &self.node;
         self.own().ok_or_else(|| CallError::Unreached(FleetError::NoCell.to_string()))?;
         let call = async {
@@ -146,13 +221,16 @@ impl Cells {
                 let mut state = node.inner.switchboard.state();
                 state.last_id += 1;
                 let id = state.last_id;
-                state.waiting.insert(id, reply);
+                state.waiting.insert(id, Outgoing { parts: Vec::new(), reply });
                 Waiting { node, id }
             };
-            let begun = node.command_layer(NUMBER, Command::Call { id: waiting.id, request }.encode()).await;
+            let is_repeatable = execution == Execution::Repeatable;
+            let command = Command::Stream { id: waiting.id, request, is_repeatable }.encode();
+            let begun = node.command_layer(NUMBER, command).await;
             begun.map_err(|refused| CallError::Unreached(refused.to_string()))?;
             answer.await.unwrap_or(Err(CallError::Uncertain))
         };
-        node.within(patience, Box::pin(call)).await.unwrap_or(Err(CallError::Uncertain))
+        let (parts, took) = node.within(patience, Box::pin(call)).await.ok_or(CallError::Uncertain)??;
+        Ok((join(parts), took))
     }
 }

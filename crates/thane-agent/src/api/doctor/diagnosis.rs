@@ -25,6 +25,7 @@
 //! | `silent_place.N`, `silent_members` | a location whose members failed together, and the names of all such members |
 //! | `cell` | `has_fleet`: false until a seed has responded |
 //! | `cells_live`, `cells_silent` | by cell: live members; seconds since the last update from a silent cell |
+//! | `cells_unreachable` | by cell: why it did not respond to a ping |
 //! | `services` | `lost_at_restart`: clients have registered services that are not persisted |
 //! | `topics_differ` | topics that differ on other members, and for how many seconds |
 //! | `topics_set_aside` | topics that lost their name to another topic, and that name |
@@ -41,6 +42,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use thane::cells::CallError;
 use thane::services::{Health, Instance};
 use thane::topics::{MemberKey, Summary, Trust};
 use thane::{AnswerWay, Node, State};
@@ -50,6 +52,7 @@ use super::history::{History, Readings};
 use super::operator;
 use super::replicas;
 use super::survey::Surveys;
+use crate::api::cells::PING_MAX;
 use crate::api::explain::Clock;
 use crate::api::{Agent, Backend, store};
 use crate::exposure::Exposure;
@@ -76,8 +79,12 @@ impl Backend {
     pub(super) async fn diagnose(&self, ask: AskForKeys) -> Stats {
         let node = &self.agent.node;
         let Diagnostics { surveys, .. } = &self.diagnostics;
-        let (mut sections, survey) =
-            tokio::join!(self.diagnostics.diagnose(node, ask), surveys.get(&self.agent, ask));
+        let (mut sections, survey, unreachable) = tokio::join!(
+            self.diagnostics.diagnose(node, ask),
+            surveys.get(&self.agent, ask),
+            unreachable_cells(node, ask)
+        );
+        sections.extend(unreachable);
         sections.extend(replicas::sections(&self.agent, survey).await);
         operator::add_sections(node, &mut sections);
         add_exposures(&self.agent, &mut sections).await;
@@ -215,6 +222,23 @@ async fn add_cells(node: &Node, sections: &mut Stats) {
         ("cells_live".to_owned(), live.collect()),
         ("cells_silent".to_owned(), silent.collect()),
     ]);
+}
+
+/// Pings the other cells, unless the diagnosis must not wait. Silent cells are reported separately.
+async fn unreachable_cells(node: &Node, ask: AskForKeys) -> Option<(String, BTreeMap<String, String>)> {
+    let cells = node.cells();
+    let own = cells.own().filter(|_| ask == AskForKeys::Now)?;
+    let others = cells.list().into_iter().filter(|cell| cell.name != own.name && !cell.is_silent());
+    let (mut pongs, mut reasons) = (cells.ping(others.map(|cell| cell.name), PING_MAX), BTreeMap::new());
+    while let Some((cell, pong)) = pongs.next().await {
+        let reason = match pong {
+            Ok(_) => continue,
+            Err(CallError::Uncertain) => "it did not respond to a ping".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        reasons.insert(cell, reason);
+    }
+    Some(("cells_unreachable".to_owned(), reasons))
 }
 
 /// Adds the sections about services, if they are enabled.

@@ -67,6 +67,7 @@ async fn every_metric() -> String {
         Some(&[]),
         thane::services::prepared::Counters::default(),
     );
+    scrape::write_links(&mut text, &thane::cells::Links::default());
     let http = HttpRequests::default();
     thane_http::Observer::begin(&http, &Method::GET, &Uri::from_static("/v1/kv/a"))(StatusCode::OK);
     http.write(&mut text);

@@ -1,4 +1,6 @@
 //! Incoming streams from other cells, and from members that use this node as their gateway.
+//!
+//! A caller that offers a [`Link`] gets one. Older releases make a single call on each stream.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,50 +8,133 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::wire;
 
-use super::messages::{CallError, Intent, Message, Notification, PING, Pong, Request};
-use super::outbound::Caller;
-use super::{BODY_BYTES_MAX, Cells, STREAMS_MAX, directory, set_timer, timer};
+use super::link::{Frame, Link, Opening, SILENCE_MAX, Sent, Violation, first_sequence};
+use super::messages::{CallError, Intent, Message, Notification, PING, Pong, Request, Transfer};
+use super::outbound::{Caller, Delivery};
+use super::quota::{CALLS_MAX, Quota};
+use super::{BODY_BYTES_MAX, Cells, RESPONSE_BYTES_MAX, STREAMS_MAX, directory, set_timer, timer};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::layer::LayerContext;
+use crate::util::time::Time;
 
-/// Maximum number of calls served concurrently. It is half of the node's inbound streams, leaving capacity for TCP
-/// probes.
-const SERVED_MAX: usize = 256;
+/// Maximum number of streams on which calls are served. The rest of the node's inbound streams are left for the local
+/// cell.
+const CLIENTS_MAX: usize = 384;
 /// Maximum keep-alive interval. It stays within the default stream timeout, even if this cell uses a longer timeout.
 const KEEP_ALIVE_MAX: Duration = Duration::from_secs(3);
+/// Time that a new link has to deliver its first request before it counts as idle.
+const FIRST_CALL_MAX: Duration = Duration::from_secs(5);
+/// Maximum total size of the requests that have arrived in part.
+const UPLOADS_BYTES_MAX: usize = 64 << 20;
+/// Maximum size of an encoded [`Opening`].
+const OPENING_BYTES_MAX: usize = BODY_BYTES_MAX + 1024;
+/// Maximum number of characters of an error that are sent to the caller.
+const ERROR_CHARS_MAX: usize = 16_384;
+const BUSY: &str = "is serving too many calls from other cells";
 
 #[derive(Debug, Default)]
 pub(super) struct Inbound {
-    calls: BTreeMap<StreamId, Stage>,
+    clients: BTreeMap<StreamId, Client>,
+    /// The calls whose response has not been sent in full, by the ID that the application sees.
+    calls: BTreeMap<u64, Served>,
+    last_id: u64,
+    quota: Quota,
+    uploads_bytes: usize,
+    is_keep_alive_set: bool,
+}
+
+/// The calling end of a stream.
+#[derive(Debug)]
+struct Client {
+    may_relay: bool,
+    /// `None` if the stream carries a single call.
+    link: Option<Link>,
+    /// The ID of each call, by its number on this stream.
+    calls: BTreeMap<u64, u64>,
+    /// The requests that have arrived in part. `None` marks a request for which there was no room.
+    uploads: BTreeMap<u64, Option<Vec<u8>>>,
+    /// The time from which a link without calls may be closed to make room.
+    idle_from: Time,
+}
+
+#[derive(Debug)]
+struct Served {
+    stream: StreamId,
+    number: u64,
+    service: u8,
+    stage: Stage,
+    /// The size of the response so far.
+    size: usize,
+    /// The response so far, on a stream that takes it in one message.
+    collected: Vec<u8>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Greeted { may_relay: bool },
     Executing,
     Relayed,
+    /// The whole response is queued on the link.
+    Answered,
 }
 
 impl Inbound {
     pub(super) fn streams(&self) -> usize {
+        self.clients.len()
+    }
+
+    pub(super) fn links(&self) -> usize {
+        self.clients.values().filter(|client| client.link.is_some()).count()
+    }
+
+    pub(super) fn calls(&self) -> usize {
         self.calls.len()
     }
 
-    pub(super) fn answer(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        stream: StreamId,
-        answer: Result<Bytes, CallError>,
-    ) {
-        let answer = answer.and_then(|body| match body.len() {
-            ..=BODY_BYTES_MAX => Ok(body),
-            size => Err(CallError::Failed(format!(
-                "the response has {size} bytes, but the limit between cells is 1 MiB; request less data"
-            ))),
-        });
-        if self.calls.remove(&stream).is_some() {
-            close_with(cx, stream, &Message::Answer(answer));
+    fn link(&mut self, stream: StreamId) -> Option<&mut Link> {
+        self.clients.get_mut(&stream)?.link.as_mut()
+    }
+
+    fn remove_call(&mut self, id: u64) -> Option<Served> {
+        let served = self.calls.remove(&id)?;
+        self.quota.release(served.service);
+        if let Some(client) = self.clients.get_mut(&served.stream) {
+            client.calls.remove(&served.number);
+            client.link.iter_mut().for_each(|link| link.discard(served.number));
+        }
+        Some(served)
+    }
+
+    fn upload(&mut self, stream: StreamId, number: u64, chunk: &[u8]) -> Result<(), Violation> {
+        let Some(client) = self.clients.get_mut(&stream) else { return Ok(()) };
+        if client.uploads.len() > CALLS_MAX {
+            return Err(Violation("too many requests are incomplete"));
+        }
+        let upload = client.uploads.entry(number).or_insert(Some(Vec::new()));
+        let Some(bytes) = upload else { return Ok(()) };
+        if bytes.len() + chunk.len() > OPENING_BYTES_MAX {
+            return Err(Violation("a request is too large"));
+        }
+        if self.uploads_bytes + chunk.len() > UPLOADS_BYTES_MAX {
+            self.uploads_bytes -= bytes.len();
+            *upload = None;
+        } else {
+            self.uploads_bytes += chunk.len();
+            bytes.extend_from_slice(chunk);
+        }
+        Ok(())
+    }
+
+    /// Removes the earlier chunks of a request. Returns `None` if they were dropped.
+    fn take_upload(&mut self, stream: StreamId, number: u64) -> Option<Vec<u8>> {
+        let bytes = self.clients.get_mut(&stream)?.uploads.remove(&number).unwrap_or(Some(Vec::new()))?;
+        self.uploads_bytes -= bytes.len();
+        Some(bytes)
+    }
+
+    fn keep_alive_later(&mut self, cx: &mut LayerContext<'_>) {
+        if !std::mem::replace(&mut self.is_keep_alive_set, true) {
+            set_timer(cx, timer::KEEP_ALIVE, (cx.config().tcp_timeout / 3).min(KEEP_ALIVE_MAX));
         }
     }
 }
@@ -60,36 +145,49 @@ fn close_with(cx: &mut LayerContext<'_>, stream: StreamId, last: &Message) {
     cx.close(stream);
 }
 
-fn keep_alive_later(cx: &mut LayerContext<'_>) {
-    set_timer(cx, timer::KEEP_ALIVE, (cx.config().tcp_timeout / 3).min(KEEP_ALIVE_MAX));
+fn report_refusal(cx: &mut LayerContext<'_>, what: &str, reason: &str) {
+    cx.counters().cell_streams_refused += 1;
+    cx.notice(Level::Info, Subsystem::Serf, "cell_stream_refused", || format!("refused {what}: {reason}"));
+}
+
+fn shortened(error: CallError) -> CallError {
+    let shorten = |text: String| text.chars().take(ERROR_CHARS_MAX).collect();
+    match error {
+        CallError::Unreached(text) => CallError::Unreached(shorten(text)),
+        CallError::Failed(text) => CallError::Failed(shorten(text)),
+        CallError::Uncertain => error,
+    }
 }
 
 impl Cells {
+    // ---- streams ----
+
     pub(super) fn serve(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, message: Option<Message>) {
-        match (self.inbound.calls.get(&stream).copied(), message) {
-            (None, Some(Message::Hello { fleet, cell, intent })) => match self.refusal(cx, &fleet, &intent) {
-                None => self.welcome(cx, stream, &cell, &intent),
-                Some(reason) => {
-                    cx.counters().cell_streams_refused += 1;
-                    cx.notice(Level::Info, Subsystem::Serf, "cell_stream_refused", || {
-                        format!("refused a stream from cell {cell:.64}: {reason}")
-                    });
-                    close_with(cx, stream, &Message::Refused(reason));
+        match (self.inbound.clients.get(&stream), message) {
+            (None, Some(Message::Hello { fleet, cell, intent })) => {
+                let refusal = self.refusal(cx, &fleet, &intent).or_else(|| {
+                    let is_full = matches!(intent, Intent::Call { .. }) && !self.admit_client(cx);
+                    is_full.then(|| format!("{} {BUSY}", cx.own_name()))
+                });
+                let Some(reason) = refusal else { return self.welcome(cx, stream, &cell, &intent) };
+                report_refusal(cx, &format!("a stream from cell {cell:.64}"), &reason);
+                close_with(cx, stream, &Message::Refused(reason));
+            }
+            (Some(Client { link: None, calls, .. }), Some(Message::Request(request))) if calls.is_empty() => {
+                let opening = Opening { request, members: 0, is_repeatable: false, credit: 0 };
+                self.accept_call(cx, stream, 0, opening);
+            }
+            (Some(Client { link: Some(_), .. }), Some(Message::Frames { sequence, frames })) => {
+                if let Err(violation) = self.client_sent(cx, stream, sequence, frames) {
+                    violation.report(cx);
+                    self.drop_client(cx, stream);
                 }
-            },
-            (Some(Stage::Greeted { .. }), Some(Message::Request(request)))
-                if request.cell == self.own.name =>
-            {
-                self.execute(cx, stream, request);
             }
-            (Some(Stage::Greeted { may_relay: true }), Some(Message::Request(request))) => {
-                self.inbound.calls.insert(stream, Stage::Relayed);
-                self.call(cx, Caller::Member(stream), request);
-            }
-            _ => self.abandon(cx, stream),
+            _ => self.drop_client(cx, stream),
         }
     }
 
+    /// Returns the reason for not serving this intent. On a link, it is checked again for every call.
     fn refusal(&self, cx: &LayerContext<'_>, fleet: &str, intent: &Intent) -> Option<String> {
         let reason = match intent {
             _ if fleet != self.own.fleet => "is in another fleet",
@@ -99,12 +197,33 @@ impl Cells {
             Intent::Call { members, .. } if 2 * cx.listed() as u64 <= *members => {
                 "has not found its cell yet"
             }
-            Intent::Call { .. } if self.inbound.streams() >= SERVED_MAX || self.streams() >= STREAMS_MAX => {
-                "is serving too many calls from other cells"
-            }
             _ => return None,
         };
         Some(format!("{} {reason}", cx.own_name()))
+    }
+
+    /// Returns whether there is room for another client, closing an idle link if necessary.
+    fn admit_client(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        if self.inbound.streams() >= CLIENTS_MAX {
+            return self.dismiss_idle_client(cx);
+        }
+        self.streams() < STREAMS_MAX || self.close_idle_link(cx) || self.dismiss_idle_client(cx)
+    }
+
+    /// Closes the incoming link that has been idle longest. Returns false if there is none.
+    pub(super) fn dismiss_idle_client(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        let idle = self.inbound.clients.iter_mut().filter(|(_, client)| {
+            client.calls.is_empty() && client.uploads.is_empty() && client.idle_from <= cx.now()
+        });
+        let links =
+            idle.filter_map(|(stream, client)| Some((client.idle_from, *stream, client.link.as_mut()?)));
+        let Some((_, stream, link)) = links.min_by_key(|(idle_from, ..)| *idle_from) else { return false };
+        link.send(Frame::Goodbye);
+        while let Some(message) = link.poll(cx.now(), &mut Vec::new()) {
+            _ = cx.answer(stream, &message);
+        }
+        self.drop_client(cx, stream);
+        true
     }
 
     fn welcome(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, from: &str, intent: &Intent) {
@@ -114,51 +233,261 @@ impl Cells {
                 close_with(cx, stream, &Message::Summary(summary.unwrap_or_default()));
             }
             Intent::Compare(theirs) => self.answer_comparison(cx, stream, *theirs),
-            Intent::Call { .. } => {
-                if self.inbound.calls.is_empty() {
-                    keep_alive_later(cx);
-                }
-                let may_relay = self.own.is_gateway && from == self.own.name;
-                self.inbound.calls.insert(stream, Stage::Greeted { may_relay });
-                _ = cx.answer(stream, &wire::encode(&Message::Ready));
-            }
+            Intent::Call { link, .. } => self.add_client(cx, stream, from, *link),
         }
     }
 
-    fn execute(
+    fn add_client(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, from: &str, offer: u64) {
+        let (link, reply) = if offer == 0 {
+            self.inbound.keep_alive_later(cx);
+            (None, Message::Ready)
+        } else {
+            cx.set_patience(stream, SILENCE_MAX);
+            let first = first_sequence(cx);
+            (Some(Link::new(offer, first)), Message::Linked { first })
+        };
+        let client = Client {
+            may_relay: self.own.is_gateway && from == self.own.name,
+            link,
+            calls: BTreeMap::new(),
+            uploads: BTreeMap::new(),
+            idle_from: cx.now() + FIRST_CALL_MAX,
+        };
+        self.inbound.clients.insert(stream, client);
+        _ = cx.answer(stream, &wire::encode(&reply));
+    }
+
+    fn client_sent(
         &mut self,
         cx: &mut LayerContext<'_>,
         stream: StreamId,
-        Request { service, body, .. }: Request,
-    ) {
+        sequence: u64,
+        frames: Vec<Frame>,
+    ) -> Result<(), Violation> {
+        let Some(link) = self.inbound.link(stream) else { return Ok(()) };
+        self.unsent.insert(stream);
+        for frame in link.receive(cx.now(), sequence, frames)? {
+            // Relaying an earlier frame's call may have closed this link to make room.
+            let Some(client) = self.inbound.clients.get_mut(&stream) else { break };
+            match frame {
+                Frame::Data { call, .. } | Frame::End { call, .. } if client.calls.contains_key(&call) => {
+                    return Err(Violation("a call number is used twice"));
+                }
+                Frame::Data { call, bytes } => self.inbound.upload(stream, call, &bytes)?,
+                Frame::End { call, outcome: Ok(last) } => {
+                    client.idle_from = cx.now();
+                    self.request_arrived(cx, stream, call, &last)?;
+                }
+                Frame::Cancel { call } => match client.calls.get(&call) {
+                    Some(&id) => self.abandon(cx, id),
+                    None => drop(self.inbound.take_upload(stream, call)),
+                },
+                Frame::Ping => client.link.iter_mut().for_each(|link| link.send(Frame::Pong)),
+                _ => return Err(Violation("the caller sent a frame that only a contact may send")),
+            }
+        }
+        Ok(())
+    }
+
+    fn drop_client(&mut self, cx: &mut LayerContext<'_>, stream: StreamId) {
+        cx.close(stream);
+        let Some(client) = self.inbound.clients.remove(&stream) else { return };
+        self.inbound.uploads_bytes -= client.uploads.values().flatten().map(Vec::len).sum::<usize>();
+        for id in client.calls.into_values() {
+            self.abandon(cx, id);
+        }
+    }
+
+    /// Keeps the streams with a single call from timing out. On a link, the caller's pings do that.
+    pub(super) fn keep_alive(&mut self, cx: &mut LayerContext<'_>) {
+        self.inbound.is_keep_alive_set = false;
+        let singles = self.inbound.clients.iter().filter(|(_, client)| client.link.is_none());
+        let singles: Vec<_> = singles.map(|(stream, client)| (*stream, client.calls.len())).collect();
+        for (stream, calls) in singles {
+            if !cx.is_open(stream) {
+                self.drop_client(cx, stream);
+                continue;
+            }
+            if calls > 0 {
+                _ = cx.answer(stream, &wire::encode(&Message::Pending));
+            }
+            self.inbound.keep_alive_later(cx);
+        }
+    }
+
+    // ---- requests ----
+
+    fn request_arrived(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        number: u64,
+        last: &[u8],
+    ) -> Result<(), Violation> {
+        let Some(mut bytes) = self.inbound.take_upload(stream, number) else {
+            self.refuse_call(cx, stream, number, format!("{} {BUSY}", cx.own_name()));
+            return Ok(());
+        };
+        bytes.extend_from_slice(last);
+        let opening: Opening =
+            wire::decode(&bytes.into()).map_err(|_malformed| Violation("a request cannot be decoded"))?;
+        let intent = Intent::Call { cell: self.own.name.clone(), members: opening.members, link: 0 };
+        match self.refusal(cx, &self.own.fleet, &intent) {
+            Some(reason) => self.refuse_call(cx, stream, number, reason),
+            None => self.accept_call(cx, stream, number, opening),
+        }
+        Ok(())
+    }
+
+    fn refuse_call(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, number: u64, reason: String) {
+        report_refusal(cx, "a call from another cell", &reason);
+        let outcome = Err(CallError::Unreached(reason));
+        if let Some(link) = self.inbound.link(stream) {
+            link.send(Frame::End { call: number, outcome });
+        } else {
+            close_with(cx, stream, &Message::Answer(outcome));
+            self.drop_client(cx, stream);
+        }
+    }
+
+    fn accept_call(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, number: u64, opening: Opening) {
+        let Opening { request, is_repeatable, credit, .. } = opening;
+        let Inbound { clients, calls, last_id, quota, .. } = &mut self.inbound;
+        let Some(client) = clients.get_mut(&stream) else { return };
+        let stage = if request.cell == self.own.name { Stage::Executing } else { Stage::Relayed };
+        if stage == Stage::Relayed && !client.may_relay {
+            return self.refuse_call(cx, stream, number, format!("{} is not a gateway", cx.own_name()));
+        }
+        if !quota.acquire(request.service) {
+            return self.refuse_call(cx, stream, number, format!("{} {BUSY}", cx.own_name()));
+        }
+        *last_id += 1;
+        let (id, service) = (*last_id, request.service);
+        client.calls.insert(number, id);
+        client.link.iter_mut().for_each(|link| link.begin(number, credit));
+        calls.insert(id, Served { stream, number, service, stage, size: 0, collected: Vec::new() });
+        if stage == Stage::Relayed {
+            self.call(cx, Caller::Member(id), request, Delivery::in_parts(is_repeatable));
+        } else {
+            self.execute(cx, id, request);
+        }
+    }
+
+    fn execute(&mut self, cx: &mut LayerContext<'_>, id: u64, Request { service, body, .. }: Request) {
         cx.counters().cell_calls_served += 1;
         if service == PING {
             let pong = Pong { live: cx.live() as u64, failed: cx.failed() as u64 };
-            return self.inbound.answer(cx, stream, Ok(wire::encode(&pong).into()));
+            return self.answer(cx, id, Ok(wire::encode(&pong).into()));
         }
-        self.inbound.calls.insert(stream, Stage::Executing);
-        cx.tell(&wire::encode(&Notification::Called { stream: stream.0, service, body }));
+        cx.tell(&wire::encode(&Notification::Called { stream: id, service, body }));
     }
 
-    fn abandon(&mut self, cx: &mut LayerContext<'_>, stream: StreamId) {
-        cx.close(stream);
-        match self.inbound.calls.remove(&stream) {
-            Some(Stage::Executing) => cx.tell(&wire::encode(&Notification::Abandoned { stream: stream.0 })),
-            Some(Stage::Relayed) => self.outbound.cancel(cx, Caller::Member(stream)),
-            Some(Stage::Greeted { .. }) | None => {}
+    fn abandon(&mut self, cx: &mut LayerContext<'_>, id: u64) {
+        if let Some(served) = self.inbound.remove_call(id) {
+            self.stop_work(cx, id, served.stage);
         }
     }
 
-    pub(super) fn keep_alive(&mut self, cx: &mut LayerContext<'_>) {
-        for (stream, stage) in self.inbound.calls.clone() {
-            if !cx.is_open(stream) {
-                self.abandon(cx, stream);
-            } else if !matches!(stage, Stage::Greeted { .. }) {
-                _ = cx.answer(stream, &wire::encode(&Message::Pending));
+    fn stop_work(&mut self, cx: &mut LayerContext<'_>, id: u64, stage: Stage) {
+        match stage {
+            Stage::Executing => cx.tell(&wire::encode(&Notification::Abandoned { stream: id })),
+            Stage::Relayed => self.cancel(cx, Caller::Member(id)),
+            Stage::Answered => {}
+        }
+    }
+
+    // ---- responses ----
+
+    /// Queues a part of a response.
+    pub(super) fn answer_part(&mut self, cx: &mut LayerContext<'_>, id: u64, part: Bytes) {
+        let Some(served) = self.inbound.calls.get_mut(&id).filter(|served| served.stage != Stage::Answered)
+        else {
+            return;
+        };
+        let (stage, bytes) = (served.stage, part.len());
+        let link = self.inbound.clients.get_mut(&served.stream).and_then(|client| client.link.as_mut());
+        served.size += bytes;
+        match (check_size(served.size, link.is_some()), link) {
+            (Err(too_large), _) => {
+                self.answer(cx, id, Err(too_large));
+                self.stop_work(cx, id, stage);
+            }
+            (Ok(()), Some(link)) if bytes > 0 => {
+                link.write(served.number, part);
+                self.unsent.insert(served.stream);
+            }
+            (Ok(()), _) => {
+                served.collected.extend_from_slice(&part);
+                self.part_sent(cx, id, Sent::Chunk { call: 0, bytes, is_drained: true });
             }
         }
-        if !self.inbound.calls.is_empty() {
-            keep_alive_later(cx);
+    }
+
+    /// Ends a call with the last part of its response, or with an error.
+    pub(super) fn answer(&mut self, cx: &mut LayerContext<'_>, id: u64, answer: Result<Bytes, CallError>) {
+        let Some(served) = self.inbound.calls.get_mut(&id).filter(|served| served.stage != Stage::Answered)
+        else {
+            return;
+        };
+        served.stage = Stage::Answered;
+        let stream = served.stream;
+        let link = self.inbound.clients.get_mut(&stream).and_then(|client| client.link.as_mut());
+        let answer = answer
+            .map_err(shortened)
+            .and_then(|last| check_size(served.size + last.len(), link.is_some()).map(|()| last));
+        if let Some(link) = link {
+            link.finish(served.number, answer);
+            self.unsent.insert(stream);
+        } else {
+            let whole = answer.map(|last| [&served.collected, &last[..]].concat().into());
+            close_with(cx, stream, &Message::Answer(whole));
+            self.drop_client(cx, stream);
         }
+    }
+
+    /// Reports this gateway's round-trip time to the member on whose behalf it called a cell.
+    pub(super) fn report_distance(&mut self, id: u64, cell: &str, round_trip: Duration) {
+        let stream = self.inbound.calls.get(&id).map(|served| served.stream);
+        if let Some(link) = stream.and_then(|stream| self.inbound.link(stream)) {
+            link.send(Frame::Distance { cell: cell.to_owned(), round_trip });
+        }
+    }
+
+    /// Returns the next message for an incoming link.
+    pub(super) fn poll_inbound(&mut self, cx: &mut LayerContext<'_>, stream: StreamId) -> Option<Vec<u8>> {
+        let mut progress = Vec::new();
+        let message = self.inbound.link(stream)?.poll(cx.now(), &mut progress)?;
+        for sent in progress {
+            let (Sent::Chunk { call, .. } | Sent::End { call }) = sent;
+            if let Some(&id) = self.inbound.clients.get(&stream).and_then(|client| client.calls.get(&call)) {
+                self.part_sent(cx, id, sent);
+            }
+        }
+        Some(message)
+    }
+
+    /// Asks the source of a response for more, now that a part of it has been sent.
+    fn part_sent(&mut self, cx: &mut LayerContext<'_>, id: u64, sent: Sent) {
+        match (sent, self.inbound.calls.get(&id).map(|served| served.stage)) {
+            (Sent::End { .. }, _) => drop(self.inbound.remove_call(id)),
+            (Sent::Chunk { bytes, .. }, Some(Stage::Relayed)) => self.consumed(Caller::Member(id), bytes),
+            (Sent::Chunk { is_drained: true, .. }, Some(Stage::Executing)) => {
+                cx.tell(&wire::encode(&Transfer::Drained { stream: id }));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn check_size(size: usize, has_link: bool) -> Result<(), CallError> {
+    match size {
+        ..=BODY_BYTES_MAX => Ok(()),
+        _ if !has_link => Err(CallError::Failed(
+            "the response exceeds 1 MiB, which is the limit for older releases; upgrade the calling agent and its \
+            gateways, or request less data"
+                .to_owned(),
+        )),
+        _ if size <= RESPONSE_BYTES_MAX => Ok(()),
+        _ => Err(CallError::too_large()),
     }
 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::wire::{self, Byte, Form, Reader, Wire, Writer, wire};
+use thane_wire::wire::{self, Byte, Form, Last, Most, Reader, Wire, Writer, wire};
 use thiserror::Error;
 
+use super::link::{FRAMES_MAX, Frame};
 use crate::layers::kv::Digests;
 
 /// The service that the layer itself provides. It responds with a [`Pong`].
@@ -30,12 +31,21 @@ pub(super) enum Message {
         cell: String,
         digests: Digests,
     },
-    /// The reply to [`Intent::Call`].
+    /// The reply to an [`Intent::Call`] if the stream is to carry a single call.
     Ready,
     Request(Request),
     /// Keeps the stream open while the application handles the request.
     Pending,
     Answer(Result<Bytes, CallError>),
+    /// The reply to an [`Intent::Call`] that accepts its offer of a link, with the first sequence number to send.
+    Linked {
+        first: u64,
+    },
+    /// Every further message on a link.
+    Frames {
+        sequence: u64,
+        frames: Vec<Frame>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +57,9 @@ pub(super) enum Intent {
     Call {
         cell: String,
         members: u64,
+        /// Unless 0, offers a link whose first message to the caller has this sequence number. Older releases ignore
+        /// it, because it is the last field of the message.
+        link: u64,
     },
 }
 
@@ -76,6 +89,17 @@ pub enum CallError {
     /// The cell executed the request and returned this error.
     #[error("{0}")]
     Failed(String),
+}
+
+impl CallError {
+    /// The error for a response that exceeds [`RESPONSE_BYTES_MAX`](super::RESPONSE_BYTES_MAX).
+    #[doc(hidden)]
+    pub fn too_large() -> Self {
+        Self::Failed(format!(
+            "the response exceeds {} MiB; request less data",
+            super::RESPONSE_BYTES_MAX >> 20
+        ))
+    }
 }
 
 impl From<CallError> for crate::Error {
@@ -123,6 +147,41 @@ pub enum Command {
         /// The result.
         answer: Result<Bytes, CallError>,
     },
+    /// Like [`Command::Call`], but a large response arrives in [parts](Transfer::Part), and [`Notification::Ended`]
+    /// carries only the last part.
+    Stream {
+        /// An ID that is unique for each call.
+        id: u64,
+        /// The request to send.
+        request: Request,
+        /// Whether executing the request more than once is harmless. If so, it moves to another link if its link fails.
+        is_repeatable: bool,
+    },
+    /// Sends a part of a response ahead of [`Command::Answer`]. Wait for [`Transfer::Drained`] before sending the next.
+    Part {
+        /// The stream on which the request arrived.
+        stream: u64,
+        /// The next bytes of the response.
+        bytes: Bytes,
+    },
+}
+
+/// A message to an application that uses [`Command::Stream`] or [`Command::Part`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Transfer {
+    /// A part of the response to an outgoing call.
+    Part {
+        /// The call's ID.
+        id: u64,
+        /// The next bytes of the response.
+        bytes: Bytes,
+    },
+    /// All parts of a response that were passed to the layer have been sent.
+    Drained {
+        /// The stream on which the request arrived.
+        stream: u64,
+    },
 }
 
 /// A message to the application.
@@ -162,13 +221,22 @@ wire! {
         5 Ready,
         6 Request(request),
         7 Pending,
-        8 Answer(answer: Outcome)
+        8 Answer(answer: Outcome),
+        20 Linked { first },
+        21 Frames { sequence, frames: Most<FRAMES_MAX> }
     }
-    enum Intent { 1 LookUp, 2 Compare(digests), 3 Call { cell, members } }
+    enum Intent { 1 LookUp, 2 Compare(digests), 3 Call { cell, members, link: Last } }
     struct Request { cell, service: Byte, body, retry_for: Microseconds }
     enum CallError { 1 Unreached(reason), 2 Uncertain, 3 Failed(reason) }
     struct Pong { live, failed }
-    enum Command { 1 Call { id, request }, 2 Cancel { id }, 3 Answer { stream, answer: Outcome } }
+    enum Command {
+        1 Call { id, request },
+        2 Cancel { id },
+        3 Answer { stream, answer: Outcome },
+        20 Stream { id, request, is_repeatable },
+        21 Part { stream, bytes }
+    }
+    enum Transfer { 20 Part { id, bytes }, 21 Drained { stream } }
     enum Notification {
         1 Called { stream, service: Byte, body },
         2 Abandoned { stream },
@@ -177,7 +245,7 @@ wire! {
 }
 
 /// Encoded as a success flag, followed by the response or the error.
-struct Outcome;
+pub(super) struct Outcome;
 
 impl Form<Result<Bytes, CallError>> for Outcome {
     fn write(outcome: &Result<Bytes, CallError>, w: &mut Writer<'_>) {
@@ -192,7 +260,7 @@ impl Form<Result<Bytes, CallError>> for Outcome {
     }
 }
 
-struct Microseconds;
+pub(super) struct Microseconds;
 
 impl Form<Duration> for Microseconds {
     fn write(span: &Duration, w: &mut Writer<'_>) {
@@ -221,6 +289,16 @@ impl Notification {
     }
 }
 
+impl Transfer {
+    /// Decodes the contents of [`crate::Output::Told`].
+    ///
+    /// # Errors
+    /// Fails if the bytes are a [`Notification`], or came from another layer.
+    pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
+        wire::decode(told)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -233,7 +311,7 @@ mod tests {
         let cases: [(_, &[u8]); 11] = [
             (hello(Intent::LookUp), b"\x01\xa1f\xa1a\x01"),
             (hello(Intent::Compare(digests)), b"\x01\xa1f\xa1a\x02\x01\x02"),
-            (hello(Intent::Call { cell: "b".into(), members: 7 }), b"\x01\xa1f\xa1a\x03\xa1b\x07"),
+            (hello(Intent::Call { cell: "b".into(), members: 7, link: 0 }), b"\x01\xa1f\xa1a\x03\xa1b\x07"),
             (Message::Refused("no".into()), b"\x02\xa2no"),
             (Message::Summary(String::new()), b"\x03\xa0"),
             (Message::Compared { cell: "b".into(), digests }, b"\x04\xa1b\x01\x02"),

@@ -142,7 +142,7 @@ impl PreparedQueries {
         patience: Duration,
     ) -> Result<Vec<Match>, Error> {
         let cells = self.node.cells();
-        let result = cells.call(cell, service::INSTANCES, wire::encode(query), patience).await;
+        let result = cells.call_repeatable(cell, service::INSTANCES, wire::encode(query), patience).await;
         if let (Err(CallError::Unreached(_)), Some(fallback)) = (&result, self.shared().fallback.get()) {
             let mut matches = fallback(cells, cell.to_owned(), query.name.clone(), patience).await?;
             matches.retain(|found| query.matches(&found.instance));

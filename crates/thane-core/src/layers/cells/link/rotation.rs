@@ -1,0 +1,39 @@
+//! A set whose elements take turns.
+
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
+
+#[derive(Debug)]
+pub(in crate::layers::cells) struct Rotation<K> {
+    waiting: BTreeSet<K>,
+    last: Option<K>,
+}
+
+impl<K> Default for Rotation<K> {
+    fn default() -> Self {
+        Self { waiting: BTreeSet::new(), last: None }
+    }
+}
+
+impl<K: Ord + Copy> Rotation<K> {
+    pub(in crate::layers::cells) fn insert(&mut self, key: K) {
+        self.waiting.insert(key);
+    }
+
+    pub(super) fn remove(&mut self, key: K) {
+        self.waiting.remove(&key);
+    }
+
+    /// Removes the element that follows the one whose turn it was last, wrapping around at the end.
+    pub(super) fn pop_next(&mut self) -> Option<K> {
+        let mut later = self.waiting.range((self.last.map_or(Unbounded, Excluded), Unbounded));
+        let key = *later.next().or_else(|| self.waiting.first())?;
+        self.last = Some(key);
+        self.waiting.take(&key)
+    }
+
+    /// Removes the greatest element, out of turn.
+    pub(super) fn pop_last(&mut self) -> Option<K> {
+        self.waiting.pop_last()
+    }
+}

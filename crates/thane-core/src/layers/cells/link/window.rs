@@ -1,0 +1,60 @@
+//! The limit on a link's unacknowledged bytes.
+//!
+//! TCP fills every buffer on the path, and a new call would wait behind all of that. This window instead follows the
+//! delay of acknowledgments, like LEDBAT (RFC 6817): it grows until a queue starts to build, and then shrinks.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::util::time::Time;
+
+/// The window's bounds and initial size. The maximum stays below what the driver queues for one stream.
+const BYTES_MIN: u64 = 64 << 10;
+const BYTES_MAX: u64 = 4 << 20;
+const BYTES_INITIAL: u64 = 128 << 10;
+/// The queueing delay that is always tolerated. On a slow path, half of its round-trip time is.
+const QUEUEING: Duration = Duration::from_millis(25);
+
+#[derive(Debug)]
+pub(super) struct Window {
+    size: u64,
+    sent: u64,
+    acknowledged: u64,
+    /// The value of `sent` after each unacknowledged message, and when that message was sent.
+    flight: VecDeque<(u64, Time)>,
+    /// The shortest delay so far, which stands for the path without a queue.
+    base: Duration,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self { size: BYTES_INITIAL, sent: 0, acknowledged: 0, flight: VecDeque::new(), base: Duration::MAX }
+    }
+}
+
+impl Window {
+    pub(super) fn is_open(&self) -> bool {
+        self.sent - self.acknowledged < self.size
+    }
+
+    pub(super) fn spend(&mut self, now: Time, bytes: u64) {
+        if bytes > 0 {
+            self.sent += bytes;
+            self.flight.push_back((self.sent, now));
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, now: Time, total: u64) {
+        let covered = self.flight.partition_point(|(sent, _)| *sent <= total);
+        let Some((sent, at)) = self.flight.drain(..covered).next_back() else { return };
+        let (bytes, delay) = (sent - self.acknowledged, now.since(at));
+        // A window that is mostly unused says nothing about the path.
+        let is_used = 2 * (self.sent - self.acknowledged) >= self.size;
+        (self.acknowledged, self.base) = (sent, self.base.min(delay));
+        if delay > self.base + QUEUEING.max(self.base / 2) {
+            self.size = self.size.saturating_sub(bytes / 2).max(BYTES_MIN);
+        } else if is_used {
+            self.size = (self.size + bytes).min(BYTES_MAX);
+        }
+    }
+}
