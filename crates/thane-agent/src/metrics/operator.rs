@@ -51,5 +51,6 @@ pub(super) fn write(text: &mut Text, status: &Status) {
         ("full", status.rejected_full),
     ];
     let help = "Operator records that were rejected: for an untrusted key, a wrong signature, or at a limit.";
-    text.labelled("thane_operator_rejected_total", help, "reason", &rejected);
+    let samples = rejected.map(|(reason, count)| ([("reason", reason)], count));
+    text.family("thane_operator_rejected_total", "counter", help, samples);
 }

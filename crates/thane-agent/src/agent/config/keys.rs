@@ -416,13 +416,16 @@ mod tests {
         assert_eq!(
             reloaded,
             [
+                "operator_public_keys",
                 "tags",
                 "role",
                 "event_handlers",
                 "event_handler_timeout",
                 "log_level",
                 "leave_on_terminate",
-                "skip_leave_on_interrupt"
+                "skip_leave_on_interrupt",
+                "http_cert_file",
+                "http_key_file"
             ]
         );
     }

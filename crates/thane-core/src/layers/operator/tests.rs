@@ -207,7 +207,7 @@ fn the_first_format_is_unchanged() {
         wire::encode(&Response::Digest { is_same: false, is_current: true }),
         wire::encode(&Response::Offer { last: 9, buckets: vec![7], fingerprints: vec![[7; 16]] }),
         wire::encode(&Response::Traded { handled: 1, records: Vec::new(), rejected: 2 }),
-        command::OperatorCommand::Trust { keys: vec![key(1).public_key()] }.encode().to_vec(),
+        OperatorCommand::Trust { keys: vec![key(1).public_key()] }.encode().to_vec(),
     ];
     let lines: Vec<_> = encoded.iter().map(|bytes| hex(bytes)).collect();
     assert_eq!(lines.join("\n"), include_str!("golden.txt").trim_end());
