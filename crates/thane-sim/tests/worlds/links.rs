@@ -358,6 +358,7 @@ fn canceling_a_call_stops_the_work_behind_two_gateways() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn no_write_is_executed_twice_or_reported_wrongly_on_a_bad_network() {
     let mut outcomes = [0; 3];
     for seed in 0..12 {
