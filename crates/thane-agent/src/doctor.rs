@@ -9,6 +9,7 @@ mod operator;
 mod order;
 mod own;
 mod places;
+pub(crate) mod reach;
 mod replicas;
 mod sealed;
 mod services;

@@ -70,7 +70,10 @@ fn recorded_agent(exchanges: &Arc<Mutex<VecDeque<Exchange>>>) -> String {
     let exchanges = Arc::clone(exchanges);
     agent("", move |seq, request| {
         let mut left = exchanges.lock().unwrap();
-        let (recorded_seq, expected) = left.front().map(Exchange::request).unwrap();
+        let Some((recorded_seq, expected)) = left.front().map(Exchange::request) else {
+            assert_eq!(request, &Request::Stats, "the recording has ended");
+            return Reply::new(seq, "", Some(ResponseBody::Stats(Stats::new())));
+        };
         match request {
             request if plain(request) == plain(&expected) => {
                 left.pop_front().unwrap().reply(recorded_seq, seq)

@@ -468,6 +468,12 @@ impl Node {
         }
     }
 
+    /// Returns whether this node knows live members, but none has reached it at its advertised address yet. That normally lasts only a
+    /// moment after a join.
+    pub fn is_unreached(&self) -> bool {
+        !self.detector.reach.is_reached && self.cx.has_company()
+    }
+
     /// Returns the node's counters.
     pub fn counters(&self) -> Counters {
         let slept = self.dissemination.gossip_rounds_slept(&self.cx);

@@ -425,6 +425,15 @@ impl<O: Observer> World<O> {
         self.start_process(host)
     }
 
+    /// Like [`World::start`], but the process advertises a private address that leads nowhere. Its connections work, and so do replies to
+    /// the source of its packets.
+    pub fn start_behind_nat(&mut self, host: HostId, private: SocketAddr) -> ProcessId {
+        let public = std::mem::replace(&mut self.hosts[host.index()].config.advertise, private);
+        let process = self.start(host);
+        self.hosts[host.index()].config.advertise = public;
+        process
+    }
+
     pub(crate) fn start_process(&mut self, host: HostId) -> ProcessId {
         let now = self.now;
         let keys = self.keys_on_disk(host);

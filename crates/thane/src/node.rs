@@ -435,6 +435,12 @@ impl Node {
         self.read(Core::stats).await.unwrap_or_default()
     }
 
+    /// Whether this node knows live members, but none has reached it at its [advertised address](Self::advertise_addr) yet. If this lasts
+    /// for more than a few seconds after a join, the node is probably behind NAT or a firewall.
+    pub async fn is_unreached(&self) -> bool {
+        self.read(Core::is_unreached).await.unwrap_or_default()
+    }
+
     /// The node's protocol counters.
     pub async fn counters(&self) -> Counters {
         self.read(Core::counters).await.unwrap_or_default()

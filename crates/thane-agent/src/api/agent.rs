@@ -352,6 +352,9 @@ impl Agent {
         if let Some(cell) = self.node.cells().own() {
             agent.extend(section([("cell", cell.name.clone()), ("fleet", cell.fleet.clone())]));
         }
+        if self.node.is_unreached().await {
+            agent.insert(crate::doctor::reach::KEY.to_owned(), self.node.advertise_addr().to_string());
+        }
         BTreeMap::from([
             ("agent".to_owned(), agent),
             ("runtime".to_owned(), runtime_section()),

@@ -1,11 +1,19 @@
 //! `thane join`.
 
+use std::time::{Duration, Instant};
+
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 use super::{Failure, Output, complain};
 use crate::api::agent::Joined;
+use crate::client::Client;
+use crate::doctor::reach;
 use crate::goflags::{FlagSet, Parsed};
+
+/// Maximum time to wait for a member to reach the agent, which normally takes one round of gossip, and the polling interval.
+const REACH_TIMEOUT: Duration = Duration::from_secs(3);
+const REACH_POLL: Duration = Duration::from_millis(20);
 
 pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
@@ -43,5 +51,21 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             "Could not reach {missed} of the {asked} addresses. Run 'thane join' with each address separately to see why.\n"
         ));
     }
+    if let Some(addr) = unreached_addr(&mut client) {
+        complain(&format!("Warning: {}. {}\n", reach::problem(&addr), reach::remedy(&addr)));
+    }
     Ok(())
+}
+
+/// Returns the agent's advertised address if no member reaches it in time. Serf and earlier releases never report one.
+fn unreached_addr(client: &mut Client) -> Option<String> {
+    let _progress = Progress::start("waiting for a member to reach this agent");
+    let started = Instant::now();
+    loop {
+        let addr = client.stats().ok()?.remove("agent")?.remove(reach::KEY)?;
+        if started.elapsed() >= REACH_TIMEOUT {
+            return Some(addr);
+        }
+        std::thread::sleep(REACH_POLL);
+    }
 }

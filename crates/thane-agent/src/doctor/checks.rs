@@ -38,6 +38,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(places::checks(own));
     findings.extend(services::of_cluster(own));
     findings.extend(super::cells::of_fleet(own));
+    findings.extend(std::iter::once(own).chain(peers).filter_map(super::reach::check));
     findings.extend(alone(own));
     findings.extend(tcp_only(own));
     findings.extend(versions(own));

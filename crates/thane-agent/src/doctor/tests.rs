@@ -274,6 +274,17 @@ fn an_agent_without_company_is_told_so() {
 }
 
 #[test]
+fn an_agent_that_was_never_reached_is_told_how_to_fix_its_address() {
+    let findings = |probes| {
+        let values = [("agent", "unreached_addr", "192.168.1.2:7946"), ("total", "probes", probes)];
+        checks::all(&view("a", &[("a", 1, "alive"), ("b", 2, "alive")], &values), &[], &[])
+    };
+    assert_eq!(kinds(&findings("1")), []);
+    assert_eq!(kinds(&findings("2")), [("not-reached", Severity::Error)]);
+    assert!(findings("2")[0].remedy.contains("-advertise"));
+}
+
+#[test]
 fn views_are_compared_member_by_member() {
     let own = view("a", &[("a", 1, "alive"), ("b", 2, "alive"), ("c", 3, "failed"), ("d", 4, "left")], &[]);
     let mut peer =

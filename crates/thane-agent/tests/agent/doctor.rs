@@ -75,3 +75,27 @@ fn a_restart_is_no_load_of_the_machine() {
     let report = report(&second, &["marked its previous run as gone"]);
     assert!(!report.contains("this host's load"), "{report}");
 }
+
+#[test]
+fn an_agent_with_an_unreachable_address_is_told_by_join_and_by_doctor() {
+    use crate::topics::agent;
+    use crate::voters::{said, wait_until_said};
+
+    // These sockets accept traffic and never respond, like a router that forwards nothing.
+    let tcp = std::net::TcpListener::bind("127.0.24.3:0").unwrap();
+    let advertised = tcp.local_addr().unwrap();
+    let _udp = std::net::UdpSocket::bind(advertised).unwrap();
+    let (hub, ordinary) = (agent("hub", None, &[]), agent("ordinary", None, &[]));
+    let laptop = agent("laptop", None, &[&format!("-advertise={advertised}")]);
+
+    let (is_joined, text) = said(&laptop, &["join", &hub.address("Bind addr")]);
+    assert!(
+        is_joined
+            && text.contains(&format!("advertised address {advertised}"))
+            && text.contains("-advertise"),
+        "{text}"
+    );
+    wait_until_said(&laptop, &["doctor", "-format=json"], "not-reached");
+    let (is_joined, text) = said(&ordinary, &["join", &hub.address("Bind addr")]);
+    assert!(is_joined && !text.contains("Warning"), "{text}");
+}

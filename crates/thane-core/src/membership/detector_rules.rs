@@ -62,6 +62,9 @@ pub struct Detector {
     /// Sends death notices and their refutations in an immediate extra gossip round instead of waiting for the next
     /// round. Thane only.
     pub spread_at_once: bool,
+    /// Keeps a node from suspecting other members until one of them has reached it at its advertised address, unless a connection is
+    /// refused. A node behind NAT would otherwise declare healthy members failed. Thane only.
+    pub reached_first: bool,
 }
 
 impl Detector {
@@ -78,6 +81,7 @@ impl Detector {
             silent_witnesses: false,
             unsteady: false,
             spread_at_once: false,
+            reached_first: false,
         }
     }
 
@@ -109,6 +113,7 @@ impl Detector {
             refusals: true,
             look_for_yourself: true,
             spread_at_once: true,
+            reached_first: true,
             ..Self::lifeguard()
         }
     }

@@ -5,6 +5,7 @@
 //! | `membership` | alive, suspect, dead, refutation: the detector's state machine |
 //! | `probe` | scheduling probes and acting on their results |
 //! | `pings` | acknowledging pings, and relaying them for other members |
+//! | `reach` | withholding accusations until another member has reached this node |
 //! | `look` | direct checks of members that are accused or refuse connections |
 //! | `steady` | members that respond only intermittently |
 //! | `claims` | names that move to another address |
@@ -17,6 +18,7 @@ pub(in crate::node) mod look;
 pub(in crate::node) mod membership;
 pub(in crate::node) mod pings;
 pub(in crate::node) mod probe;
+pub(in crate::node) mod reach;
 pub(in crate::node) mod steady;
 pub(in crate::node) mod ways;
 
@@ -29,6 +31,7 @@ use self::claims::Claims;
 use self::look::{Look, Looks};
 use self::pings::RelayedPing;
 use self::probe::Prober;
+use self::reach::Reach;
 use self::steady::Steadiness;
 use self::ways::Ways;
 use crate::api::member::State;
@@ -48,6 +51,7 @@ pub(in crate::node) struct FailureDetector {
     steadiness: Steadiness,
     ways: Ways,
     claims: Claims,
+    pub(in crate::node) reach: Reach,
     relayed_pings: BTreeMap<u32, RelayedPing>,
     next_suspicion: u64,
     /// When the last unscheduled ping was sent.

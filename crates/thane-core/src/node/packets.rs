@@ -29,6 +29,9 @@ impl Node {
                 }
                 self.cx.fleet.withholds_gossip = self.is_quarantined(from, &messages);
                 let is_for_another = self.is_for_another(from, &messages) || self.cx.fleet.withholds_gossip;
+                if !is_for_another {
+                    self.detector.reach.packet_arrived(&self.cx, from, &messages);
+                }
                 for message in messages {
                     if !is_for_another || message.as_ref().is_ok_and(|message| !is_gossip(message)) {
                         self.message_arrived(from, message);

@@ -297,6 +297,8 @@ impl Node {
                     self.exchange_failed(stream.peer, &veto.into());
                     return;
                 }
+                // A join may come through any address, but a member starts other exchanges at the advertised one.
+                self.detector.reach.is_reached |= !remote.header.join;
                 // Reply first, so that the peer gets the table as it was before the merge, as in memberlist.
                 self.write_state(id, Role::Acceptor, remote.header.join);
                 self.cx.close(id);
@@ -404,6 +406,7 @@ impl Node {
         match Ping::decode(body) {
             Ok(ping) if self.detector.is_own_inquiry(&mut self.cx, &ping) => {}
             Ok(ping) if ping.node.is_empty() || *ping.node == *self.cx.own_name() => {
+                self.detector.reach.is_reached = true;
                 let mut message = Vec::new();
                 Ack { seq: ping.seq, payload: None }.encode(&mut message);
                 self.cx.write(id, Role::Acceptor, &message);

@@ -123,4 +123,5 @@ settings! {
     silent_witnesses,
     unsteady,
     spread_at_once,
+    reached_first,
 }

@@ -18,6 +18,7 @@ mod lab;
 mod leaving;
 mod links;
 mod moved;
+mod nat;
 mod near;
 mod network;
 mod operator;

@@ -140,6 +140,10 @@ impl Diagnostics {
             ("total".to_owned(), numbers(&total)),
             ("recent".to_owned(), numbers(&recent)),
         ]);
+        if node.is_unreached().await {
+            let agent = sections.entry("agent".to_owned()).or_default();
+            agent.insert(crate::doctor::reach::KEY.to_owned(), node.advertise_addr().to_string());
+        }
         let windows = sections.entry("recent".to_owned()).or_default();
         windows.insert("window_seconds".to_owned(), window.as_secs().to_string());
         self.add_members(node, &mut sections).await;

@@ -383,6 +383,9 @@ impl FailureDetector {
         if entry.state == State::Forgotten || suspect.incarnation < entry.incarnation {
             return;
         }
+        if id != cx.own && self.withholds(cx, Some(&cause)) {
+            return;
+        }
         if entry.suspicion().is_some() {
             self.confirm(cx, id, suspect, &cause);
             return;

@@ -148,7 +148,8 @@ impl FailureDetector {
             timers,
         });
         let is_short = cx.config.abilities.has(Capabilities::SHORT_PINGS)
-            && cx.table[id].abilities.has(Capabilities::SHORT_PINGS);
+            && cx.table[id].abilities.has(Capabilities::SHORT_PINGS)
+            && !self.awaits_reach(cx);
         let ping = if is_short { cx.encode_short_ping(seq, id) } else { cx.encode_ping(seq, &name) };
         let checksum = cx.checksum_for(id);
         if state == State::Suspect && cx.config.detector.buddy {
@@ -386,7 +387,10 @@ impl FailureDetector {
         }
         let Some(probe) = self.prober.current.take_if(|probe| probe.seq == seq) else { return };
         let target = probe.target.clone();
-        if probe.tcp_answered {
+        if probe.tcp != TcpProbe::Refused && self.blames_own_address(cx, probe.tcp_answered) {
+            cx.counters.probes_answered += u64::from(probe.tcp_answered);
+            cx.counters.probes_failed += u64::from(!probe.tcp_answered);
+        } else if probe.tcp_answered {
             cx.counters.probes_answered += 1;
             cx.counters.probes_answered_by_tcp_only += 1;
             cx.note_answer(&target, probe.sent, AnswerWay::TcpOnly);

@@ -130,8 +130,8 @@ fn the_nearest_cells_come_before_named_ones_and_unmeasured_cells_are_kept() {
 const FIRST_VALUE: &[u8] = b"\x01\x88\xa7Created\x01\xa8Modified\x02\xa4Name\xa4geo-\xa7Service\x89\xa7Connect\xc3\
     \xa8Failover\x83\xabDatacenters\x91\xa2us\xa8NearestN\x03\xa7Targets\x91\xa2eu\xaeIgnoreCheckIDs\x91\xa2up\xa4Near\xa3_ip\
     \xa8NodeMeta\x81\xa1a\xa1b\xabOnlyPassing\xc3\xa7Service\xa3web\xabServiceMeta\x81\xa1c\xa1d\xa4Tags\x91\xa3!v1\
-    \xa7Session\xb0ssssssssssssssss\xa3TTL\x05\xa8Template\x82\xa6Regexp\xa1.\xafRemoveEmptyTags\xc3\
-    \xa9TokenHash\xda\x00\x20tttttttttttttttttttttttttttttttt";
+    \xa7Session\xc4\x10ssssssssssssssss\xa3TTL\x05\xa8Template\x82\xa6Regexp\xa1.\xafRemoveEmptyTags\xc3\
+    \xa9TokenHash\xc4\x20tttttttttttttttttttttttttttttttt";
 
 #[test]
 fn the_first_stored_format_is_read_and_written() {
