@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(4);
 /// Returns the address that a resolver has passed on for its client. (RFC 7871.)
 pub(super) fn client_subnet(question: &[u8]) -> Option<IpAddr> {
     let subnet = Message::from_slice(question).ok()?.opt()?.opt().client_subnet()?;
-    Some(subnet.addr().into())
+    Some(subnet.addr())
 }
 
 /// Executes a prepared query. Returns the reply, and the zone to encode it with: that has the query's TTL, and names the nodes in the

@@ -44,7 +44,6 @@ fn queries(api: &Api) -> PreparedQueries {
 }
 
 /// As in Consul, every failure except a lookup of an unknown query is a 500.
-#[expect(clippy::needless_pass_by_value, reason = "it is given to `map_err`")]
 fn lookup_error(error: thane::Error) -> ApiError {
     match error.kind() {
         ErrorKind::NotFound => ApiError::not_found(error.message()),
