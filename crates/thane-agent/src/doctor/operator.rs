@@ -35,7 +35,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     let name = view.name();
     let mut findings = Vec::new();
     let mut add = |severity, kind, what: String, remedy| {
-        findings.push(Finding::new(severity, kind, SUBJECT, what, remedy))
+        findings.push(Finding::new(severity, kind, SUBJECT, what, remedy));
     };
     for (counter, kind, severity, reason, remedy) in REJECTIONS {
         if view.number("recent", counter) > 0 {

@@ -132,7 +132,7 @@ fn the_operator_key_is_replaced_without_a_restart() {
     let desk = Desk::new("operator-rotation");
     let (old, new) = (desk.keygen("old"), desk.keygen("new"));
     let trust = |keys: &[&str]| {
-        fs::write(desk.0.of("a.json"), format!(r#"{{"operator_public_keys": {keys:?}}}"#)).unwrap()
+        fs::write(desk.0.of("a.json"), format!(r#"{{"operator_public_keys": {keys:?}}}"#)).unwrap();
     };
     trust(&[&old]);
     let a = agent("a", None, &[&format!("-config-file={}", desk.0.of("a.json"))]);

@@ -220,7 +220,7 @@ fn survive_faults(seed: u64, bug: Option<Bug>) {
         match rng.below(10) {
             _ if !cluster.is_up(at) => cluster.start(at),
             0 | 1 => {
-                cluster.submit(at, &[cluster.sign(kind::POLICY, &format!("policy-{}", rng.below(3)), size)])
+                cluster.submit(at, &[cluster.sign(kind::POLICY, &format!("policy-{}", rng.below(3)), size)]);
             }
             // An operator on the other side of a partition may sign a token after its revocation.
             2 | 3 => cluster.submit(at, &[cluster.sign(kind::TOKEN, &token, size)]),

@@ -140,7 +140,7 @@ impl Caller {
         if let Some(records) = backup.operator {
             match self.call_if_enabled(OpenOperatorRecords).await? {
                 Some(access) => {
-                    plan.operator = Some((access.clone(), operator::restorable(&access, records)?))
+                    plan.operator = Some((access.clone(), operator::restorable(&access, records)?));
                 }
                 None if records.is_empty() => {}
                 None => {

@@ -85,7 +85,8 @@ fn revocations_fit_after_the_other_records_have_filled_their_share() {
     let mut contents = trusting(&[1]);
     let large =
         |kind, id: u64, serial| key(1).sign(kind, &id.to_be_bytes(), serial, &vec![0; 250_000]).unwrap();
-    let fitting = (0..).take_while(|id| contents.merge(&large(kind::TOKEN, *id, 1)) == Merged::New).count();
+    let fitting =
+        (0..100).take_while(|id| contents.merge(&large(kind::TOKEN, *id, 1)) == Merged::New).count();
     assert_eq!(fitting as u64, GRANT_BYTES_MAX / large(kind::TOKEN, 0, 1).as_bytes().len() as u64);
     assert_eq!(contents.status.rejected_full, 1);
     assert_eq!(contents.merge(&large(kind::TOKEN, 0, 2)), Merged::New, "an update needs no further room");
@@ -108,7 +109,9 @@ fn respond(view: &View, request: &Bytes) -> Bytes {
         }
         Request::Sums { first, sums } => session::offer(&contents, first, &sums),
         Request::Trade { records, wanted } => {
-            records.iter().for_each(|record| _ = contents.merge(record));
+            for record in &records {
+                contents.merge(record);
+            }
             session::trade(&contents, &wanted, 0)
         }
     };
