@@ -78,6 +78,7 @@ export function cells(app) {
         it.failed > 0 && `, ${count(it.failed)} failed`,
         !isThere(it) && `, ${ago(it.heard_seconds_ago * 1000)}`,
       ),
+      it.status === 'silent' && h('p.quiet', {}, `If it is permanently gone, run 'thane cells remove ${it.name}'.`),
     );
   }
 

@@ -109,9 +109,9 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "cells",
-        synopsis: "List the cells of the fleet",
+        synopsis: "List the cells of the fleet, or remove one",
         flags: cells::flags,
-        run: Run::Parsed(cells::run),
+        run: Run::Group(cells::run, cells::COMMANDS),
     },
     Command {
         name: "checks",

@@ -23,8 +23,8 @@ pub(crate) use thane_wire::rpc::{
     ListCells, ListChecks, ListServices, ListSessions, ListTopics, LockEntry, LockTaken, MaintainService,
     Member, MemberKey, MemberKeys, Message, OrderStatus, OrderVoter, PageAddress, Publish, Published, Query,
     QueryRecord, QueryRecordKind, ReadConsistentKeys, ReadKeys, ReadTopic, Record, RegisterServices,
-    RenewMemberKey, Request, ResponseBody, ServiceEntry, SessionEntry, Shared, Stats, TakeLock, Topic,
-    TrustMemberKey, WaitForServices, WatchKeys, WriteConsistentKeys, WriteKeys,
+    RemoveCell, RenewMemberKey, Request, ResponseBody, ServiceEntry, SessionEntry, Shared, Stats, TakeLock,
+    Topic, TrustMemberKey, WaitForServices, WatchKeys, WriteConsistentKeys, WriteKeys,
 };
 use thane_wire::rpc::{Command, Incoming, Response, ResponseDecoder, TimeoutClass, encode_typed_handshake};
 pub(crate) use thane_wire::rpc::{

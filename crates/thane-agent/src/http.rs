@@ -97,7 +97,7 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         .merge(store_routes(&context, Store::Own))
         .merge(store_routes(&context, Store::Shared))
         .route("/backup", get(backup::save).put(backup::restore))
-        .route("/cells", get(cells::list))
+        .route("/cells", get(cells::list).delete(cells::remove))
         .route("/cells/members", get(cells::members))
         .route("/cells/events/{*name}", post(cells::send_event))
         .route("/acl", get(operator::acl))

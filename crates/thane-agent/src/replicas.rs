@@ -25,6 +25,8 @@ pub(crate) struct Replicas {
     pub(crate) catalog: Option<Freshness>,
     /// The operator records. `None` if the agent has no operator keys.
     pub(crate) operator: Option<Freshness>,
+    /// The directory of cells, if the agent has a cell.
+    pub(crate) cells: Option<Freshness>,
 }
 
 /// The contents of a replica of the consistent keys, in numbers.
@@ -68,6 +70,7 @@ impl Replicas {
             stores,
             catalog: catalog_freshness(node).await,
             operator: node.access().map(|access| access.freshness()),
+            cells: has_cell.then(|| node.cells().freshness()),
         }
     }
 
@@ -76,12 +79,14 @@ impl Replicas {
         let stores = self.stores.iter().map(|store| (store.view(), store.freshness));
         let catalog = self.catalog.map(|freshness| ("catalog", freshness));
         let operator = self.operator.map(|freshness| ("operator", freshness));
+        let cells = self.cells.map(|freshness| ("cells", freshness));
         self.consistent
             .map(|freshness| (CONSISTENT, freshness))
             .into_iter()
             .chain(stores)
             .chain(catalog)
             .chain(operator)
+            .chain(cells)
     }
 }
 

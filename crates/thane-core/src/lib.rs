@@ -62,6 +62,7 @@
 //! | `node` | failure detection, gossip and state exchanges, split into components that `node.rs` lists |
 //! | `layers` | the built-in layers, listed below |
 //! | `start` | creates a node with the layers that its settings enable |
+//! | [`relocation`] | the rules for a member's persisted data when it starts in a different cell |
 //! | `input` | inputs as values, and the single entry point that handles them |
 //! | [`recording`] | recordings of a node's inputs, for a replay |
 //!
@@ -90,6 +91,7 @@ mod layers;
 mod membership;
 mod node;
 pub mod recording;
+pub mod relocation;
 pub mod snapshot;
 mod start;
 mod timers;

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 /// The name of the database file in the data directory.
-pub(crate) const FILE: &str = "order.redb";
+pub(crate) const FILE: &str = thane_storage::VOTER_FILE;
 /// The size of the database's cache. It can be small, because voters keep their log in memory.
 const CACHE_BYTES: usize = 8 << 20;
 /// The size of each half of the journal, which is enough for a few seconds of messages.

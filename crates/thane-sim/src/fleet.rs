@@ -5,10 +5,12 @@
 //! | `application` | the agent's role: resolving seeds, and making and serving calls between cells |
 //! | `auditor` | the guarantees of cells, checked after each step |
 //! | `drill` | faults, generated from a seed |
+//! | `operations` | the faults that are ordinary operations, such as replacing machines, and their checkers |
 
 mod application;
 mod auditor;
 mod drill;
+mod operations;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,7 +24,7 @@ use thane_core::{Config, Node, Status, Time};
 use self::application::Ended;
 pub use self::application::{Broadcast, Reach, Search};
 pub use self::auditor::{Auditor, Promise, Violation};
-pub use self::drill::{Fault, drill};
+pub use self::drill::{Fault, drill, drill_with_bug};
 use crate::network::Quality;
 use crate::rng::SimRng;
 use crate::world::{Crash, HostId, World};
@@ -99,6 +101,9 @@ impl Fleet {
         for cell in 0..self.shape.cells {
             let hosts = self.hosts_of(cell);
             self.world.start_as_cluster(&hosts);
+            for host in hosts {
+                self.world.command(host, |node, _| node.assume_other_cell_met());
+            }
             progress(cell + 1);
         }
         self.world.shared_at_start = None;

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::Config;
 use thane_core::layer::rows::{Change, changes};
+use thane_core::relocation::Plan;
 
 use crate::drive::Input;
 use crate::world::{Happening, HostId, Observer, ProcessId, World};
@@ -32,8 +34,20 @@ impl Rows {
     }
 
     fn apply(&mut self, layer: u8, record: &Bytes) {
+        self.change(layer, changes(record).unwrap_or_default());
+    }
+
+    /// Prepares the rows for the cell of a process that is starting, as the library does. The rows of another fleet stay.
+    pub(crate) fn claim_for_cell(&mut self, config: &Config) {
+        let plan = Plan::new(config, None, |layer| Ok(self.all(layer))).unwrap_or_default();
+        for (layer, changes) in plan.changes {
+            self.change(layer, changes);
+        }
+    }
+
+    fn change(&mut self, layer: u8, changes: Vec<Change>) {
         let rows: &mut BTreeMap<Bytes, Bytes> = self.of(layer);
-        for change in changes(record).unwrap_or_default() {
+        for change in changes {
             match change {
                 Change::Put { key, value } => _ = rows.insert(key, value),
                 Change::Remove { from, until } => rows.retain(|key, _| *key < from || *key >= until),

@@ -449,6 +449,9 @@ impl<O: Observer> World<O> {
         if let Some(keys) = keys {
             config.keyring = keys;
         }
+        if let Some(disk) = &mut it.disk {
+            disk.rows.claim_for_cell(&config);
+        }
         let shown = it.clock.shows(now);
         let mut layers = self.make_layers(host);
         self.make_store(host, &config, &mut layers);

@@ -91,6 +91,20 @@ fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
+/// Makes the names in a directory durable.
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    if !cfg!(unix) {
+        return Ok(());
+    }
+    match File::open(path)?.sync_all() {
+        // Some network file systems cannot sync directories, and need not.
+        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) => {
+            Ok(())
+        }
+        synced => synced,
+    }
+}
+
 impl Directory for Folder {
     fn key(&self) -> PathBuf {
         self.database.clone()
@@ -128,18 +142,7 @@ impl Directory for Folder {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        if !cfg!(unix) {
-            return Ok(());
-        }
-        match File::open(folder_of(&self.database))?.sync_all() {
-            // Some network file systems cannot sync directories, and need not.
-            Err(error)
-                if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) =>
-            {
-                Ok(())
-            }
-            synced => synced,
-        }
+        sync_directory(folder_of(&self.database))
     }
 
     fn id(&self, which: Which) -> Option<FileId> {

@@ -30,6 +30,7 @@
 mod directory;
 mod durable_file;
 pub mod journal;
+mod set_aside;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,6 +47,8 @@ use crate::durable_file::Files;
 use crate::journal::{Checkpoint, Journal, JournalError, contain};
 
 const FILE: &str = "thane.redb";
+/// The database of a voter, which the `thane-order` crate keeps in the same directory.
+pub const VOTER_FILE: &str = "order.redb";
 /// The size of the database's page cache. The node itself holds all rows in memory.
 const CACHE_BYTES: usize = 4 << 20;
 /// The size of each half of the write-ahead log. In tests, about ten changes fill it.
@@ -230,6 +233,11 @@ impl Storage for DataDir {
             self.database = None;
             error.to_string()
         })
+    }
+
+    /// Creates the data directory `set-aside/LABEL.N` inside this one. A voter's files are moved there too.
+    fn set_aside(&mut self, label: &str) -> Result<String, String> {
+        set_aside::set_aside(self, label).map(|path| path.display().to_string())
     }
 }
 

@@ -255,6 +255,24 @@ async fn the_first_shared_store_opens_for_its_own_fleet_alone() {
 }
 
 #[tokio::test]
+async fn a_directory_that_does_not_record_its_cell_is_set_aside_only_for_another_cell() {
+    for (cell, is_set_aside) in [("eu", false), ("us", true)] {
+        let folder = std::env::temp_dir().join(format!("thane-first-move-{cell}-{}", std::process::id()));
+        let mut journal = FIRST_CELLS[1].to_vec();
+        journal.resize(JOURNAL_BYTES, 0);
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join("thane.redb"), FIRST_CELLS[0]).unwrap();
+        fs::write(folder.join("thane.journal"), journal).unwrap();
+        let builder = Node::builder().name("first").bind("127.0.0.1:0").cell(cell).fleet("prod");
+        let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
+        assert!(node.shared().get("config/color").is_some());
+        assert_eq!(folder.join("set-aside/unknown.1/thane.redb").exists(), is_set_aside, "{cell}");
+        node.shutdown().await;
+        fs::remove_dir_all(&folder).unwrap();
+    }
+}
+
+#[tokio::test]
 async fn external_services_of_an_earlier_release_are_imported_once() {
     let folder = std::env::temp_dir().join(format!("thane-own-external-{}", std::process::id()));
     let mut journal = OWN_EXTERNAL[1].to_vec();

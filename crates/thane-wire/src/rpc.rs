@@ -68,7 +68,7 @@ pub use backup::{
     BackupPart, ExportKeys, ExportPage, ExportedKey, ImportConsistentKeys, ImportedKey, RestoreBackup,
     RestoreReport, RestoreStatus, SaveBackup, UploadBackup,
 };
-pub use cells::{AskCells, CellAnswer, CellAnswers, CellEntry, ListCells, Shared};
+pub use cells::{AskCells, CellAnswer, CellAnswers, CellEntry, ListCells, RemoveCell, Shared};
 pub use command::Command;
 pub use consistent::{
     ChangeSession, ConsistentEdit, ConsistentKey, ListSessions, LockEntry, LockTaken, ReadConsistentKeys,

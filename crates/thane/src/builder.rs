@@ -328,6 +328,14 @@ impl Builder {
         self
     }
 
+    /// Names the voters that are in the node's cell, which may be none. This matters once, when a storage from an
+    /// undivided cluster first starts in a cell: unless this node or one of these members is a voter of that cluster, the
+    /// node forgets its voters and their ordered messages, so that the new cell can have its own. Default: it keeps them.
+    pub fn cell_voters(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.layers.voters = Some(names.into_iter().map(Into::into).collect());
+        self
+    }
+
     /// Makes the node a gateway. If a cell has gateways, only they connect to other cells, and they relay calls for the
     /// other members.
     pub fn cell_gateway(mut self, on: bool) -> Self {

@@ -43,6 +43,7 @@ use self::switchboard::Execution;
 pub use self::switchboard::Serving;
 pub(crate) use self::switchboard::Switchboard;
 use crate::node::Node;
+use crate::{ErrorCode, Freshness, loading};
 
 /// Service numbers for calls between cells. Numbers 32 and above are for applications.
 pub mod service {
@@ -62,9 +63,10 @@ pub mod service {
 
 /// Timeout for calls to the library's own services. A call to an unreachable cell fails sooner.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Maximum time that a new member waits for the cell directory, followed by the polling interval.
-const PLACING_MAX: Duration = Duration::from_secs(8);
-const PLACING_CHECK: Duration = Duration::from_millis(50);
+/// Maximum time that a request waits for the cell directory.
+const LOADING_MAX: Duration = Duration::from_secs(8);
+/// Time that a cell has to respond before it is removed.
+const REMOVAL_PING_MAX: Duration = Duration::from_secs(10);
 
 /// The reason that a node cannot list the cells of its fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -118,7 +120,7 @@ impl Cells {
         self.node.inner.cell.as_ref()
     }
 
-    /// Lists the cells in this node's current directory, ordered by name.
+    /// Lists the cells in this node's current directory, ordered by name. See [`Cells::freshness`].
     pub fn list(&self) -> Vec<Listing> {
         self.directory().all(self.node.now()).collect()
     }
@@ -149,20 +151,60 @@ impl Cells {
     /// If this node has no cell, or still has no directory after eight seconds.
     pub async fn all(&self) -> Result<Vec<String>, FleetError> {
         let own = self.own().ok_or(FleetError::NoCell)?;
-        let placed = async {
-            loop {
-                if self.node.read(thane_core::Node::is_placed).await? {
-                    let others = self.list().into_iter().map(|it| it.name).filter(|name| *name != own.name);
-                    let mut names: Vec<_> = others.chain([own.name.clone()]).collect();
-                    if names.len() > 1 || self.node.joined(Duration::ZERO).await.is_ok() {
-                        names.sort_unstable();
-                        return Some(names);
-                    }
-                }
-                self.node.pause_until(tokio::time::Instant::now() + PLACING_CHECK).await?;
-            }
-        };
-        self.node.within(PLACING_MAX, placed).await.flatten().ok_or(FleetError::NotFound)
+        self.loaded().await?;
+        let others = self.list().into_iter().map(|listing| listing.name).filter(|name| *name != own.name);
+        let mut names: Vec<_> = others.chain([own.name.clone()]).collect();
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// Returns whether the directory is loading, current or stale. While it is loading, [`Cells::list`] and
+    /// [`Cells::get`] may be missing cells. A node without a cell has nothing to load.
+    pub fn freshness(&self) -> Freshness {
+        self.own().map_or(Freshness::Current, |own| self.directory().freshness(&own.name, self.node.now()))
+    }
+
+    /// Waits until the directory lists the whole fleet.
+    ///
+    /// # Errors
+    /// [`FleetError::NotFound`] if it is still loading after eight seconds, or the node has stopped.
+    pub async fn loaded(&self) -> Result<(), FleetError> {
+        self.loaded_within(LOADING_MAX).await
+    }
+
+    /// Like [`Cells::loaded`], but with the given time limit.
+    ///
+    /// # Errors
+    /// [`FleetError::NotFound`] if the directory is still loading after that time, or the node has stopped.
+    pub async fn loaded_within(&self, limit: Duration) -> Result<(), FleetError> {
+        let waited = loading::wait(limit, || Ok(self.ensure_loaded()?), |until| self.node.pause_until(until));
+        waited.await.map_err(|_loading_or_stopped| FleetError::NotFound)
+    }
+
+    /// Like [`Cells::loaded`], but does not wait.
+    ///
+    /// # Errors
+    /// [`FleetError::NotFound`] while the directory is loading.
+    pub fn ensure_loaded(&self) -> Result<(), FleetError> {
+        if self.own().is_none() || self.directory().is_loaded() { Ok(()) } else { Err(FleetError::NotFound) }
+    }
+
+    /// Removes a cell that is permanently gone from the directory of the whole fleet. A cell whose members have all left
+    /// removes itself. If a removed cell still has members, it is listed again as soon as it reaches another cell.
+    ///
+    /// # Errors
+    /// If the directory is loading, there is no such cell, or the cell is this node's own or still responds.
+    pub async fn remove(&self, cell: &str) -> Result<(), crate::Error> {
+        if !self.all().await?.iter().any(|name| name == cell) {
+            return Err(crate::Error::coded(ErrorCode::UnknownCell, format!("no cell is named {cell:?}")));
+        }
+        let responds = async { matches!(self.ping([cell], REMOVAL_PING_MAX).next().await, Some((_, Ok(_)))) };
+        if self.is_own(cell) || responds.await {
+            return Err(crate::Error::conflict(format!(
+                "cell {cell} is still running; to close it, run 'thane leave' on each of its members"
+            )));
+        }
+        Ok(self.node.shared().delete(&Directory::key(cell)).await?)
     }
 
     /// Executes a request, at most once, on one contact of a cell. A request for the local cell runs on this node.

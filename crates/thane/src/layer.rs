@@ -89,6 +89,8 @@ pub(crate) struct Layers {
     pub(crate) operator_keys: Vec<crate::access::OperatorPublicKey>,
     /// See [`Builder::expect_join`](crate::Builder::expect_join).
     pub(crate) join_patience: Option<std::time::Duration>,
+    /// See [`Builder::cell_voters`](crate::Builder::cell_voters).
+    pub(crate) voters: Option<Vec<String>>,
 }
 
 impl Node {

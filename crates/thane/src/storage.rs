@@ -4,13 +4,13 @@
 //! use that instead. A node needs only ordered rows of bytes, and atomic batches of changes.
 
 use bytes::Bytes;
-use thane_core::cells;
 use thane_core::kv::command::KvCommand;
 use thane_core::kv::{self, Kv, View};
 pub use thane_core::layer::rows::Change;
 use thane_core::layer::rows::changes;
 use thane_core::operator::command::OperatorCommand;
 use thane_core::operator::{self, Operator};
+use thane_core::relocation::{Origin, Plan};
 use thane_core::services::command::ServicesCommand;
 use thane_core::services::{self, Services};
 use thane_core::topics::command::TopicCommand;
@@ -67,6 +67,15 @@ pub trait Storage: Send + 'static {
     /// # Errors
     /// A human-readable reason. The node keeps running and retries later.
     fn write(&mut self, changes: &[Changes]) -> Result<(), String>;
+
+    /// Saves a durable copy of all rows, and returns where it is. A node calls this when it starts in a different
+    /// [cell](crate::cells), before it deletes the rows of the previous one. `label` names the origin of the data.
+    ///
+    /// # Errors
+    /// A human-readable reason. The node then fails to start. The default implementation always fails.
+    fn set_aside(&mut self, _label: &str) -> Result<String, String> {
+        Err("this storage cannot make a copy of its rows".to_owned())
+    }
 }
 
 /// Collects rows up to and including the first that takes their total size over `bytes`.
@@ -104,15 +113,19 @@ pub(crate) fn begin(
     mut layers: Layers,
     recording: Option<Opened>,
 ) -> Result<Begun, StartError> {
+    if let Some(storage) = &mut layers.storage {
+        claim_for_cell(&mut **storage, &config, layers.voters.as_deref())
+            .map_err(|problem| StartError::Storage { problem })?;
+    }
     let (has_topics, has_kv, has_services) = (config.topics, config.kv, config.services);
     let kv: Kv = Kv::default();
     let view: View = kv.view();
     if has_kv {
         layers.all.push(Box::new(kv));
     }
-    let (fleet, shared_store) = (config.cell.as_ref().map(|cell| cell.fleet.clone()), Kv::shared());
+    let (has_cell, shared_store) = (config.cell.is_some(), Kv::shared());
     let shared = shared_store.view();
-    if fleet.is_some() {
+    if has_cell {
         layers.all.push(Box::new(shared_store));
     }
     let services = Services::default();
@@ -167,16 +180,12 @@ pub(crate) fn begin(
     if has_services {
         begin_store(&mut core, kv::SYSTEM_NUMBER, now, &mut storage)?;
     }
-    if let Some(fleet) = fleet {
-        if let Some(storage) = &mut storage {
-            claim_for(&mut **storage, &fleet).map_err(|problem| StartError::Storage { problem })?;
-        }
+    if has_cell {
         begin_store(&mut core, kv::SHARED_NUMBER, now, &mut storage)?;
     }
     if operator.is_some() {
         begin_operator_records(&mut core, &layers.operator_keys, &mut storage)?;
     }
-    let has_cell = core.config().cell.is_some();
     let replicas = [
         (has_kv, kv::NUMBER),
         (has_cell, kv::SHARED_NUMBER),
@@ -229,24 +238,36 @@ fn begin_operator_records(
     Ok(())
 }
 
-/// Records which fleet a storage belongs to, so that a disk copied from test to production cannot bring its shared keys
-/// along.
-fn claim_for(storage: &mut dyn Storage, fleet: &str) -> Result<(), String> {
-    const ROW: &str = "fleet v1";
-    match storage.rows(cells::NUMBER)?.into_iter().find(|(key, _)| key == ROW) {
-        Some((_, owner)) if owner == fleet => Ok(()),
-        Some((_, owner)) => Err(format!(
-            "it contains the shared keys of the fleet {:?}, but this member belongs to {fleet:?}; configure the \
-             original fleet, or use a new data directory",
-            String::from_utf8_lossy(&owner)
-        )),
-        None => {
-            let row = Change::Put { key: ROW.into(), value: fleet.to_owned().into() };
+/// Records the storage's fleet and cell, and sets aside the data that must not enter that cell.
+fn claim_for_cell(
+    storage: &mut dyn Storage,
+    config: &Config,
+    voters: Option<&[String]>,
+) -> Result<(), String> {
+    let Plan { set_aside, changes, .. } = Plan::new(config, voters, |layer| storage.rows(layer))?;
+    let changes: Vec<_> = changes.into_iter().map(|(layer, changes)| Changes::new(layer, changes)).collect();
+    let Some(origin) = set_aside else {
+        if !changes.is_empty() {
             // A member must start even on a full disk, which the store reports. The next start retries this write.
-            _ = storage.write(&[Changes::new(cells::NUMBER, vec![row])]);
-            Ok(())
+            _ = storage.write(&changes);
         }
-    }
+        return Ok(());
+    };
+    let what = match &origin {
+        Origin::Cell(name) => format!("the store, topics and external services of cell {name}"),
+        Origin::FormerVoters => "the totally ordered messages of the undivided cluster's voters".to_owned(),
+        _ => "the store, topics and external services of another cell".to_owned(),
+    };
+    let cell = config.cell.as_ref().map_or("", |cell| &cell.name);
+    let copy = storage.set_aside(origin.label()).and_then(|copy| storage.write(&changes).map(|()| copy));
+    let copy = copy.map_err(|problem| {
+        format!(
+            "it contains {what}, which must be set aside before this member starts in cell {cell}, but {problem}; \
+             use a new data directory, or the previous cell setting"
+        )
+    })?;
+    tracing::warn!(target: "thane::serf", kind = "cell_data_set_aside", "this member is now in cell {cell}; {what} were set aside in {copy}");
+    Ok(())
 }
 
 fn tell(core: &mut RecordedNode, command: Input) -> Result<(), StartError> {

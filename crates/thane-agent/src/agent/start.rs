@@ -330,7 +330,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
     }
     let broadcast_timeout = settings.broadcast_timeout;
     let tuning = settings.tuning.clone();
-    builder = settings.with_cell(builder).services(settings.has_services());
+    builder = settings.with_cell(builder).cell_voters(&settings.order.0).services(settings.has_services());
     builder = builder.configure(move |config| {
         config.broadcast_timeout = broadcast_timeout;
         tuning.apply(config);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane::cells::{Answers, CELLS_MAX, Listing, Serving, service};
 use thane::{Error, ErrorCode, Member, MemberFilter, Node};
-use thane_wire::rpc::{CellEntry, ListCells};
+use thane_wire::rpc::{CellEntry, ListCells, RemoveCell};
 
 pub(crate) use self::json::Fleet;
 use super::access::Principal;
@@ -46,6 +46,15 @@ impl Operation for ListCells {
         (cell.name, cell.status, cell.age_ms) = (own, "own".to_owned(), 0);
         (cell.live, cell.failed) = (stats.live as u64, stats.failed as u64);
         Ok(entries.into_values().collect())
+    }
+}
+
+impl Operation for RemoveCell {
+    type Output = ();
+    const VIEW: View = View::Cells;
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        cx.node().cells().remove(&self.name).await
     }
 }
 

@@ -5,14 +5,22 @@ use std::time::Duration;
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
+use super::{Command, Run};
 use crate::api::cells::Fleet;
-use crate::client::{CellEntry, ListCells};
+use crate::client::{CellEntry, ListCells, RemoveCell};
 use crate::format::span;
 use crate::goflags::{FlagSet, Parsed};
 use crate::output::{Failure, Output};
 use crate::terminal::Style;
 
 const STATUS: usize = 1;
+
+pub(super) const COMMANDS: &[Command] = &[Command {
+    name: "remove",
+    synopsis: "Remove a cell that is permanently gone",
+    flags: remove_flags,
+    run: Run::Parsed(remove),
+}];
 
 pub(super) fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
@@ -49,6 +57,25 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         (column == STATUS && matches!(text, "silent" | "unreachable")).then_some(Style::Bad)
     };
     Ok(output.table(&rows, 0, style)?)
+}
+
+fn remove_flags() -> FlagSet {
+    with_connection(FlagSet::new(
+        "cells remove",
+        "cells remove [flags] NAME",
+        "Removes a cell from the directory of the whole fleet, so that commands to all cells and key changes no longer \
+         wait for it. A cell that still responds is not removed. A cell whose members have all left removes itself.",
+    ))
+    .mixed()
+    .example("thane cells remove us-2")
+}
+
+fn remove(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let [name] = parsed.args() else { return Err(Failure::Usage("Specify exactly one cell.")) };
+    let progress = Progress::start("checking that the cell is gone");
+    call(parsed, "removing the cell", &RemoveCell { name: name.clone() })?;
+    drop(progress);
+    Ok(output.line(&format!("Removed cell '{name}'."))?)
 }
 
 fn row(cell: &CellEntry) -> [String; 6] {

@@ -18,7 +18,7 @@ pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
         let what = format!("no update received for {}", span(Duration::from_secs(seconds)));
         let remedy = format!(
             "Check the cell's members and the network. If the cell is permanently gone, run 'thane \
-            kv -shared delete cells/{cell}'."
+            cells remove {cell}'."
         );
         Finding::new(Severity::Warning, "cell-silent", format!("cell {cell}"), what, remedy)
     });
@@ -109,7 +109,7 @@ mod tests {
             let diagnosis = [(section.to_owned(), [(key.to_owned(), value.to_owned())].into())].into();
             format!("{:?}", of_fleet(&View::new("", diagnosis, Vec::new())))
         };
-        assert!(found("cells_silent", "us", "7200").contains("delete cells/us"));
+        assert!(found("cells_silent", "us", "7200").contains("cells remove us"));
         assert!(found("cells_unreachable", "us", "it is closed; open it").contains("To fix this, open it."));
         assert!(found("cells_live", "us", "5001").contains("-cell=us/6"));
         assert_eq!(found("cells_live", "us", "5000"), "[]");

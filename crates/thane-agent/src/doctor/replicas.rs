@@ -42,7 +42,7 @@ const RECONNECT_MEMBERS: &str = "Check the network between this agent and the ot
 const OPERATOR_RECORDS_FULL: &str = "At the limit, no token or policy can be created. Expired tokens count too: revoke them, and \
                                    reuse long-lived tokens instead of creating many short-lived ones.";
 
-const REPLICAS: [Replica; 5] = [
+const REPLICAS: [Replica; 6] = [
     Replica {
         section: "replica_operator",
         name: "operator records",
@@ -105,6 +105,15 @@ const REPLICAS: [Replica; 5] = [
         capacities: &store_capacities(
             "At the limit, /v1/catalog/register fails. Find unused external nodes in /v1/catalog/nodes, and deregister them.",
         ),
+    },
+    Replica {
+        section: "replica_cells",
+        name: "directory of cells",
+        stale: ("cells-stale", Severity::Warning),
+        loading: "cells-loading",
+        reconnect: "Check this agent's seeds, and the network to the rest of its cell and to the other cells. Commands to all \
+                    cells and key changes fail while the directory is loading.",
+        capacities: &[],
     },
 ];
 

@@ -6,8 +6,9 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use serde::Serialize;
+use thane::Error;
 use thane::cells::Answers;
-use thane_wire::rpc::ListCells;
+use thane_wire::rpc::{ListCells, RemoveCell};
 
 use super::request::Request;
 use super::response::{Reply, document};
@@ -47,6 +48,14 @@ pub(super) async fn list(mut caller: Caller, request: Request) -> Reply {
     request.allow(&["cached"])?;
     let cells = caller.call(ListCells { pings: !request.flag("cached")? }).await;
     document(&Fleet::of(&cells?))
+}
+
+pub(super) async fn remove(mut caller: Caller, request: Request) -> Reply {
+    request.allow(&["cell"])?;
+    let [name] = <[String; 1]>::try_from(request.all("cell"))
+        .map_err(|_not_one| Error::invalid("specify exactly one cell, as in ?cell=us"))?;
+    caller.call(RemoveCell { name }).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 pub(super) async fn members(mut caller: Caller, request: Request) -> Reply {

@@ -82,6 +82,7 @@ const COUNTERPARTS: &[(&str, Counterpart)] = &[
     ("backup-upload", Routes(&["PUT backup", "PUT /v1/snapshot"])),
     ("backup-restore", Routes(&["PUT backup", "PUT /v1/snapshot"])),
     ("list-cells", Routes(&["GET cells"])),
+    ("remove-cell", Routes(&["DELETE cells"])),
     // For other commands, Consul's API has `?dc=`.
     ("ask-cells", Routes(&["GET cells/members", "POST cells/events/x"])),
 ];

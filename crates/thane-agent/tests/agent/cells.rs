@@ -114,6 +114,78 @@ fn a_cluster_is_divided_while_it_runs() {
     assert_eq!(succeeds(&rest, "members -status=alive").lines().count(), 2);
 }
 
+#[test]
+fn a_member_that_moves_sets_the_data_of_its_old_cell_aside() {
+    let folders = Folders::new("moved");
+    let data = format!("-data-dir={}", folders.of("mover"));
+    let us = agent("us", None, &["-cell=us", "-services"]);
+    let mover = agent("mover", Some(&us), &["-cell=eu", "-services", "-order-voters=mover", &data]);
+    succeeds(&us, "kv put db us");
+    for line in ["kv put db eu", "kv put paused yes", "topics create deploys", "services register -name=web"]
+    {
+        succeeds(&mover, line);
+    }
+    wait_for(&mover, "lock -wait=3s job echo held", "held\n");
+    succeeds(&mover, "kv -consistent put leader eu");
+    wait_for(&us, "cells", "2 cells");
+    succeeds(&mover, "leave");
+    mover.wait();
+
+    let mover = agent("mover", Some(&us), &["-cell=us", "-services", &data]);
+    mover.wait_for("of cell eu were set aside in");
+    wait_for(&us, "services", "web");
+    wait_for(&mover, "kv get db", "us\n");
+    fails(&mover, "kv get paused", "There is no key");
+    assert!(!succeeds(&mover, "topics").contains("deploys"));
+    // The last member of the old cell has left.
+    wait_for(&us, "cells", "1 cell");
+
+    let copy = format!("-data-dir={}/set-aside/eu.1", folders.of("mover"));
+    let old = agent("mover", None, &["-cell=eu", "-order-voters=mover", &copy]);
+    assert_eq!(succeeds(&old, "kv get db"), "eu\n");
+    wait_for(&old, "kv -consistent get leader", "eu\n");
+}
+
+#[test]
+fn a_cell_that_was_divided_off_gets_its_own_voters() {
+    let folders = Folders::new("own-voters");
+    let data = |name: &str| format!("-data-dir={}", folders.of(name));
+    let a = agent("a", None, &["-cell=eu", "-order-voters=a", &data("a")]);
+    let b = agent("b", Some(&a), &["-order-voters=a", &data("b")]);
+    succeeds(&b, "kv put color blue");
+    succeeds(&b, "topics create -order=total orders");
+    wait_for(&b, "lock -wait=3s job echo held", "held\n");
+    succeeds(&b, "publish orders first");
+    succeeds(&b, "leave");
+    b.wait();
+
+    let b = agent("b", Some(&a), &["-cell=us", "-order-voters=b", &data("b")]);
+    wait_for(&b, "lock -wait=3s job echo held", "held\n");
+    succeeds(&b, "publish orders second");
+    assert_eq!(succeeds(&b, "kv get color"), "blue\n");
+}
+
+#[test]
+fn a_rebuilt_seed_reaches_all_cells_and_a_dead_cell_can_be_removed() {
+    let handled = Scratch::new("rebuilt");
+    let mut seed = agent("seed", None, &["-cell=hq"]);
+    let handler = format!("-event-handler=user=cat >> {}", handled.path());
+    let mut shop = agent("shop", Some(&seed), &["-cell=shop", &handler]);
+    wait_for(&shop, "kv -shared get cells/hq", "root");
+    let bind = format!("-bind={}", seed.address("Bind addr"));
+    seed.kill();
+    let seed = agent("seed", None, &["-cell=hq", &bind]);
+    succeeds(&seed, "event -all-cells deploy v42");
+    handled.wait_for("v42");
+
+    fails(&seed, "cells remove shop", "is still running");
+    fails(&seed, "cells remove mars", "no cell is named");
+    shop.kill();
+    fails(&seed, "members -all-cells", "thane cells remove shop");
+    assert_eq!(succeeds(&seed, "cells remove shop"), "Removed cell 'shop'.\n");
+    succeeds(&seed, "event -all-cells deploy v43");
+}
+
 pub(crate) fn http(address: &str, request: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();

@@ -345,6 +345,8 @@ fn cluster(client: &mut Client, agent: &Served) {
                     200 PUT /v1/event/fire/deploy?node=a v43
                     200 GET /v1/event/list?name=deploy
                     200 GET /v1/thane/cells
+                    409 DELETE /v1/thane/cells?cell=eu
+                    404 DELETE /v1/thane/cells?cell=mars
                     200 GET /v1/thane/cells/members?cell=eu
                     404 GET /v1/thane/cells/members?cell=mars
                     200 POST /v1/thane/cells/events/deploy?cell=eu v44

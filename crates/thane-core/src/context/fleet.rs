@@ -1,5 +1,8 @@
 //! State that the node shares with the cells layer.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use super::Context;
 use super::streams::Purpose;
 use crate::api::output::{OpId, StreamId};
@@ -17,16 +20,24 @@ pub(crate) struct Fleet {
     pub(crate) quarantine_until: Time,
     /// Whether the current packet is quarantined, in which case replies carry no gossip.
     pub(crate) withholds_gossip: bool,
+    /// The sender of the last quarantined packet.
+    pub(crate) last_stranger: Option<SocketAddr>,
     /// Whether a seed or a join has led to another cell in the fleet.
     pub(crate) has_met_other_cell: bool,
     /// Whether that cell has responded to the request for the local cell's contacts.
     pub(crate) has_looked_up_cell: bool,
     /// Whether this member has found or created its cell, and has the directory.
     pub(crate) is_placed: bool,
+    /// Whether this member knows of another cell, or has given other cells enough time to contact it.
+    pub(crate) has_listened: bool,
+    /// Whether a leave has to wait, because the other cells have not learned yet that this cell is closed.
+    pub(crate) is_closing_cell: bool,
     /// Requests from the layer, which the node carries out at the end of the input.
     pub(crate) errands: Vec<Errand>,
-    /// The join in progress for an [`Errand::Join`].
-    pub(crate) joining: Option<OpId>,
+    /// The joins in progress for [`Errand::Join`], each with its targets.
+    pub(crate) joins: BTreeMap<OpId, Vec<Peer>>,
+    /// When the latest of these joins was requested.
+    pub(crate) last_join: Time,
     /// The stream that failed last, and why.
     pub(crate) last_fault: Option<(StreamId, StreamFault)>,
 }
@@ -43,9 +54,18 @@ pub(crate) enum StreamFault {
 #[derive(Debug)]
 pub(crate) enum Errand {
     /// Join these members, if they are still at their addresses.
-    Join(Vec<Peer>),
+    Join(Vec<Peer>, History),
+    /// Join the member at this address, if it is in the local cell.
+    JoinStranger(SocketAddr),
     /// Exchange state with a random member.
     Exchange,
+}
+
+/// How a member that is alone treats the user events of the members that it joins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum History {
+    Skip,
+    Deliver,
 }
 
 impl Context {
@@ -82,6 +102,7 @@ impl Context {
 impl Fleet {
     /// Returns whether a join requested by the cells layer is pending.
     pub(crate) fn is_joining(&self) -> bool {
-        self.joining.is_some() || self.errands.iter().any(|errand| matches!(errand, Errand::Join(_)))
+        !self.joins.is_empty()
+            || self.errands.iter().any(|errand| matches!(errand, Errand::Join(..) | Errand::JoinStranger(_)))
     }
 }

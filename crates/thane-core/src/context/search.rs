@@ -63,7 +63,8 @@ pub(crate) struct Progress {
     pub(crate) deadline: Option<Time>,
     /// Whether an attempt has failed.
     pub(crate) has_failed: bool,
-    /// Set if a seed was in another cell, until this member has been placed in the fleet.
+    /// Set if a seed was in another cell, until this member has been placed in the fleet. Also set while other cells
+    /// may still contact this one.
     pub(crate) placing: Option<Placing>,
 }
 
@@ -76,6 +77,15 @@ pub(crate) enum Placing {
 }
 
 impl Context {
+    /// Whether a seed may still lead to other members, or this node is alone because none has responded.
+    pub(crate) fn misses_seeds(&self) -> bool {
+        match self.search.seeds {
+            Attempt::Pending { deadline } if self.now < deadline => true,
+            Attempt::Pending { .. } | Attempt::Failed => self.has_seeds && !self.detector_has_company(),
+            Attempt::NotConfigured | Attempt::Succeeded => false,
+        }
+    }
+
     pub(crate) fn search_progress(&self) -> Progress {
         let (Search { seeds, rejoin, .. }, fleet) = (&self.search, &self.fleet);
         let placing = if fleet.has_looked_up_cell && !fleet.is_joining() {
@@ -83,11 +93,12 @@ impl Context {
         } else {
             Placing::FindingCell
         };
+        let listening = (self.config.cell.is_some() && !fleet.has_listened).then_some(Placing::FindingFleet);
         Progress {
             deadline: seeds.deadline().max(rejoin.deadline()),
             // A seed in another cell rejects the join, but it was reached.
             has_failed: [seeds, rejoin].contains(&&Attempt::Failed) && !fleet.has_met_other_cell,
-            placing: (fleet.has_met_other_cell && !fleet.is_placed).then_some(placing),
+            placing: (fleet.has_met_other_cell && !fleet.is_placed).then_some(placing).or(listening),
         }
     }
 }

@@ -6,12 +6,19 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::LayerContext;
+use crate::api::member::Status;
 use crate::api::output::StreamId;
 use crate::context::LifeState;
-use crate::context::fleet::{Errand, Fleet, StreamFault};
+use crate::context::fleet::{Errand, Fleet, History, StreamFault};
 use crate::context::streams::Purpose;
+use crate::membership::cell::is_gateway;
 use crate::membership::entry::Entry;
 use crate::snapshot::Peer;
+
+/// A join that has taken this long is probably waiting for machines that are gone, so another one may start.
+const JOIN_STALL: Duration = Duration::from_secs(2);
+/// Maximum number of concurrent joins.
+const JOINS_MAX: usize = 8;
 
 impl LayerContext<'_> {
     pub(crate) fn fleet(&mut self) -> &mut Fleet {
@@ -61,11 +68,43 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Asks the node to join these members, unless a previous request is still running.
-    pub(crate) fn join(&mut self, peers: Vec<Peer>) {
-        if !peers.is_empty() && !self.is_joining() {
-            self.cx.fleet.errands.push(Errand::Join(peers));
+    /// Asks the node to join those of these members that it is not trying already.
+    pub(crate) fn join(&mut self, mut peers: Vec<Peer>, history: History) {
+        peers.retain(|peer| !self.cx.fleet.joins.values().any(|targets| targets.contains(peer)));
+        if !peers.is_empty() && self.cx.fleet.joins.len() < JOINS_MAX {
+            self.cx.fleet.last_join = self.cx.now;
+            self.cx.fleet.errands.push(Errand::Join(peers, history));
         }
+    }
+
+    /// Asks the node to join the last unknown peer that has sent it a packet, which may remember it from an earlier run.
+    pub(crate) fn join_stranger(&mut self) {
+        if !self.is_joining()
+            && let Some(addr) = self.cx.fleet.last_stranger.take()
+        {
+            self.cx.fleet.last_join = self.cx.now;
+            self.cx.fleet.errands.push(Errand::JoinStranger(addr));
+        }
+    }
+
+    /// The gateways that have failed or left, if the cell has no live gateway.
+    pub(crate) fn lost_gateways(&self) -> Vec<Peer> {
+        let entries = self.cx.table.iter().map(|(_, entry)| entry);
+        let gateways: Vec<_> =
+            entries.filter(|entry| entry.status.is_some() && is_gateway(&entry.meta)).collect();
+        let is_cut_off = !gateways.iter().any(|entry| entry.is_live());
+        let lost = gateways.into_iter().filter(|_| is_cut_off);
+        lost.map(|entry| Peer { name: entry.name.clone(), addr: entry.addr() }).collect()
+    }
+
+    /// Whether all earlier joins have ended or stalled.
+    pub(crate) fn may_join(&self) -> bool {
+        let fleet = &self.cx.fleet;
+        !fleet.is_joining() || self.cx.now.since(fleet.last_join) >= JOIN_STALL
+    }
+
+    pub(crate) fn misses_seeds(&self) -> bool {
+        self.cx.misses_seeds()
     }
 
     pub(crate) fn is_joining(&self) -> bool {
@@ -90,6 +129,18 @@ impl LayerContext<'_> {
     pub(crate) fn is_present(&self, peer: &Peer) -> bool {
         let entry = self.cx.table.find(&peer.name).map(|id| &self.cx.table[id]);
         entry.is_some_and(Entry::is_live)
+    }
+
+    /// Whether this peer is a live member with the same address.
+    pub(crate) fn is_present_at(&self, peer: &Peer) -> bool {
+        let entry = self.cx.table.find(&peer.name).map(|id| &self.cx.table[id]);
+        entry.is_some_and(|entry| entry.is_live() && entry.addr() == peer.addr)
+    }
+
+    /// Whether every other member has left or is leaving.
+    pub(crate) fn have_all_others_left(&self) -> bool {
+        let stays = |entry: &Entry| matches!(entry.status, Some(Status::Alive | Status::Failed));
+        self.cx.table.iter().all(|(id, entry)| id == self.cx.own || !stays(entry))
     }
 
     /// Whether there is a member of this name, in any status.

@@ -6,6 +6,9 @@
 //! | `directory` | the summaries, which are keys of the [shared store](crate::kv::Kv::shared) |
 //! | `roster` | the members that represent a cell: its contacts, and the writer of its summary |
 //! | `placement` | finding or creating the local cell, healing it, and keeping its summary current |
+//! | `readiness` | whether a member that has just started knows its whole cell, and the whole fleet |
+//! | `root_watch` | frequent contact with the cells that have no seed in another cell |
+//! | `closing` | removing the cell from the directory when its last member leaves |
 //! | `federation` | anti-entropy of the shared store between cells |
 //! | `outbound`, `inbound` | calls to and from other cells, executed at most once |
 //! | `link`, `quota` | the lasting streams that carry those calls, and their limits |
@@ -13,6 +16,7 @@
 //!
 //! Cells communicate only over streams. The node itself keeps them apart, in `node/cell_guard.rs`.
 
+mod closing;
 mod directory;
 mod federation;
 mod inbound;
@@ -22,6 +26,8 @@ mod messages;
 mod outbound;
 mod placement;
 mod quota;
+mod readiness;
+mod root_watch;
 mod roster;
 
 use std::any::Any;
@@ -32,6 +38,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::wire;
 
+use self::closing::Closing;
 pub use self::directory::{Directory, LEASE, Listing, RENEW_AFTER, SILENT_AFTER, Summary};
 use self::federation::Federation;
 use self::inbound::Inbound;
@@ -42,10 +49,13 @@ pub use self::messages::{CallError, Command, Notification, PING, Pong, Request, 
 pub use self::outbound::Distance;
 use self::outbound::{Caller, Delivery, Outbound};
 use self::placement::Placement;
+use self::readiness::Readiness;
+use self::root_watch::RootWatch;
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Layer, LayerContext, Talk};
 use crate::layers::kv::{self, Kv};
+pub(crate) use crate::membership::cell::is_name;
 pub use crate::membership::cell::{CELL_TAG, CELLS_MAX, Cell, CellError, GATEWAY_TAG};
 
 /// The former name of [`Notification`].
@@ -68,6 +78,8 @@ mod timer {
     pub(super) const CALLS: u64 = 2;
     pub(super) const KEEP_ALIVE: u64 = 3;
     pub(super) const MASS_FAILURE: u64 = 4;
+    pub(super) const ROOT_WATCH: u64 = 10;
+    pub(super) const CLOSING: u64 = 11;
     pub(super) const FLUSH: u64 = 20;
 }
 
@@ -92,6 +104,9 @@ pub struct Links {
 pub(crate) struct Cells {
     own: Cell,
     placement: Placement,
+    readiness: Readiness,
+    root_watch: RootWatch,
+    closing: Closing,
     federation: Federation,
     outbound: Outbound,
     inbound: Inbound,
@@ -105,6 +120,9 @@ impl Cells {
         Self {
             own,
             placement: Placement::default(),
+            readiness: Readiness::default(),
+            root_watch: RootWatch::default(),
+            closing: Closing::default(),
             federation: Federation::default(),
             outbound: Outbound::default(),
             inbound: Inbound::default(),
@@ -177,6 +195,8 @@ impl Layer for Cells {
     fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
         match timer {
             timer::REVIEW => self.review(cx),
+            timer::ROOT_WATCH => self.visit_roots(cx),
+            timer::CLOSING => self.close_cell(cx),
             timer::FEDERATE => self.federate(cx),
             timer::CALLS => self.calls_due(cx),
             timer::FLUSH => {}
@@ -208,6 +228,9 @@ impl Layer for Cells {
         }
         if !matches!(event, Event::Suspected(_) | Event::Refuted(_)) {
             self.placement.review_soon(cx);
+        }
+        if !cx.is_alive() {
+            self.close_cell(cx);
         }
     }
 

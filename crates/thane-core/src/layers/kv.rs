@@ -42,6 +42,7 @@ use self::contents::Contents;
 pub use self::entry::{Entry, Value};
 use self::identity::Identity;
 pub(crate) use self::messages::Digests;
+pub(crate) use self::persistence::{persisted_values, remove_all};
 use self::replica::Replica;
 pub use self::shared::DIRECTORY_PREFIX;
 use self::shared::Scope;

@@ -36,6 +36,7 @@ use bytes::Bytes;
 use self::command::ServicesCommand;
 use self::contents::Contents;
 use self::freshness::CATALOG;
+pub(crate) use self::persistence::remove_external_records;
 use self::replica::Replica;
 pub use self::view::{Change, View};
 use crate::api::event::Event;

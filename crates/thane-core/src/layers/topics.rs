@@ -30,6 +30,7 @@ mod messages;
 mod optimistic;
 mod persistence;
 mod registry;
+mod relocation;
 mod rollback;
 pub mod settings;
 mod version_vector;
@@ -63,6 +64,9 @@ use self::messages::{DO_NOT_FORWARD, MessageRange, Packet, Part};
 use self::optimistic::EarlyBatches;
 use self::persistence::Persistence;
 use self::registry::{Change, Definition, Registry, Used};
+pub(crate) use self::relocation::{
+    persisted_members, persisted_voters, remove_all_but_own_key, remove_authority,
+};
 use self::settings::{Settings, Token};
 pub use self::version_vector::{PortableCursor, VersionVector};
 use crate::api::measure::Measure;

@@ -15,9 +15,9 @@ use thane_wire::gossip::{Alive, Dead, Message, ip_bytes};
 use thane_wire::packet::Checksum;
 use thane_wire::stream::{self, PushPull, Role};
 
-use super::Node;
 use super::anti_entropy::encode_record;
 use super::serf::Serf;
+use super::{Node, Replay};
 use crate::api::delegate::{Candidate, Veto};
 use crate::api::event::{Cause, Path};
 use crate::api::member::{State, Status};
@@ -36,6 +36,12 @@ impl Node {
     /// automatically.
     pub fn has_met_other_cell(&self) -> bool {
         self.cx.fleet.has_met_other_cell
+    }
+
+    /// Acts as if a seed had led to another cell, for simulations that start with a running fleet.
+    #[doc(hidden)]
+    pub fn assume_other_cell_met(&mut self) {
+        self.cx.fleet.has_met_other_cell = true;
     }
 
     /// Returns whether this node has found or created its cell, and has copied the cell directory if there is one.
@@ -152,7 +158,7 @@ impl Node {
 
     /// Checks that a contact joined by the cells layer still has a cell. It may have moved to a cluster without cells.
     pub(super) fn check_contact(&self, remote: &PushPull, op: Option<OpId>) -> Result<(), Veto> {
-        let is_contact = op.is_some() && op == self.cx.fleet.joining;
+        let is_contact = op.is_some_and(|op| self.cx.fleet.joins.contains_key(&op));
         if is_contact && self.others_in(remote).any(|it| CellId::announced(it.meta).is_none()) {
             return Err(Veto::new("it no longer belongs to a cell"));
         }
@@ -233,6 +239,7 @@ impl Node {
             return false;
         }
         self.cx.counters.cell_packets_quarantined += 1;
+        self.cx.fleet.last_stranger = Some(from);
         if messages.iter().flatten().any(|message| matches!(message, Message::ShortPing(_))) {
             let entry = &self.cx.table[self.cx.own];
             let ((addr, addr_len), mut message) = (ip_bytes(entry.ip), Vec::new());
@@ -257,7 +264,16 @@ impl Node {
         for errand in std::mem::take(&mut self.cx.fleet.errands) {
             match errand {
                 Errand::Exchange => self.push_pull_with_somebody(),
-                Errand::Join(peers) => self.cx.fleet.joining = self.start_join_by_name(&peers).ok(),
+                Errand::JoinStranger(addr) => {
+                    if let Ok(op) = self.start_join(&[addr], Replay::Ignore) {
+                        self.cx.fleet.joins.insert(op, Vec::new());
+                    }
+                }
+                Errand::Join(peers, history) => {
+                    if let Ok(op) = self.start_join_by_name(&peers, history) {
+                        self.cx.fleet.joins.insert(op, peers);
+                    }
+                }
             }
         }
     }

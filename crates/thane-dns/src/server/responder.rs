@@ -10,7 +10,7 @@ use thane::Node;
 use thane::cells::Cells;
 use thane::services::prepared::{Origin, PreparedQueries};
 use thane::services::{Catalog, Index};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{RequestCounts, datacenters, prepared};
 use crate::lookup;
@@ -53,7 +53,7 @@ pub(super) enum Next {
 /// A query whose response has to wait.
 #[derive(Debug)]
 pub(super) enum Unfinished {
-    /// The catalog is loading.
+    /// The catalog or the directory of cells is loading.
     Loading { query: Query, question: Vec<u8> },
     /// The question is for another cell.
     Cell { query: Query, question: Vec<u8>, cells: Cells, cell: String },
@@ -90,14 +90,16 @@ impl Responder {
         };
         if let Some(cells) = self.cells.as_ref().filter(|cells| cells.own().is_some())
             && let Some(cell) = other_datacenter(&query.name, &self.zone)
-            && cells.get(&cell).is_some()
         {
-            return Next::Ask(Box::new(Unfinished::Cell {
-                query,
-                question: question.to_vec(),
-                cells: cells.clone(),
-                cell,
-            }));
+            // Check this first, because the cell may arrive in between.
+            let is_loaded = cells.ensure_loaded().is_ok();
+            if cells.get(&cell).is_some() {
+                let (question, cells) = (question.to_vec(), cells.clone());
+                return Next::Ask(Box::new(Unfinished::Cell { query, question, cells, cell }));
+            }
+            if !is_loaded {
+                return Next::Ask(Box::new(Unfinished::Loading { query, question: question.to_vec() }));
+            }
         }
         let reply = match self.catalog.read_loaded() {
             Ok(index) => lookup::reply(&query, &index, &self.zone, self.turns.next(&query)),
@@ -136,9 +138,25 @@ impl Responder {
         Next::Answer(reply.encode(&query, &self.zone))
     }
 
+    /// Waits for the views that a query needs, and returns whether they have loaded in time.
+    async fn load(&self, query: &Query) -> bool {
+        let (patience, begun) = (self.zone.settings.patience, Instant::now());
+        if let Some(cells) = &self.cells
+            && let Some(cell) = other_datacenter(&query.name, &self.zone)
+        {
+            let is_loaded = cells.loaded_within(patience).await.is_ok();
+            if cells.get(&cell).is_some() {
+                return true;
+            } else if !is_loaded {
+                return false;
+            }
+        }
+        self.catalog.loaded_within(patience.saturating_sub(begun.elapsed())).await.is_ok()
+    }
+
     pub(super) async fn finish(&self, mut unfinished: Unfinished, origin: Origin) -> Vec<u8> {
         if let Unfinished::Loading { query, question } = &unfinished
-            && self.catalog.loaded_within(self.zone.settings.patience).await.is_ok()
+            && self.load(query).await
         {
             match self.begin(question, query.transport()) {
                 Next::Answer(answer) => return answer,

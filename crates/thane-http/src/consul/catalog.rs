@@ -40,7 +40,7 @@ pub(crate) fn routes() -> Router<Api> {
 }
 
 async fn datacenters(State(api): State<Api>) -> Result<Response, ApiError> {
-    blocking::json(&api.datacenters())
+    blocking::json(&api.datacenters().await?)
 }
 
 /// Hashes the fields of a node that `catalog/nodes` returns.

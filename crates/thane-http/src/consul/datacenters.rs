@@ -79,10 +79,25 @@ pub(super) async fn get(
 
 impl Api {
     /// Lists the datacenters with the local one first, because Consul lists the nearest first.
-    pub(crate) fn datacenters(&self) -> Vec<String> {
+    pub(crate) async fn datacenters(&self) -> Result<Vec<String>, ApiError> {
+        self.node().cells().loaded().await.map_err(|loading| ApiError::internal(loading.to_string()))?;
         let own = &self.settings().datacenter;
         let others = self.node().cells().list().into_iter().map(|it| it.name).filter(|name| name != own);
-        [own.clone()].into_iter().chain(others).collect()
+        Ok([own.clone()].into_iter().chain(others).collect())
+    }
+
+    /// Waits for the directory of cells if a request names a datacenter that is not in it yet.
+    pub(crate) async fn find_datacenter(&self, params: &Params) -> Result<(), ApiError> {
+        let name = params.get("dc").filter(|name| !name.is_empty() && *name != self.settings().datacenter);
+        let Some(name) = name else { return Ok(()) };
+        let cells = self.node().cells();
+        if cells.get(name).is_none()
+            && let Err(loading) = Box::pin(cells.loaded()).await
+            && cells.get(name).is_none()
+        {
+            return Err(ApiError::internal(format!("No path to datacenter: {loading}")));
+        }
+        Ok(())
     }
 
     /// The other cell that has to answer a request, if any.

@@ -66,6 +66,9 @@ impl Site {
         let method = parts.method.clone();
         let is_api = parts.uri.path().starts_with("/v1/");
         let params = Params::parse(parts.uri.query().filter(|_| is_api).unwrap_or_default());
+        if let Err(loading) = api.find_datacenter(&params).await {
+            return loading.into_response();
+        }
         let common = match CommonParams::read(api, parts.uri.path(), &params) {
             Ok(common) => common,
             Err(refused) => return refused.into_response(),

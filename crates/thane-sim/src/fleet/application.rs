@@ -135,6 +135,27 @@ impl Fleet {
         Ok(Reach { delays, missed })
     }
 
+    /// Asks one cell whether it has a member with this name. Returns `None` if the call fails.
+    pub(super) fn is_member_of(
+        &mut self,
+        from: HostId,
+        cell: usize,
+        member: &str,
+    ) -> Result<Option<bool>, Violation> {
+        self.next_call += 1;
+        let (id, cell) = (self.next_call, cell_name(cell));
+        let request = Request {
+            cell: cell.clone(),
+            service: FIND,
+            body: member.to_owned().into(),
+            retry_for: Duration::ZERO,
+        };
+        self.command(from, &Command::Call { id, request });
+        self.run_for(super::CHECK_PERIOD);
+        self.wait_for_calls(&[(id, cell)])?;
+        Ok(self.calls[&id].answer.as_ref().ok().map(|addr| !addr.is_empty()))
+    }
+
     /// Searches all cells for the member with this name.
     ///
     /// # Errors

@@ -20,13 +20,15 @@ const HANDSHAKE_BYTES: u64 = 7 * SEGMENT_BYTES as u64;
 /// A guarantee that cells provide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Promise {
-    /// No member lists a member of another cell.
+    /// No member lists a member of another cell, or has its store.
     StaysApart,
     /// An event reaches every live member exactly once, unless the sender reports the member's cell as missed.
     DeliversOnce,
-    /// A failure in one cell affects other cells only through its summary. No packet leaves a cell.
+    /// A failure in one cell affects other cells only through its summary. No packet leaves a cell, and no contact
+    /// responds for a cell that it has not found.
     ContainsTrouble,
-    /// Separated cells, and separated parts of a cell, find each other again.
+    /// Separated cells, and separated parts of a cell, find each other again. A loaded directory lists exactly the cells
+    /// that exist, with their true ages.
     FindsOthers,
     /// Shared keys converge within ten seconds of a change.
     SharesKeys,

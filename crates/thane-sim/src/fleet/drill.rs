@@ -5,6 +5,7 @@ use std::time::Duration;
 use thane_core::Replay;
 use thane_core::kv::command::Action;
 
+use super::operations::{CLOCK_ERROR, Heritage};
 use super::{Fleet, Promise, Shape, Violation, cell_name, cell_numbered};
 use crate::network::LinkFault;
 use crate::world::{Crash, HostId};
@@ -34,7 +35,7 @@ pub enum Fault {
     CellDivided,
     /// All members start within a second, so each cell is founded several times.
     FoundedTwice,
-    /// Members restart in another cell without leaving first, and keep their snapshots.
+    /// Members restart in another cell without leaving first, and keep their snapshots and stores.
     MembersMove,
     /// Addresses are reassigned to new members of another cell.
     AddressesReused,
@@ -46,11 +47,23 @@ pub enum Fault {
     ContactDefects,
     /// A firewall allows only gateways to connect out, and one gateway crashes.
     GatewaysOnly,
+    /// The only seed restarts without its data, alone or with its whole cell.
+    SeedRebuilt,
+    /// All machines of a cell are replaced by new ones, which start a few seconds apart.
+    CellReplaced,
+    /// All machines of a cell restart at new addresses, with their names and disks.
+    CellRenumbered,
+    /// A cell's only gateway restarts, and has no seed in its own cell.
+    GatewayRestarts,
+    /// The wall clocks of one cell are two hours off, and members restart from their disks.
+    ClocksWrong,
+    /// All members of a cell leave.
+    CellCloses,
 }
 
 impl Fault {
     /// The faults that take minutes of virtual time.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 20] = [
         Self::MostEnd(Crash::Process),
         Self::MostEnd(Crash::Machine),
         Self::ContactsEnd,
@@ -65,6 +78,12 @@ impl Fault {
         Self::SeedOfOtherFleet,
         Self::GatewaysOnly,
         Self::ContactDefects,
+        Self::SeedRebuilt,
+        Self::CellReplaced,
+        Self::CellRenumbered,
+        Self::GatewayRestarts,
+        Self::ClocksWrong,
+        Self::CellCloses,
     ];
 
     /// Maps a seed to a fault. Consecutive seeds cycle through all faults.
@@ -78,21 +97,37 @@ impl Fault {
 /// # Errors
 /// Returns the first violation of a guarantee.
 pub fn drill(seed: u64, shape: Shape, fault: Fault) -> Result<(), Violation> {
+    drill_with_bug(seed, shape, fault, |_| ())
+}
+
+/// Like [`drill`], but calls `plant` just before the fault, to show that a checker detects the bug that it plants.
+///
+/// # Errors
+/// Returns the first violation of a guarantee.
+pub fn drill_with_bug(
+    seed: u64,
+    shape: Shape,
+    fault: Fault,
+    plant: impl FnOnce(&mut Fleet),
+) -> Result<(), Violation> {
     let mut fleet = Fleet::new(seed, shape, |config, place| match (fault, &mut config.cell) {
         (Fault::GatewaysOnly, Some(cell)) => cell.is_gateway = place < GATEWAYS,
+        (Fault::GatewayRestarts, Some(cell)) => cell.is_gateway = place == 0,
+        (Fault::MembersMove, _) => config.kv = true,
         (Fault::WrongJoins, cell) if place % 2 == 1 => *cell = None,
         (Fault::FleetDivided(span), _) if span > LAN_PACE_MAX => config.probe_interval = 10 * MINUTE,
         _ => {}
     });
-    if fault == Fault::MembersMove {
+    if matches!(fault, Fault::MembersMove | Fault::CellRenumbered | Fault::ClocksWrong) {
         fleet.world.hosts().for_each(|host| fleet.world.add_disk(host, false));
     }
     if fault == Fault::FoundedTwice {
         fleet.start_cold(Duration::from_secs(1));
     } else {
-        fleet.start_warm(|_| ());
+        fleet.start_for(fault)?;
         let calm = fleet.rng.span(Duration::from_secs(5), Duration::from_secs(80));
         fleet.run_for(calm);
+        plant(&mut fleet);
         fleet.befall(fault)?;
     }
     fleet.become_whole(WHOLE_WITHIN)?;
@@ -106,6 +141,27 @@ pub fn drill(seed: u64, shape: Shape, fault: Fault) -> Result<(), Violation> {
 }
 
 impl Fleet {
+    /// Starts the fleet. It starts cold if the fault depends on the seeds, or on a directory that is on disk.
+    fn start_for(&mut self, fault: Fault) -> Result<(), Violation> {
+        match fault {
+            Fault::SeedRebuilt => self.seeds.truncate(1),
+            Fault::ClocksWrong => {
+                let error = [CLOCK_ERROR, -CLOCK_ERROR][self.rng.below(2)];
+                self.hosts_of(1).into_iter().for_each(|host| self.world.set_wall_clock(host, error));
+            }
+            Fault::CellRenumbered => {}
+            _ => {
+                self.start_warm(|_| ());
+                if fault == Fault::MembersMove {
+                    self.fill_stores();
+                }
+                return Ok(());
+            }
+        }
+        self.start_cold(Duration::from_secs(10));
+        self.become_whole(WHOLE_WITHIN).map(drop)
+    }
+
     fn befall(&mut self, fault: Fault) -> Result<(), Violation> {
         let cells = self.shape.cells;
         let cell = self.rng.below(cells);
@@ -140,6 +196,7 @@ impl Fleet {
                 for host in some_contacts {
                     self.move_to(*host, other, fault);
                 }
+                self.keep_stores_apart(cell, other)?;
                 return self.deliver(event).map(drop);
             }
             Fault::WrongJoins => self.join_wrongly(),
@@ -152,6 +209,19 @@ impl Fleet {
             }
             Fault::ContactDefects => self.defect(contacts[0])?,
             Fault::FoundedTwice => {}
+            Fault::SeedRebuilt => self.rebuild_seed()?,
+            Fault::CellReplaced => self.replace_cell(cell, self.hosts_of(other)[0], Heritage::Nothing)?,
+            Fault::CellRenumbered => {
+                self.replace_cell(cell, self.hosts_of(other)[0], Heritage::NamesAndDisks)?;
+            }
+            Fault::GatewayRestarts => {
+                self.world.network.firewalled = hosts[1..].iter().copied().collect();
+                self.restart_gateway(cell, self.hosts_of(other)[0])?;
+            }
+            Fault::ClocksWrong => {
+                self.restart_with_wrong_clocks([0, 1].map(|cell| self.hosts_of(cell)[1]))?;
+            }
+            Fault::CellCloses => self.close_cell(cell)?,
         }
         self.reach().map(drop)
     }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use thane_core::cells::{self, CELL_TAG, Directory};
 use thane_core::kv::command::Action;
 use thane_core::{Event, Output, Replay, Time};
-use thane_sim::fleet::{Fault, Fleet, Promise, Shape, Violation, drill};
+use thane_sim::fleet::{Fault, Fleet, Promise, Shape, Violation, drill, drill_with_bug};
 use thane_sim::{Crash, HostId, ProcessId, Saboteur};
 
 const SMALL: Shape = Shape { cells: 4, members: 10 };
+const TINY: Shape = Shape { cells: 2, members: 4 };
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn running(shape: Shape) -> Fleet {
@@ -126,6 +127,8 @@ enum Bug {
     WritesNothing,
     /// After each call, sends no packets until this time.
     BlocksOnCalls(Time),
+    /// Looks up a different name than the caller has sent.
+    MisreadsCalls,
 }
 
 impl Saboteur for Bug {
@@ -136,6 +139,10 @@ impl Saboteur for Bug {
             | (Self::WritesNothing, Output::Write { .. }) => vec![],
             (Self::GossipsTo(to), Output::Send { packet, .. }) => {
                 vec![Output::Send { to: *to, packet: packet.clone() }, output]
+            }
+            (Self::MisreadsCalls, Output::Told { layer: cells::NUMBER, what }) => {
+                let what = [&what[..what.len() - 1], b"?"].concat().into();
+                vec![Output::Told { layer: cells::NUMBER, what }]
             }
             (Self::BlocksOnCalls(until), Output::Send { .. }) if at < *until => vec![],
             (Self::BlocksOnCalls(until), Output::Told { .. }) => {
@@ -171,6 +178,64 @@ fn planted_bugs_break_their_promises() {
         (Bug::BlocksOnCalls(Time::ZERO), Promise::ProbesOnTime),
     ] {
         assert_eq!(use_with(bug).map_err(|it| it.promise), Err(promise), "{bug:?}");
+    }
+}
+
+fn sabotage_from(first_cell: usize, bug: Bug) -> impl FnOnce(&mut Fleet) {
+    move |fleet| {
+        for host in (first_cell..TINY.cells).flat_map(|cell| fleet.hosts_of(cell)).collect::<Vec<_>>() {
+            fleet.world.sabotage(host, bug);
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
+fn ordinary_operations_lose_nothing_in_a_tiny_fleet() {
+    use Fault::{
+        CellCloses, CellRenumbered, CellReplaced, ClocksWrong, GatewayRestarts, MembersMove, SeedRebuilt,
+    };
+    for fault in
+        [MembersMove, SeedRebuilt, CellReplaced, CellRenumbered, GatewayRestarts, ClocksWrong, CellCloses]
+    {
+        for seed in 0..8 {
+            assert_eq!(drill(seed, TINY, fault), Ok(()), "{fault:?} with seed {seed}");
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
+fn planted_bugs_in_ordinary_operations_are_caught() {
+    type Plant = Box<dyn FnOnce(&mut Fleet)>;
+    let forget_cell = |fleet: &mut Fleet| {
+        for host in fleet.world.hosts() {
+            fleet.world.rows(host).of(cells::NUMBER).clear();
+        }
+    };
+    let trust_wall_clock = |fleet: &mut Fleet| {
+        for host in fleet.world.hosts() {
+            fleet.world.set_wall_clock(host, 9 * 3_600_000);
+        }
+    };
+    let cases: [(Fault, Plant, &str); 6] = [
+        (Fault::MembersMove, Box::new(forget_cell), "has the store of"),
+        (Fault::SeedRebuilt, Box::new(sabotage_from(1, Bug::WritesNothing)), "lists the fleet without"),
+        (Fault::CellReplaced, Box::new(sabotage_from(0, Bug::SwallowsEvents)), "its cell is not named"),
+        (
+            Fault::GatewayRestarts,
+            Box::new(sabotage_from(0, Bug::MisreadsCalls)),
+            "reports that it has no member",
+        ),
+        (Fault::ClocksWrong, Box::new(trust_wall_clock), "has not heard of"),
+        (Fault::CellCloses, Box::new(sabotage_from(0, Bug::WritesNothing)), "whose members have left"),
+    ];
+    for (fault, plant, evidence) in cases {
+        let verdict = drill_with_bug(1, TINY, fault, plant);
+        assert!(
+            verdict.as_ref().is_err_and(|violation| violation.what.contains(evidence)),
+            "{fault:?}: {verdict:?}"
+        );
     }
 }
 

@@ -11,6 +11,13 @@ pub struct ListCells {
     pub pings: bool,
 }
 
+/// Removes a cell that is permanently gone from the directory.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RemoveCell {
+    /// The cell's name.
+    pub name: String,
+}
+
 /// A cell of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CellEntry {
@@ -85,6 +92,7 @@ impl<C: Wire> Wire for Shared<C> {
 
 wire! {
     map ListCells { pings: "Ping" }
+    map RemoveCell { name: "Name" }
     map CellEntry {
         age_ms: "Age", contacts: "Contacts", failed: "Failed", live: "Live", name: "Name",
         round_trip_ns: "RoundTrip", status: "Status",

@@ -7,8 +7,8 @@ use super::backup::{
     UploadBackup,
 };
 use super::cells::{
-    AskCells, CellAnswers, CellEntry, ListCells, ReadSharedKeys, SharedKeysStatus, WatchSharedKeys,
-    WriteSharedKeys,
+    AskCells, CellAnswers, CellEntry, ListCells, ReadSharedKeys, RemoveCell, SharedKeysStatus,
+    WatchSharedKeys, WriteSharedKeys,
 };
 use super::consistent::{
     ChangeSession, ConsistentKey, ListSessions, LockTaken, ReadConsistentKeys, SessionEntry, TakeLock,
@@ -200,6 +200,7 @@ commands! {
     "page-address"        PageAddress       -> String as "URL";
     "list-cells"          ListCells         -> Vec<CellEntry> as "Cells", Long;
     "ask-cells"           AskCells          -> CellAnswers, Long;
+    "remove-cell"         RemoveCell        -> (), Long;
     "shared-read"         ReadSharedKeys    -> Vec<KeyEntry> as "Entries";
     "shared-write"        WriteSharedKeys   -> Written, Long;
     "shared-watch"        WatchSharedKeys   -> KeyUpdates, Long;

@@ -42,7 +42,7 @@ pub(super) fn flags() -> FlagSet {
     .int("faults", 0, "Run this many fault scenarios instead, each generated from a seed.")
     .example("thane sim fleet")
     .example("thane sim fleet -cells=20 -members=500 -end=80")
-    .example("thane sim fleet -faults=28")
+    .example("thane sim fleet -faults=40")
 }
 
 impl From<Violation> for Failure {

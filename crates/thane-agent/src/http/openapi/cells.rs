@@ -7,7 +7,7 @@ use thane_http::openapi::{Document, Operation};
 
 use super::events::user_event;
 use super::members::member_filters;
-use super::{TEXT, common};
+use super::{TEXT, common, no_content};
 
 pub(super) fn describe(api: &mut Document) {
     api.group("thane-cells", "Requests that span the cells of a fleet. Requires `-cell`.", |operation| {
@@ -16,6 +16,11 @@ pub(super) fn describe(api: &mut Document) {
     api.get("/v1/thane/cells", "List cells")
         .query("cached", boolean(), "Report what the agent already knows instead of pinging each cell.")
         .returns(named("Fleet"));
+    api.delete("/v1/thane/cells", "Remove a cell that is permanently gone")
+        .details("A cell that still responds is not removed.")
+        .required_query("cell", string(), "The name of the cell.")
+        .with(no_content)
+        .errors("not-found conflict");
     across_cells(api.get("/v1/thane/cells/members", "List members across cells"), "CellMembers")
         .with(member_filters);
     across_cells(api.post("/v1/thane/cells/events/{name}", "Send a user event to cells"), "CellEvent")

@@ -58,7 +58,14 @@ async fn every_metric() -> String {
     let (consistent, consistent_usage) = (Some(Freshness::Current), Some(ConsistentUsage::default()));
     replicas::write(
         &mut text,
-        &Replicas { consistent, consistent_usage, stores: vec![store], catalog: None, operator: None },
+        &Replicas {
+            consistent,
+            consistent_usage,
+            stores: vec![store],
+            catalog: None,
+            operator: None,
+            cells: None,
+        },
     );
     operator::write(&mut text, &thane::access::Status::default());
     scrape::write_checks(&mut text, &[], thane_services::Counters::default());

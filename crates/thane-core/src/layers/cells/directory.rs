@@ -1,9 +1,13 @@
 //! The cell directory, stored under the keys `cells/NAME` in the shared store.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::layers::kv::{DIRECTORY_PREFIX, Entry, View};
+use bytes::Bytes;
+
+use crate::api::freshness::Freshness;
+use crate::layers::kv::{self, DIRECTORY_PREFIX, Entry, View};
 use crate::membership::cell::is_name;
 use crate::membership::networks::is_reachable;
 use crate::snapshot::Peer;
@@ -19,6 +23,8 @@ pub const RENEW_AFTER: Duration = Duration::from_secs(3600);
 /// Age beyond which a summary has missed its renewal.
 pub const SILENT_AFTER: Duration = Duration::from_secs(RENEW_AFTER.as_secs() + 300);
 const VERSION: &str = "v1";
+/// The word that marks the summary of a root.
+const ROOT: &str = "root";
 
 /// Everything that other cells know about a cell.
 ///
@@ -33,26 +39,41 @@ pub struct Summary {
     pub failed: u64,
     /// The members that accept calls from other cells.
     pub contacts: Vec<Peer>,
+    /// Whether the cell has no seed in any other cell, so that it depends on being contacted if it loses its data.
+    pub is_root: bool,
 }
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{VERSION} live={} failed={}", self.live, self.failed)?;
+        if self.is_root {
+            write!(f, " {ROOT}")?;
+        }
         self.contacts.iter().try_for_each(|Peer { name, addr }| write!(f, "\n{addr} {name}"))
     }
 }
 
 impl Summary {
-    pub(super) fn parse(text: &[u8]) -> Option<Self> {
+    /// Returns the name and the summary of each cell in the rows of a shared store.
+    pub(crate) fn persisted(rows: &[(Bytes, Bytes)]) -> Vec<(String, Self)> {
+        let summaries = kv::persisted_values(rows).filter_map(|(key, value)| {
+            let name = key.strip_prefix(DIRECTORY_PREFIX).filter(|name| is_name(name))?;
+            Some((name.to_owned(), Self::parse(&value)?))
+        });
+        summaries.collect()
+    }
+
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let mut lines = str::from_utf8(text).ok()?.lines();
         let mut words = lines.next()?.strip_prefix(VERSION)?.strip_prefix(' ')?.split(' ');
         let mut number = |name| words.next()?.strip_prefix(name)?.parse::<u32>().ok().map(u64::from);
         let (live, failed) = (number("live=")?, number("failed=")?);
+        let is_root = words.any(|word| word == ROOT);
         let contact = |line: &str| {
             let (addr, name) = line.split_once(' ')?;
             Some(Peer { name: name.into(), addr: addr.parse().ok().filter(|addr| is_reachable(*addr))? })
         };
-        Some(Self { live, failed, contacts: lines.filter_map(contact).take(CONTACTS_MAX).collect() })
+        Some(Self { live, failed, contacts: lines.filter_map(contact).take(CONTACTS_MAX).collect(), is_root })
     }
 }
 
@@ -69,12 +90,14 @@ pub struct Listing {
     /// Changes with each write.
     pub(super) version: u64,
     pub(super) is_contested: bool,
+    is_silent: bool,
 }
 
 impl Listing {
-    /// Whether the cell has missed the hourly renewal of its summary.
+    /// Whether the cell has missed the hourly renewal of its summary while this member was running. Only a wall clock
+    /// can measure the time before that, and a wrong clock must not make a live cell look abandoned.
     pub fn is_silent(&self) -> bool {
-        self.age > SILENT_AFTER
+        self.is_silent
     }
 }
 
@@ -103,6 +126,38 @@ impl Directory {
         self.0.all(DIRECTORY_PREFIX).filter_map(move |entry| self.listing(&entry, now))
     }
 
+    /// Whether the directory lists the whole fleet. Until then, a cell that is missing from it may still exist.
+    pub fn is_loaded(&self) -> bool {
+        self.0.has_directory.load(Ordering::Acquire)
+    }
+
+    /// Returns the freshness of the directory, as seen from the cell `own`. It is stale while the shared store is, and
+    /// while all other cells are silent.
+    pub fn freshness(&self, own: &str, now: Time) -> Freshness {
+        if !self.is_loaded() {
+            return Freshness::Loading;
+        }
+        let others = self.all(now).filter(|listing| listing.name != own);
+        match (others.min_by_key(|listing| listing.age), self.0.freshness(now)) {
+            (Some(latest), _) if latest.is_silent() => Freshness::Stale { age: latest.age },
+            (_, stale @ Freshness::Stale { .. }) => stale,
+            (_, Freshness::Loading | Freshness::Current) => Freshness::Current,
+        }
+    }
+
+    pub(super) fn set_loaded(&self, is_loaded: bool) {
+        self.0.has_directory.store(is_loaded, Ordering::Release);
+    }
+
+    /// The cells that are roots. The summaries of the others are not parsed.
+    pub(super) fn roots(&self, now: Time) -> impl Iterator<Item = Listing> {
+        let may_be_root = |entry: &Entry| {
+            let head = entry.value.bytes().and_then(|text| text.split(|byte| *byte == b'\n').next());
+            head.is_some_and(|head| head.split(|byte| *byte == b' ').any(|word| word == ROOT.as_bytes()))
+        };
+        self.0.all(DIRECTORY_PREFIX).filter(may_be_root).filter_map(move |entry| self.listing(&entry, now))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.0.count(DIRECTORY_PREFIX)
     }
@@ -123,7 +178,15 @@ impl Directory {
             }
         }
         let age = LEASE.saturating_sub(self.0.lease_left(&entry.key, now));
-        Some(Listing { name, summary, age, version: entry.version, is_contested: !entry.others.is_empty() })
+        let is_silent = age.min(now.since_start()) > SILENT_AFTER;
+        Some(Listing {
+            name,
+            summary,
+            age,
+            version: entry.version,
+            is_contested: !entry.others.is_empty(),
+            is_silent,
+        })
     }
 }
 
@@ -137,6 +200,15 @@ mod tests {
         let summary = Summary::parse(text.as_bytes()).unwrap();
         assert_eq!((summary.live, summary.failed, &*summary.contacts[0].name), (200, 1, "web 7"));
         assert_eq!(summary.to_string(), text);
+    }
+
+    #[test]
+    fn a_root_is_marked_by_a_word_on_the_first_line() {
+        let text = "v1 live=1 failed=0 root\n10.0.0.7:7946 seed";
+        let summary = Summary::parse(text.as_bytes()).unwrap();
+        assert!(summary.is_root);
+        assert_eq!(summary.to_string(), text);
+        assert!(!Summary::parse(b"v1 live=1 failed=0\n10.0.0.7:7946 root").unwrap().is_root);
     }
 
     #[test]

@@ -44,6 +44,8 @@ pub(super) struct Federation {
     /// Walks the directory from a random position (quasirandom rumor spreading), so a small fleet is fully covered.
     cursor: usize,
     rests_until: Time,
+    /// The digest of the contents that another cell last reported.
+    reported: Option<u64>,
 }
 
 impl Federation {
@@ -53,6 +55,11 @@ impl Federation {
 
     pub(super) fn streams(&self) -> usize {
         self.greetings.len()
+    }
+
+    /// Whether the cell that responded last has the same contents.
+    pub(super) fn is_shared(&self, cx: &mut LayerContext<'_>) -> bool {
+        self.reported == Some(store(cx, |kv, _| kv.digests()).contents)
     }
 
     /// Sets the number of contacts that this member is one of, or 0 if it is not a contact.
@@ -92,7 +99,7 @@ impl Cells {
     }
 
     /// Picks a random contact of the next cell in the directory, skipping the local cell.
-    fn next_peer(&mut self, cx: &mut LayerContext<'_>) -> Option<SocketAddr> {
+    pub(super) fn next_peer(&mut self, cx: &mut LayerContext<'_>) -> Option<SocketAddr> {
         let (directory, cursor) = (directory(cx), &mut self.federation.cursor);
         let cells = directory.len();
         let listing = (0..cells).find_map(|_| {
@@ -105,9 +112,13 @@ impl Cells {
 
     pub(super) fn compare_with_seed(&mut self, cx: &mut LayerContext<'_>, seed: SocketAddr) {
         if !cx.is_behind_gateways() {
-            let digests = store(cx, |kv, _| kv.digests());
-            self.greet(cx, seed, Intent::Compare(digests));
+            self.compare_with(cx, seed);
         }
+    }
+
+    pub(super) fn compare_with(&mut self, cx: &mut LayerContext<'_>, addr: SocketAddr) {
+        let digests = store(cx, |kv, _| kv.digests());
+        self.greet(cx, addr, Intent::Compare(digests));
     }
 
     pub(super) fn greet(&mut self, cx: &mut LayerContext<'_>, addr: SocketAddr, intent: Intent) {
@@ -128,13 +139,14 @@ impl Cells {
         reply: Option<Message>,
     ) {
         let intent = self.federation.greetings.remove(&stream);
-        cx.fleet().has_looked_up_cell |= matches!(intent, Some(Intent::LookUp)) && reply.is_some();
+        let is_look_up = matches!(intent, Some(Intent::LookUp)) && reply.is_some();
         match (intent, reply) {
             (Some(Intent::LookUp), Some(Message::Summary(text))) => {
                 heal(cx, &Summary::parse(text.as_bytes()).unwrap_or_default());
             }
             (Some(Intent::Compare(ours)), Some(Message::Compared { cell, digests })) => {
                 cx.counters().cell_comparisons += 1;
+                self.federation.reported = Some(digests.contents);
                 if Some(digests.contents) == self.federation.contents {
                     self.federation.wanted = self.federation.wanted.saturating_sub(1);
                 }
@@ -151,10 +163,12 @@ impl Cells {
             }
             _ => {}
         }
+        cx.fleet().has_looked_up_cell |= is_look_up;
         cx.close(stream);
     }
 
-    pub(super) fn answer_comparison(&self, cx: &mut LayerContext<'_>, stream: StreamId, theirs: Digests) {
+    pub(super) fn answer_comparison(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, theirs: Digests) {
+        self.expect_fleet(cx);
         let digests = store(cx, |kv, _| kv.digests());
         _ = cx.answer(stream, &wire::encode(&Message::Compared { cell: self.own.name.clone(), digests }));
         if digests == theirs {

@@ -197,6 +197,7 @@ impl Cells {
             Intent::Call { members, .. } if 2 * cx.listed() as u64 <= *members => {
                 "has not found its cell yet"
             }
+            Intent::Call { .. } if !self.readiness.is_cell_whole() => "has not found its cell yet",
             _ => return None,
         };
         Some(format!("{} {reason}", cx.own_name()))

@@ -176,6 +176,16 @@ impl Obstacle {
         };
         format!("none of its contacts responds: {addr} {detail}")
     }
+
+    /// Explains why a cell was not reached. Unless a contact has shown that it is running, the cell may be gone.
+    fn explain(obstacle: Option<Self>, cell: &str) -> String {
+        let is_running = matches!(obstacle, Some(Self::Refusal(_) | Self::Fault(StreamFault::WrongKey, _)));
+        let reason = obstacle.map_or_else(|| "none of its contacts responds".to_owned(), Self::describe);
+        if is_running {
+            return reason;
+        }
+        format!("{reason}; if the cell is permanently gone, run 'thane cells remove {cell}'")
+    }
 }
 
 impl Call {
@@ -325,8 +335,7 @@ impl Cells {
                 self.launch_wave(cx, caller, &mut call);
             } else if !is_hopeful {
                 if now + RETRY_PAUSE > call.retry_until {
-                    let reason = call.obstacle.take().map(Obstacle::describe);
-                    let reason = reason.unwrap_or_else(|| "none of its contacts responds".to_owned());
+                    let reason = Obstacle::explain(call.obstacle.take(), &call.request.cell);
                     self.outbound.distances.remove(&call.request.cell);
                     return self.end_call(cx, caller, call, Err(CallError::Unreached(reason)));
                 }

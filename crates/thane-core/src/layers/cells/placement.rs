@@ -8,11 +8,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::directory::{Directory, LEASE, Listing, RENEW_AFTER, Summary};
+use super::directory::{CONTACTS_MAX, Directory, LEASE, Listing, RENEW_AFTER, Summary};
 use super::messages::Intent;
 use super::roster::Roster;
 use super::{CELLS_MAX, Cells, directory, jitter, set_timer, store, timer};
 use crate::api::notice::{Level, Subsystem};
+use crate::context::fleet::History;
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
@@ -22,6 +23,8 @@ const REVIEW_DELAY: Duration = Duration::from_millis(400);
 const FOUNDING_WAIT: Duration = Duration::from_secs(2);
 /// Maximum time that a newcomer waits for the directory, and for unresponsive contacts.
 const PATIENCE: Duration = Duration::from_secs(12);
+/// Interval at which a newcomer that is still alone requests its cell's summary again.
+const LOOK_UP_PERIOD: Duration = Duration::from_secs(1);
 /// Backoff between summaries, since each one costs every member of the fleet.
 const GAP_MIN: Duration = Duration::from_secs(1);
 const GAP_MAX: Duration = Duration::from_secs(16);
@@ -29,6 +32,8 @@ const GAP_MAX: Duration = Duration::from_secs(16);
 const YIELD: Duration = Duration::from_secs(300);
 /// Time between attempts to join the same contacts.
 const HEAL_PERIOD: Duration = Duration::from_secs(30);
+/// Time between attempts to join the gateways of a cell that has lost all of them.
+const GATEWAY_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Placement {
@@ -37,6 +42,8 @@ pub(super) struct Placement {
     next_review: Option<Time>,
     /// A member of another cell.
     seed: Option<SocketAddr>,
+    next_look_up: Time,
+    next_gateway_join: Time,
     /// The version of the summary whose contacts were last joined, and when.
     healed: Option<(u64, Time)>,
     /// When this member last wrote the summary.
@@ -61,6 +68,16 @@ impl Placement {
         self.stage == Stage::Placed
     }
 
+    /// Whether this member writes the cell's summary.
+    pub(super) fn is_writer(&self) -> bool {
+        self.is_writer
+    }
+
+    /// The member of another cell that a seed or a join has last led to.
+    pub(super) fn seed(&self) -> Option<SocketAddr> {
+        self.seed
+    }
+
     pub(super) fn review_soon(&mut self, cx: &mut LayerContext<'_>) {
         self.review_in(cx, REVIEW_DELAY);
     }
@@ -81,15 +98,21 @@ impl Placement {
 }
 
 /// Joins the contacts in a summary that are not live members.
+///
+/// A newcomer skips the events that the cell had before it arrived. Any part of the cell that it finds later may have
+/// accepted events while the newcomer was running, so those are delivered.
 pub(super) fn heal(cx: &mut LayerContext<'_>, summary: &Summary) {
     let missing = summary.contacts.iter().filter(|contact| !cx.is_present(contact));
-    cx.join(missing.cloned().collect());
+    let missing = missing.cloned().collect();
+    let history = if cx.fleet().has_looked_up_cell { History::Deliver } else { History::Skip };
+    cx.join(missing, history);
 }
 
 impl Cells {
     /// Handles a member of another cell that a seed or a join has led to.
     pub(super) fn introduced(&mut self, cx: &mut LayerContext<'_>, seed: SocketAddr) {
         let is_first = self.placement.seed.replace(seed).is_none();
+        self.expect_fleet(cx);
         if self.placement.is_placed() {
             if directory(cx).len() < 2 {
                 // The seeds responded late. Until their directory arrives, "all cells" would mean only this one.
@@ -99,8 +122,13 @@ impl Cells {
             }
             self.compare_with_seed(cx, seed);
         } else if is_first {
-            self.greet(cx, seed, Intent::LookUp);
+            self.look_up(cx, seed);
         }
+    }
+
+    fn look_up(&mut self, cx: &mut LayerContext<'_>, seed: SocketAddr) {
+        self.placement.next_look_up = cx.now() + LOOK_UP_PERIOD;
+        self.greet(cx, seed, Intent::LookUp);
     }
 
     pub(super) fn review(&mut self, cx: &mut LayerContext<'_>) {
@@ -112,21 +140,56 @@ impl Cells {
         let rank = roster.contacts().iter().position(|contact| contact.name == cx.own_name());
         self.placement.is_writer = rank == Some(0);
         let listing = directory(cx).get(&self.own.name, cx.now());
-        if let Some(listing) = listing.as_ref().filter(|_| self.placement.is_writer && !cx.is_joining()) {
+        if let Some(listing) = listing.as_ref().filter(|_| self.placement.is_writer && cx.may_join()) {
             let is_recent = |(version, at)| version == listing.version && cx.now().since(at) < HEAL_PERIOD;
             if !self.placement.healed.is_some_and(is_recent) {
                 self.placement.healed = Some((listing.version, cx.now()));
                 heal(cx, &listing.summary);
             }
         }
-        if !self.settle(cx) {
-            return self.placement.review_soon(cx);
+        if self.placement.is_writer {
+            self.seek_other_parts(cx);
+        }
+        let is_placed = self.settle(cx);
+        self.review_readiness(cx, listing.as_ref());
+        if !is_placed || !self.readiness.is_settled() {
+            self.placement.review_soon(cx);
+        }
+        if !is_placed {
+            return;
         }
         self.federation.represent(cx, if rank.is_some() { roster.contacts().len() } else { 0 });
-        if self.placement.is_writer {
+        if self.placement.is_writer && !self.readiness.is_awaiting_members() {
+            self.find_roots(cx);
             let delay = self.publish(cx, &roster, listing.as_ref());
             self.placement.review_in(cx, delay.min(HEAL_PERIOD));
         }
+    }
+
+    /// Looks for the members of the local cell that its summary does not lead to.
+    fn seek_other_parts(&mut self, cx: &mut LayerContext<'_>) {
+        if self.readiness.is_awaiting_members() {
+            cx.join_stranger();
+        }
+        // While the listed contacts do not respond, another newcomer may replace them.
+        let is_stalled = cx.is_joining() && cx.may_join() && !self.readiness.is_cell_whole();
+        if let Some(seed) =
+            self.placement.seed.filter(|_| is_stalled && cx.now() >= self.placement.next_look_up)
+        {
+            self.look_up(cx, seed);
+        }
+        // A gateway that restarts may have no other way to its cell, since the summary lists only gateways.
+        let mut gateways = cx.lost_gateways();
+        if gateways.is_empty() {
+            return;
+        }
+        if cx.now() >= self.placement.next_gateway_join {
+            self.placement.next_gateway_join = cx.now() + GATEWAY_PERIOD;
+            cx.shuffle(&mut gateways);
+            gateways.truncate(CONTACTS_MAX);
+            cx.join(gateways, History::Deliver);
+        }
+        self.placement.review_in(cx, self.placement.next_gateway_join.since(cx.now()));
     }
 
     /// Advances a newcomer through its stages. Returns true once it is placed.
@@ -156,10 +219,12 @@ impl Cells {
 
     /// Writes the summary if it is due. Returns the delay until the next review.
     fn publish(&mut self, cx: &mut LayerContext<'_>, roster: &Roster, listing: Option<&Listing>) -> Duration {
-        let summary = roster.summary();
+        let summary = Summary { is_root: !cx.fleet().has_met_other_cell, ..roster.summary() };
         let since_written = self.placement.written.map_or(Duration::MAX, |at| cx.now().since(at));
         if let Some(Listing { summary: listed, age, is_contested, version, .. }) = listing {
-            if !is_contested && *age < RENEW_AFTER && !roster.outdates(listed) {
+            // A cell that becomes a root says so at its next renewal, since a writer may just not have reached its seeds yet.
+            let was_root = listed.is_root && !summary.is_root;
+            if !is_contested && *age < RENEW_AFTER && !roster.outdates(listed) && !was_root {
                 return RENEW_AFTER.saturating_sub(*age);
             }
             let has_strangers = listed.contacts.iter().any(|contact| !cx.is_listed(&contact.name));
@@ -179,7 +244,7 @@ impl Cells {
             cx.notice(Level::Error, Subsystem::Serf, "cells_full", || {
                 format!(
                     "the fleet already has {CELLS_MAX} cells, so the other cells cannot learn of this cell; \
-                    delete the shared keys of cells that no longer exist"
+                    remove the cells that no longer exist with 'thane cells remove'"
                 )
             });
             return HEAL_PERIOD;

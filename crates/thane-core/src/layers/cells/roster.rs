@@ -34,7 +34,7 @@ impl Roster {
     }
 
     pub(super) fn summary(&self) -> Summary {
-        Summary { live: self.live, failed: self.failed, contacts: self.contacts().to_vec() }
+        Summary { live: self.live, failed: self.failed, contacts: self.contacts().to_vec(), is_root: false }
     }
 
     pub(super) fn outdates(&self, summary: &Summary) -> bool {

@@ -229,6 +229,13 @@ impl Contents {
         writes.iter().map(|write| left(write).unwrap_or_default()).collect()
     }
 
+    /// When a lease expires, in milliseconds since 1970 on this member's clock.
+    pub(crate) fn local_expiry(&self, key: &str, dot: Dot) -> Option<u64> {
+        let (key, _) = self.keys.get_key_value(key)?;
+        let at = self.ends.get(&(Arc::clone(key), dot))?;
+        Some(self.epoch.saturating_add(milliseconds(at.since_start())))
+    }
+
     /// When the next lease expires.
     pub(crate) fn next_end(&self) -> Option<Time> {
         self.ending.first().map(|(at, ..)| *at)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::wire::{Reader, Wire};
+use thane_wire::wire::{Reader, Wire, Writer};
 
 use super::command::OnDisk;
 use super::contents::Contents;
@@ -12,6 +12,7 @@ use super::replica::Replica;
 use super::write::{Dot, Write};
 use crate::api::notice::{self, Level};
 use crate::layer::LayerContext;
+use crate::layer::rows::Changes;
 use crate::layers::replication::{Commits, Journal, Notices, VERSION_ROW};
 use crate::util::interval_set::IntervalSet;
 
@@ -99,6 +100,31 @@ fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
     Some((str::from_utf8(key).ok()?, dot))
 }
 
+/// Writes the value of a write's row. A lease is followed by its expiry time on this member's clock, because the
+/// writer's clock may differ. Earlier releases ignore that field.
+fn write_row(contents: &Contents, key: &str, write: &Write, w: &mut Writer<'_>) {
+    write.write(w);
+    if let Some(ends) = (write.until > 0).then(|| contents.local_expiry(key, write.dot)).flatten() {
+        w.uint(ends);
+    }
+}
+
+/// Removes a replica's contents.
+pub(crate) fn remove_all() -> Changes {
+    let mut changes = Changes::default();
+    changes.remove_all(&[row::SEEN]);
+    changes.remove_all(&[row::WRITE]);
+    changes
+}
+
+/// Returns the keys and values in a replica's rows. A key with concurrent values appears once for each.
+pub(crate) fn persisted_values(rows: &[(Bytes, Bytes)]) -> impl Iterator<Item = (&str, Bytes)> {
+    rows.iter().filter_map(|(key, value)| {
+        let (key, _) = read_write_key(key.strip_prefix(&[row::WRITE])?)?;
+        Some((key, Write::read(&mut Reader::new(value), "write").ok()?.what.value()))
+    })
+}
+
 impl Replica {
     /// Persists changes from now on.
     pub(super) fn enable_persistence(&mut self) {
@@ -113,13 +139,13 @@ impl Replica {
                 Item::Writes(key) => {
                     changes.remove_all(&writes_prefix(key));
                     for write in contents.get(key) {
-                        changes.put_with(&write_key(key, write.dot), |w| write.write(w));
+                        changes.put_with(&write_key(key, write.dot), |w| write_row(contents, key, write, w));
                     }
                 }
                 Item::Write(key, dot) => {
                     let row = write_key(key, *dot);
                     match contents.get(key).iter().find(|write| write.dot == *dot) {
-                        Some(write) => changes.put_with(&row, |w| write.write(w)),
+                        Some(write) => changes.put_with(&row, |w| write_row(contents, key, write, w)),
                         None => changes.remove_one(&row),
                     }
                 }
@@ -186,7 +212,8 @@ impl Replica {
             },
             row::WRITE => match (read_write_key(rest), Write::read(r, "write")) {
                 (Some((key, dot)), Ok(write)) if write.dot == dot => {
-                    self.restore_write(cx.now(), contents, key, write);
+                    let ends = if r.is_empty() { None } else { r.u64("expiry").ok() };
+                    self.restore_write(cx.now(), contents, key, write, ends);
                     return Ok(());
                 }
                 (found, write) => {
@@ -222,6 +249,18 @@ mod tests {
             assert_eq!(read_write_key(&row[1..]), Some((key, dot)));
         }
         assert_eq!(read_write_key(b"short"), None);
+    }
+
+    #[test]
+    fn the_row_of_a_lease_ends_with_its_local_expiry_time() {
+        let (mut contents, dot) = (Contents::default(), Dot { writer: 1, number: 2 });
+        let write = Write { dot, time: 3, until: 4, what: super::super::write::Payload::register(b"x") };
+        contents.add("key", write.clone());
+        contents.end_at("key", dot, crate::Time::from_start(std::time::Duration::from_millis(9)));
+        contents.epoch = 100;
+        let mut row = Vec::new();
+        write_row(&contents, "key", &write, &mut Writer::rpc(&mut row));
+        assert_eq!(row, [&thane_wire::wire::encode(&write)[..], &[109]].concat());
     }
 
     #[test]

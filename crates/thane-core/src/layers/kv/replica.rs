@@ -207,8 +207,15 @@ impl Replica {
         }
     }
 
-    /// Restores a persisted write.
-    pub(super) fn restore_write(&mut self, now: Time, contents: &mut Contents, key: &str, write: Write) {
+    /// Restores a persisted write. `ends` is the expiry time of a lease on this member's clock, if the row has it.
+    pub(super) fn restore_write(
+        &mut self,
+        now: Time,
+        contents: &mut Contents,
+        key: &str,
+        write: Write,
+        ends: Option<u64>,
+    ) {
         let dot = write.dot;
         if contents.has(key, dot) {
             return;
@@ -216,7 +223,8 @@ impl Replica {
         if write.until > 0 {
             // Only the wall clock shows how much time has passed. Even if it is wrong, the lease lasts no longer than
             // its full duration.
-            let left = Duration::from_millis(write.until.saturating_sub(self.clock(now)));
+            let left = Duration::from_millis(ends.unwrap_or(write.until).saturating_sub(self.clock(now)));
+            let left = left.max(self.scope.restored_lease_min(key));
             if left.is_zero() {
                 self.expired_while_down(key, dot);
                 return;

@@ -26,6 +26,9 @@ pub const DIRECTORY_PREFIX: &str = "cells/";
 /// Maximum number of keys to gossip from one message from another cell. Anti-entropy is cheaper for the rest.
 const IMPORTS_MAX: usize = 256;
 
+/// Minimum remaining lease of a restored summary. Every live cell renews its summary within this time.
+const RESTORED_SUMMARY_MIN: Duration = Duration::from_secs(86_400);
+
 /// The members that replicate a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Scope {
@@ -47,6 +50,12 @@ pub(super) struct Terms {
 }
 
 impl Scope {
+    /// The minimum time that a lease has left after a restart. A clock that has jumped must not empty the directory.
+    pub(super) fn restored_lease_min(self, key: &str) -> Duration {
+        let is_summary = self == Self::Fleet && key.starts_with(DIRECTORY_PREFIX);
+        if is_summary { RESTORED_SUMMARY_MIN } else { Duration::ZERO }
+    }
+
     pub(super) fn terms(self) -> Terms {
         match self {
             Self::Cluster => Terms {
@@ -165,6 +174,15 @@ impl Kv {
     pub(crate) fn open_session(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, cell: &str) {
         self.accept_session(cx, stream);
         self.with(cx, |replica, cx, contents| replica.begin_on(cx, contents, stream, cell));
+    }
+
+    /// Deletes a directory key.
+    pub(crate) fn delete(&mut self, cx: &mut LayerContext<'_>, key: &str) {
+        self.with(cx, |replica, cx, contents| {
+            if let Some(change) = replica.change(cx, contents, key, Action::Delete, None, &mut Vec::new()) {
+                replica.write(cx, contents, change);
+            }
+        });
     }
 
     /// Writes a directory key, even if the store is full.

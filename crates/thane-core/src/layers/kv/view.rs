@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -26,6 +26,8 @@ pub struct View {
     contents: Arc<RwLock<Contents>>,
     freshness: Published,
     loads: Arc<AtomicU64>,
+    /// Whether the shared store's directory lists the whole fleet. The cells layer decides that.
+    pub(crate) has_directory: Arc<AtomicBool>,
 }
 
 impl View {

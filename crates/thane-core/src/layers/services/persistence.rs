@@ -11,6 +11,7 @@ use super::owner::Dot;
 use super::replica::Replica;
 use crate::api::notice::{Level, Subsystem};
 use crate::layer::LayerContext;
+use crate::layer::rows::Changes;
 use crate::layers::replication::{Commits, Journal, Notices, VERSION_ROW};
 
 const NOTICES: Notices =
@@ -36,6 +37,14 @@ struct Row {
 
 wire! {
     struct Row { dot, record, private }
+}
+
+/// Removes the records that this member holds for machines without an agent. The names of the records about the member
+/// itself start with a zero byte.
+pub(crate) fn remove_external_records() -> Changes {
+    let mut changes = Changes::default();
+    changes.remove(&[RECORD, 1], &[RECORD + 1]);
+    changes
 }
 
 impl Persistence {

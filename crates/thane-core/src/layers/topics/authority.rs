@@ -73,7 +73,7 @@ impl Card {
         words.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
-    fn from_words(words: &Words) -> Option<Self> {
+    pub(super) fn from_words(words: &Words) -> Option<Self> {
         let voters: Vec<String> = words.get("voters")?.split(',').map(str::to_owned).collect();
         let groups = words.get("groups")?.parse().ok()?;
         let is_possible: bool = voters.len() <= VOTERS_MAX && (1..=GROUPS_MAX).contains(&groups);

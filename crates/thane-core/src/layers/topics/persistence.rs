@@ -23,21 +23,21 @@ const BACKLOG_MAX: usize = 16 * TOPICS_MAX;
 const NOTICES: Notices = Notices { what: "topics", failed: "topic_disk", recovered: "topic_disk_again" };
 
 /// The first byte of each kind of key. Logs have [more](super::log::disk).
-mod row {
-    pub(super) const DEFINITION: u8 = b'd';
+pub(super) mod row {
+    pub(in crate::layers::topics) const DEFINITION: u8 = b'd';
     /// The keys of a member.
-    pub(super) const MEMBER: u8 = b'm';
-    pub(super) const OWN_KEY: u8 = b'o';
+    pub(in crate::layers::topics) const MEMBER: u8 = b'm';
+    pub(in crate::layers::topics) const OWN_KEY: u8 = b'o';
     /// The random number in cursors for the first format, which had one number for all topics.
-    pub(super) const PLACES: u8 = b'p';
+    pub(in crate::layers::topics) const PLACES: u8 = b'p';
     /// A topic that has lost its name to another topic.
-    pub(super) const ARCHIVED: u8 = b'a';
+    pub(in crate::layers::topics) const ARCHIVED: u8 = b'a';
     /// A topic that other members do not know yet.
-    pub(super) const DRAFT: u8 = b'f';
+    pub(in crate::layers::topics) const DRAFT: u8 = b'f';
     /// See [`super::super::generations`].
-    pub(super) const LIVES: u8 = b'q';
+    pub(in crate::layers::topics) const LIVES: u8 = b'q';
     /// When the latest generation last ran.
-    pub(super) const CLOCK: u8 = b't';
+    pub(in crate::layers::topics) const CLOCK: u8 = b't';
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,7 +104,7 @@ impl Persistence {
     }
 }
 
-fn key(kind: u8, name: &str) -> Vec<u8> {
+pub(super) fn key(kind: u8, name: &str) -> Vec<u8> {
     [&[kind][..], name.as_bytes()].concat()
 }
 

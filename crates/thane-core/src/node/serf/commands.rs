@@ -17,6 +17,7 @@ use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output};
 use crate::context::LifeState;
+use crate::context::fleet::History;
 use crate::context::queues::Queue;
 use crate::context::streams::Purpose;
 use crate::membership::entry::Entry;
@@ -27,6 +28,9 @@ use crate::timers::{Timer, TimerKey};
 
 /// Maximum number of addresses that one join tries concurrently.
 const JOIN_PARALLEL_MAX: usize = 8;
+
+/// Interval at which a leave checks whether its cell has been closed.
+const CLOSING_CHECK: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// A command in progress.
 #[derive(Debug)]
@@ -122,7 +126,7 @@ impl Node {
             if let Some(timer) = op.timer {
                 self.cx.timers.cancel(timer);
             }
-            let is_errand = self.cx.fleet.joining.take_if(|ours| *ours == id).is_some();
+            let is_errand = self.cx.fleet.joins.remove(&id).is_some();
             if is_errand || self.rejoin_over(id, &outcome) {
                 return;
             }
@@ -172,6 +176,9 @@ impl Node {
                 self.leave_late("goodbye");
                 self.linger(id);
             }
+            Some(Stage::Lingering) if self.cx.fleet.is_closing_cell => {
+                self.enter_stage(id, Stage::Lingering, Some(CLOSING_CHECK));
+            }
             Some(Stage::Lingering) => {
                 self.cx.life = LifeState::Left;
                 self.finish(id, Outcome::Leave);
@@ -197,11 +204,26 @@ impl Node {
         self.begin_join(peers.iter().map(Target::from).collect(), Replay::Old)
     }
 
-    /// Joins the local cell's contacts by name. Earlier events are delivered only if this node already knows other
+    /// Joins the local cell's contacts by name. Earlier events are always delivered if this node already knows other
     /// members.
-    pub(in crate::node) fn start_join_by_name(&mut self, peers: &[Peer]) -> Result<OpId, CommandError> {
-        let replay = if self.cx.table.with_status() > 1 { Replay::Old } else { Replay::Ignore };
-        self.begin_join(peers.iter().map(Target::from).collect(), replay)
+    pub(in crate::node) fn start_join_by_name(
+        &mut self,
+        peers: &[Peer],
+        history: History,
+    ) -> Result<OpId, CommandError> {
+        let targets = peers.iter().map(Target::from).collect();
+        if history == History::Skip && self.cx.table.with_status() <= 1 {
+            return self.begin_join(targets, Replay::Ignore);
+        }
+        // A stalled join that skips history would do so for this join's exchanges too.
+        for (id, op) in &mut self.ops {
+            if let Stage::Joining(joining) = &mut op.stage
+                && self.cx.fleet.joins.contains_key(id)
+            {
+                joining.past = Past::Wanted;
+            }
+        }
+        self.begin_join(targets, Replay::Old)
     }
 
     fn begin_join(&mut self, waiting: VecDeque<Target>, replay: Replay) -> Result<OpId, CommandError> {
@@ -263,7 +285,7 @@ impl Node {
         match result {
             Ok(()) => {
                 joining.contacted += 1;
-                if !self.is_rejoining(id) && self.cx.fleet.joining != Some(id) {
+                if !self.is_rejoining(id) && !self.cx.fleet.joins.contains_key(&id) {
                     self.joined_through(addr);
                 }
             }

@@ -67,6 +67,21 @@ pub(in crate::layers::topics) fn forget(topic: u64, changes: &mut Changes) {
     }
 }
 
+/// Deletes a topic's messages. Its positions continue, so that no cursor points into later messages.
+pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], changes: &mut Changes) {
+    let (entries, next) = (entry_key(topic, 0)..=entry_key(topic, u64::MAX), next_key(topic));
+    let last =
+        rows.iter().rev().find(|(key, _)| entries.start()[..] <= key[..] && key[..] <= entries.end()[..]);
+    let end =
+        last.and_then(|(_, value)| Entry::read(value).ok()).map(|entry| entry.position + entry.length());
+    let stored = rows.iter().find(|(key, _)| *key == next);
+    let stored = stored.and_then(|(_, value)| Reader::new(value).u64("position").ok());
+    forget(topic, changes);
+    if let Some(position) = end.max(stored) {
+        changes.put_with(&next, |w| _ = w.uint(position));
+    }
+}
+
 impl Entry {
     fn write(&self) -> Vec<u8> {
         let mut out = Vec::new();

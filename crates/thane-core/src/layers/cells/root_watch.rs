@@ -1,0 +1,74 @@
+//! Frequent contact with the cells that cannot find the fleet by themselves.
+//!
+//! A *root* is a cell without a seed in any other cell. If it loses its data, nothing distinguishes it from the first
+//! cell of a new fleet, so the other cells must reach it before it stops listening (see `readiness`). They share that
+//! work, which costs the whole fleet about one comparison per second for each root.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::directory::Listing;
+use super::{Cells, directory, set_timer, timer};
+use crate::layer::LayerContext;
+use crate::util::time::Time;
+
+/// Each cell's period is this time for each cell that shares the work, but at least the minimum.
+const PERIOD_PER_CELL: Duration = Duration::from_secs(1);
+const PERIOD_MIN: Duration = Duration::from_millis(2500);
+/// Maximum number of roots that one cell contacts per period.
+const ROOTS_MAX: usize = 3;
+/// How long a root is contacted after it has left the directory. A graceful leave often precedes a rebuild.
+const MEMORY: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, Default)]
+pub(super) struct RootWatch {
+    is_running: bool,
+    /// The contacts of each root, and when they were last listed.
+    roots: Vec<Vec<SocketAddr>>,
+    listed: Time,
+    turn: usize,
+}
+
+impl Cells {
+    /// Reads the roots from the directory. Only the member that writes the cell's summary calls this.
+    pub(super) fn find_roots(&mut self, cx: &mut LayerContext<'_>) {
+        let (watch, now) = (&mut self.root_watch, cx.now());
+        let contacts = |root: Listing| root.summary.contacts.iter().map(|contact| contact.addr).collect();
+        let mut roots: Vec<Vec<_>> =
+            directory(cx).roots(now).filter(|root| root.name != self.own.name).map(contacts).collect();
+        if roots.is_empty() {
+            return;
+        }
+        if roots.len() > ROOTS_MAX {
+            cx.shuffle(&mut roots);
+            roots.truncate(ROOTS_MAX);
+        }
+        (watch.roots, watch.listed) = (roots, now);
+        if !std::mem::replace(&mut watch.is_running, true) {
+            let phase = period(cx).mul_f64(f64::from(cx.random()) / f64::from(u32::MAX));
+            set_timer(cx, timer::ROOT_WATCH, phase);
+        }
+    }
+
+    pub(super) fn visit_roots(&mut self, cx: &mut LayerContext<'_>) {
+        let watch = &mut self.root_watch;
+        if !self.placement.is_writer() || !cx.is_alive() || cx.now().since(watch.listed) > MEMORY {
+            *watch = RootWatch::default();
+            return;
+        }
+        watch.turn = watch.turn.wrapping_add(1);
+        // The seed is the machine that matters most, and it may not be a contact, or may have a new address.
+        let seed = self.placement.seed();
+        let others = watch.roots.iter().filter(|contacts| !seed.is_some_and(|seed| contacts.contains(&seed)));
+        let contacts = others.filter_map(|contacts| Some(contacts[watch.turn.checked_rem(contacts.len())?]));
+        for addr in seed.into_iter().chain(contacts).collect::<Vec<_>>() {
+            self.compare_with(cx, addr);
+        }
+        let period = period(cx);
+        set_timer(cx, timer::ROOT_WATCH, period);
+    }
+}
+
+fn period(cx: &mut LayerContext<'_>) -> Duration {
+    (PERIOD_PER_CELL * directory(cx).len().saturating_sub(1) as u32).max(PERIOD_MIN)
+}
