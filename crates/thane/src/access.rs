@@ -29,11 +29,17 @@
 //! * An [`OperatorKey`] signs changes as [`Record`]s. It stays with the operator: members have only the public key, so
 //!   none of them can forge a record or undo a revocation.
 //! * [`Access`] submits records, and gives a [`Snapshot`] of this member's copy. Decisions need no other member.
+//! * An [`Authorizer`] turns the secret of a request into a [`Principal`], which checks each [`Need`] and filters lists.
 
+mod audit;
+mod authorizer;
 mod bodies;
 mod fleet;
+mod forwarding;
 mod handle;
 mod keys;
+mod need;
+mod principal;
 mod rules;
 mod signing;
 mod snapshot;
@@ -41,9 +47,14 @@ mod snapshot;
 pub use thane_core::operator::command::Tally;
 pub use thane_core::operator::{Record, Status, Usage, kind, limits};
 
+pub use self::audit::{Audit, AuditEntry, Client, Interface, Origin, RefusalCounts};
+pub use self::authorizer::{Authorizer, AuthorizerSettings, UNKNOWN_TOKEN};
+pub use self::forwarding::{Attempt, ClientService};
 pub(crate) use self::handle::Replica;
 pub use self::handle::{Access, Submitted};
 pub use self::keys::{OperatorKey, OperatorPublicKey};
+pub use self::need::{ENVELOPE_EVENT, FLAGS_PREFIX, Need};
+pub use self::principal::Principal;
 pub use self::rules::{BUILT_IN_POLICIES, Grant, Kind, Level, Rule, Rules, Scope};
 pub use self::signing::{NewToken, SECRET_CHARS_MIN};
 pub use self::snapshot::{Snapshot, Token, TokenId};

@@ -59,6 +59,8 @@ pub mod service {
     pub(crate) const OPERATOR_RECORDS: u8 = 16;
     /// The failover of prepared queries.
     pub(crate) const INSTANCES: u8 = 7;
+    pub(crate) const RPC_WITH_PRINCIPAL: u8 = 10;
+    pub(crate) const HTTP_WITH_PRINCIPAL: u8 = 11;
 }
 
 /// Timeout for calls to the library's own services. A call to an unreachable cell fails sooner.
@@ -132,6 +134,10 @@ impl Cells {
 
     fn directory(&self) -> Directory {
         Directory::new(self.node.inner.shared.view.clone())
+    }
+
+    pub(crate) fn member_name(&self) -> &str {
+        self.node.name()
     }
 
     fn is_own(&self, cell: &str) -> bool {
@@ -302,7 +308,7 @@ impl Cells {
         })
     }
 
-    fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send + 'static>(
+    pub(crate) fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send + 'static>(
         &self,
         cells: impl IntoIterator<Item = impl Into<String>>,
         call: impl Fn(Self, String) -> F,

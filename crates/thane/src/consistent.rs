@@ -56,6 +56,7 @@ pub(crate) use self::follow::Replicas;
 pub use self::follower::Lane;
 pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
+pub(crate) use self::queue::protected_key;
 pub use self::queue::{LockStatus, Waiter, is_queue_entry, locks, waiters};
 pub use self::replica::Replica;
 pub use self::restore::{RestoreReply, RestoreStep};

@@ -79,6 +79,11 @@ pub fn is_queue_entry(pair: &Pair) -> bool {
     Entry::of(pair).is_some()
 }
 
+/// Returns the key of the lock that a queue entry waits for, or else the pair's own key.
+pub(crate) fn protected_key(pair: &Pair) -> &str {
+    Entry::of(pair).map_or(&pair.key, |entry| entry.lock)
+}
+
 /// A waiter's place in a queue.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry<'a> {

@@ -47,6 +47,7 @@ use self::remote::Ranking;
 pub(crate) use self::remote::serve;
 use self::table::Table;
 use crate::Error;
+use crate::access::{Authorizer, Kind, Level, Need, Principal, TokenId};
 use crate::consistent::{ConsistentKv, Scope, SessionId};
 use crate::kv::{Action, Edit, Watch};
 use crate::node::Node;
@@ -81,6 +82,25 @@ pub struct PreparedQuery {
     pub is_shadowed: bool,
 }
 
+impl Definition {
+    /// The permission to read or change this query. A template stands for every name that starts with its own.
+    pub fn need(&self, level: Level) -> Need<'_> {
+        if self.template.is_some() && level == Level::Write {
+            Need::prefix(Kind::Query, &self.name, level)
+        } else {
+            Need::new(Kind::Query, &self.name, level)
+        }
+    }
+
+    /// Returns the principal whose rules filter the result when `client` executes this query: that of the query's token, if it has one.
+    ///
+    /// # Errors
+    /// If that token is no longer valid.
+    pub fn principal_for(&self, client: &Principal) -> Result<Principal, Error> {
+        self.token_hash.map_or_else(|| Ok(client.clone()), |hash| client.with_stored_token(TokenId(hash)))
+    }
+}
+
 /// The state that a node's handles share.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
@@ -89,6 +109,7 @@ pub(crate) struct Shared {
     turn: tokio::sync::Mutex<()>,
     ranking: Ranking,
     fallback: OnceLock<Fallback>,
+    authorizer: OnceLock<Authorizer>,
     tally: Tally,
 }
 

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::execute::select;
 use super::{Failover, Match, PreparedQueries, ServiceQuery};
 use crate::Error;
+use crate::access::{Authorizer, Client, Interface, Origin};
 use crate::cells::{CallError, Cells, FleetError, service};
 use crate::node::Node;
 use crate::services::{Instance, NodeRecord, Record, catalog};
@@ -121,11 +122,17 @@ pub(crate) async fn serve(node: &Node, request: &Bytes) -> Result<Bytes, CallErr
     let declined = |reason: &str| CallError::Unreached(format!("{} {reason}", node.name()));
     let services = node.services();
     services.status().await.map_err(|_no_layer| declined("runs without services"))?;
+    let authorizer = services.prepared_queries().shared().authorizer.get().cloned().unwrap_or_default();
+    let principal = authorizer
+        .dns(&Origin { interface: Interface::Cell, client: Client::Unknown })
+        .map_err(|_loading| declined("is still loading its DNS policy"))?;
     let index = services
         .catalog()
         .read_loaded()
         .map_err(|_loading| declined("is still loading the service catalog"))?;
-    Ok(encode(&select(&index, &query)))
+    let mut matches = select(&index, &query);
+    matches.retain(|found| principal.sees_instance(&found.instance));
+    Ok(encode(&matches))
 }
 
 impl PreparedQueries {
@@ -133,6 +140,11 @@ impl PreparedQueries {
     /// that uses Consul's API.
     pub fn set_fallback(&self, fallback: Fallback) {
         self.shared().fallback.get_or_init(|| fallback);
+    }
+
+    /// Limits what the queries of other cells find here to what the DNS policy may read. Only the first call has an effect.
+    pub fn set_authorizer(&self, authorizer: &Authorizer) {
+        self.shared().authorizer.get_or_init(|| authorizer.clone());
     }
 
     pub(super) async fn select_in(

@@ -1,0 +1,311 @@
+//! The sender of a request, and the only code that checks its rules.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use thane_wire::rpc::error_text;
+
+use super::audit::Reason;
+use super::authorizer::{Credential, authentication_required};
+use super::{
+    Access, AuditEntry, Authorizer, AuthorizerSettings, Kind, Level, Need, Origin, Rules, Token, TokenId,
+};
+use crate::Error;
+use crate::services::Instance;
+
+/// Maximum time between two looks at the clock while a token may expire. Timers do not follow a clock that is set forward.
+const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(10);
+
+/// The authenticated sender of a request: root, a token, or an anonymous client. Clones are cheap.
+///
+/// A principal has the rules that applied when it was created. Work that lasts longer than a moment must call [`Principal::refresh`], or
+/// end when [`Principal::changed`] completes.
+#[derive(Debug, Clone)]
+pub struct Principal(Option<Arc<Authenticated>>);
+
+#[derive(Debug)]
+struct Authenticated {
+    authorizer: Authorizer,
+    settings: Arc<AuthorizerSettings>,
+    identity: Identity,
+    /// `None` if there are no restrictions.
+    rules: Option<Arc<Rules>>,
+    origin: Origin,
+    has_hidden: AtomicBool,
+}
+
+#[derive(Debug)]
+pub(super) enum Identity {
+    Root,
+    Anonymous,
+    Dns,
+    Token(Arc<Token>),
+}
+
+impl Principal {
+    /// The application itself. It may do everything, never changes, and is not audited.
+    pub const fn internal() -> Self {
+        Self(None)
+    }
+
+    pub(super) fn new(
+        authorizer: Authorizer,
+        settings: Arc<AuthorizerSettings>,
+        identity: Identity,
+        rules: Option<Arc<Rules>>,
+        origin: Origin,
+    ) -> Self {
+        let has_hidden = AtomicBool::new(false);
+        Self(Some(Arc::new(Authenticated { authorizer, settings, identity, rules, origin, has_hidden })))
+    }
+
+    fn identity(&self) -> &Identity {
+        self.0.as_ref().map_or(&Identity::Root, |this| &this.identity)
+    }
+
+    fn rules(&self) -> Option<&Rules> {
+        self.0.as_ref()?.rules.as_deref()
+    }
+
+    pub(super) fn credential(&self) -> Credential {
+        match self.identity() {
+            Identity::Root => Credential::Root,
+            Identity::Anonymous => Credential::Anonymous,
+            Identity::Dns => Credential::Dns,
+            Identity::Token(token) => Credential::Token(token.id),
+        }
+    }
+
+    /// The token's name, or `root`, `anonymous` or `dns`.
+    pub fn name(&self) -> &str {
+        match self.identity() {
+            Identity::Root => "root",
+            Identity::Anonymous => "anonymous",
+            Identity::Dns => "dns",
+            Identity::Token(token) => &token.name,
+        }
+    }
+
+    /// The token, unless this is root or a client without one.
+    pub fn token(&self) -> Option<&Token> {
+        match self.identity() {
+            Identity::Token(token) => Some(token),
+            _ => None,
+        }
+    }
+
+    /// Whether the client has presented no token.
+    pub fn is_anonymous(&self) -> bool {
+        matches!(self.identity(), Identity::Anonymous)
+    }
+
+    /// Whether rules apply. If not, nothing needs to be filtered.
+    pub fn is_restricted(&self) -> bool {
+        self.rules().is_some()
+    }
+
+    /// Whether [`Principal::require`] has any effect. If not, a caller can skip working out what a request needs.
+    pub fn is_checked(&self) -> bool {
+        self.0.as_ref().is_some_and(|this| this.rules.is_some() || this.settings.audit.is_some())
+    }
+
+    /// Whether the member that authenticated this principal enforces ACLs.
+    pub(super) fn is_under_acl(&self) -> bool {
+        self.0.as_ref().is_some_and(|this| this.authorizer.is_enforcing())
+    }
+
+    /// Whether the rules meet a need. Unlike [`Principal::require`], this records nothing.
+    pub fn meets(&self, need: &Need<'_>) -> bool {
+        self.rules().is_none_or(|rules| need.is_met_by(rules))
+    }
+
+    /// Whether the rules allow this access to a resource.
+    pub fn may(&self, kind: Kind, name: &str, level: Level) -> bool {
+        self.meets(&Need::new(kind, name, level))
+    }
+
+    /// Whether the rules allow this access to at least one resource of a kind.
+    pub fn may_some(&self, kind: Kind, level: Level) -> bool {
+        self.rules().is_none_or(|rules| rules.allows_any(kind, level))
+    }
+
+    /// Whether an element belongs in a list for this principal. If not, [`Principal::take_hidden`] reports that.
+    pub fn sees(&self, kind: Kind, name: &str) -> bool {
+        let is_visible = self.may(kind, name, Level::Read);
+        if let Some(this) = self.0.as_ref().filter(|_| !is_visible) {
+            this.has_hidden.store(true, Ordering::Relaxed);
+        }
+        is_visible
+    }
+
+    /// Like [`Principal::sees`], for a service instance. Both the service and its node must be readable.
+    pub fn sees_instance(&self, instance: &Instance) -> bool {
+        !self.is_restricted()
+            || self.sees(Kind::Service, &instance.service.name) && self.sees(Kind::Node, &instance.node.name)
+    }
+
+    /// Returns whether [`Principal::sees`] has hidden anything since the last call.
+    pub fn take_hidden(&self) -> bool {
+        self.0.as_ref().is_some_and(|this| this.has_hidden.swap(false, Ordering::Relaxed))
+    }
+
+    /// Extends the key of a cached response, so that only principals with identical rules share that response.
+    pub fn cache_key(&self, mut request: String) -> String {
+        // An unrestricted principal gets a suffix too, so that no request can imitate the key of a restricted one.
+        let Some(rules) = self.rules() else { return request + "*" };
+        let digest = rules.digest();
+        request.reserve(2 * digest.len());
+        request.extend(
+            digest.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(|half| char::from(b'a' + half)),
+        );
+        request
+    }
+
+    /// Checks a need, and records the decision.
+    ///
+    /// # Errors
+    /// `Denied`, with a message that names the missing permission.
+    pub fn require(&self, need: Need<'_>) -> Result<(), Error> {
+        self.require_all(&[need])
+    }
+
+    /// Like [`Principal::require`], for a request with several needs. If one is not met, only that one is recorded.
+    ///
+    /// # Errors
+    /// `Denied`, with a message that names the first missing permission.
+    pub fn require_all(&self, needs: &[Need<'_>]) -> Result<(), Error> {
+        let Some(this) = &self.0 else { return Ok(()) };
+        if let Some(missing) = needs.iter().find(|need| !self.meets(need)) {
+            let error = Error::denied(format!("Permission denied: token {:?} lacks {missing}", self.name()));
+            // The client chooses the name, so its length must not decide the length of a log line.
+            this.authorizer.0.refusals.add(
+                Reason::Denied,
+                &this.origin,
+                &format_args!("{:.300}", error.message()),
+            );
+            self.audit(missing, false);
+            return Err(error);
+        }
+        if this.settings.audit.is_some() {
+            // Before the anonymous policy is removed, an operator must find every client that relies on it.
+            let is_migrating = self.is_anonymous() && self.is_restricted();
+            let is_notable = |need: &&Need<'_>| {
+                is_migrating || !need.is_routine() && (need.is_change() || self.is_anonymous())
+            };
+            needs.iter().filter(is_notable).for_each(|need| self.audit(need, true));
+        }
+        Ok(())
+    }
+
+    fn audit(&self, need: &Need<'_>, allowed: bool) {
+        if let Some(this) = &self.0
+            && let Some(audit) = &this.settings.audit
+        {
+            let (token, origin, resource) = (self.name(), &this.origin, need.name());
+            audit.record(AuditEntry { token, origin, action: &need.action(), resource, allowed });
+        }
+    }
+
+    /// Refuses an anonymous client for which no policy is configured, where an empty list would be misleading.
+    ///
+    /// # Errors
+    /// An error with the code `AuthRequired`.
+    pub fn require_policy(&self) -> Result<(), Error> {
+        match &self.0 {
+            Some(this)
+                if self.is_anonymous()
+                    && self.is_restricted()
+                    && this.settings.anonymous_policy.is_none() =>
+            {
+                let error = authentication_required();
+                this.authorizer.report_unauthenticated(self.name(), &this.origin, &error);
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies the changes to tokens, policies and settings that were made since this principal was created.
+    ///
+    /// # Errors
+    /// If the client would no longer be authenticated. The refusal is logged and audited.
+    pub fn refresh(&mut self) -> Result<(), Error> {
+        let Some(this) = &self.0 else { return Ok(()) };
+        let newer = self.newer();
+        let newer = newer
+            .inspect_err(|error| this.authorizer.report_unauthenticated(self.name(), &this.origin, error));
+        if let Some(newer) = newer? {
+            *self = newer;
+        }
+        Ok(())
+    }
+
+    /// Returns the client's current principal, or `None` if this one is certain to be current.
+    fn newer(&self) -> Result<Option<Self>, Error> {
+        let Some(this) = &self.0 else { return Ok(None) };
+        let (settings, credential) = (this.authorizer.settings(), self.credential());
+        if this.rules.is_none() && Arc::ptr_eq(&settings, &this.settings) {
+            return Ok(None);
+        }
+        if credential == Credential::Root && settings.root_token != this.settings.root_token {
+            return Err(Error::denied(error_text::INVALID_AUTH_TOKEN));
+        }
+        // A call from another cell has no token to present, whatever this member requires of its own clients.
+        if !this.authorizer.is_enforcing() && this.origin.interface == super::Interface::Cell {
+            return Ok(None);
+        }
+        this.authorizer.resolve(credential, settings, &this.origin).map(Some)
+    }
+
+    /// Returns the principal of a token that was stored for use on behalf of this client, such as that of a prepared query. Without ACLs,
+    /// the token is ignored.
+    ///
+    /// # Errors
+    /// Like [`Authorizer::authenticate`].
+    pub fn with_stored_token(&self, id: TokenId) -> Result<Self, Error> {
+        let Some(this) = self.0.as_ref().filter(|_| self.is_under_acl()) else { return Ok(self.clone()) };
+        let settings = this.authorizer.settings();
+        let is_root = settings.root_token.as_deref().map(TokenId::of) == Some(id);
+        this.authorizer.admit(
+            if is_root { Credential::Root } else { Credential::Token(id) },
+            settings,
+            &this.origin,
+        )
+    }
+
+    /// Whether two principals have the same rules.
+    pub fn has_same_rules(&self, other: &Self) -> bool {
+        self.rules().map(Rules::digest) == other.rules().map(Rules::digest)
+    }
+
+    /// Completes when this principal is out of date: its token has expired, was revoked or replaced, or its rules have changed.
+    pub async fn changed(&self) {
+        let Some(this) = &self.0 else { return pending().await };
+        let mut settings = this.authorizer.0.settings.subscribe();
+        let mut records =
+            this.authorizer.0.access.as_ref().filter(|_| self.is_restricted()).map(Access::changes);
+        loop {
+            let expires = match self.newer() {
+                Ok(None) => None,
+                Ok(Some(newer)) if newer.has_same_rules(self) => {
+                    newer.token().and_then(|token| token.expires)
+                }
+                _ => return,
+            };
+            let records_changed = async { records.as_mut()?.changed().await.ok() };
+            let may_have_expired = async {
+                let left = expires?.duration_since(SystemTime::now()).unwrap_or_default();
+                tokio::time::sleep(left.min(EXPIRY_CHECK_MAX)).await;
+                Some(())
+            };
+            tokio::select! {
+                // The authorizer owns the sender, so this cannot fail.
+                _ = settings.changed() => {}
+                Some(()) = records_changed => {}
+                Some(()) = may_have_expired => {}
+            }
+        }
+    }
+}
