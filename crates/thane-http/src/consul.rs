@@ -3,8 +3,11 @@
 //! A handler takes [`Api`] as axum's state, and any of [`Params`](crate::Params), the `params::Name` at the end of the path and the
 //! `params::Content`. It returns `Result<Response, ApiError>`: from `blocking::respond` if it supports blocking queries, and otherwise from
 //! `blocking::json`. The server handles the [`CommonParams`], unsupported methods, compression and `pretty` for all routes.
+//!
+//! A route is for root only until it has a row in [`access::DECLARATIONS`]. Its handler then checks or filters with the request's `Principal`.
 
 mod absent;
+pub(crate) mod access;
 mod agent;
 mod blocking;
 mod cache;
@@ -98,6 +101,7 @@ pub(crate) fn routes(keys: KeysFrom) -> Router<Api> {
     Router::new()
         .route("/", get(root))
         .merge(absent::routes())
+        .merge(access::routes())
         .merge(agent::routes())
         .merge(catalog::routes())
         .merge(coordinates::routes())

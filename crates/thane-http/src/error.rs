@@ -42,6 +42,18 @@ impl ApiError {
     }
 }
 
+/// Converts the failure of an access check.
+impl From<thane::Error> for ApiError {
+    fn from(error: thane::Error) -> Self {
+        let status = match error.kind() {
+            thane::ErrorKind::Denied => StatusCode::FORBIDDEN,
+            thane::ErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, error.message())
+    }
+}
+
 impl From<RequestError> for ApiError {
     fn from(error: RequestError) -> Self {
         let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::BAD_REQUEST);

@@ -5,7 +5,7 @@
 //!
 //! | module | role |
 //! | --- | --- |
-//! | `server` | connections and their limits, TLS, the guard (host, origin and token), compression |
+//! | `server` | connections and their limits, TLS, the guard (host, origin, token and the declarations of routes), compression |
 //! | `consul` | Consul's API, with one module for each group of routes |
 //! | [`openapi`] | `/openapi.json`, to which an application can add its own routes |
 //! | `params`, `error` | the request parts and the error type that handlers use |
@@ -27,12 +27,15 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::http::StatusCode;
+use thane::access::{Authorizer, AuthorizerSettings};
 use thane_services::Registry;
 
 pub use self::consul::{FLAGS_PREFIX, Snapshot, answer_members, event_for, flags_entry, stored_flags};
 pub use self::error::ApiError;
 pub use self::params::Params;
-pub use self::server::{Limits, Listener, Observer, Refusal, Responded, Site, Socket, Tls, serve};
+pub use self::server::{
+    Declaration, DeclaredRoute, Limits, Listener, Observer, Refusal, Responded, Site, Socket, Tls, serve,
+};
 
 /// The media type of most responses.
 const JSON: &str = "application/json";
@@ -109,7 +112,7 @@ pub struct Settings {
     pub consul_version: String,
     /// Public DNS names to accept in the `Host` header if there is no token.
     pub hosts: Vec<String>,
-    /// The token that requests must carry.
+    /// The token that requests must carry. [`Api::with_authorizer`] ignores it.
     pub token: Option<String>,
     /// The path of a web UI, such as `/ui/`. Browsers are redirected there from `/`. Its files are served without a token,
     /// so they must not reveal anything about the cluster.
@@ -153,14 +156,28 @@ struct Parts {
     registry: Registry,
     control: Arc<dyn Control>,
     settings: Settings,
+    authorizer: Authorizer,
     consul: consul::Shared,
 }
 
 impl Api {
     /// Creates the API for a node. Requires a tokio runtime, on which it follows the node's events.
     pub fn new(node: thane::Node, registry: Registry, control: Arc<dyn Control>, settings: Settings) -> Self {
+        let authorizer =
+            Authorizer::new(None, AuthorizerSettings::with_root_token(settings.token.as_deref()));
+        Self::with_authorizer(node, registry, control, settings, authorizer)
+    }
+
+    /// Like [`Api::new`], but `authorizer` decides what each client may do.
+    pub fn with_authorizer(
+        node: thane::Node,
+        registry: Registry,
+        control: Arc<dyn Control>,
+        settings: Settings,
+        authorizer: Authorizer,
+    ) -> Self {
         let consul = consul::Shared::new(&node);
-        let api = Self(Arc::new(Parts { node, registry, control, settings, consul }));
+        let api = Self(Arc::new(Parts { node, registry, control, settings, authorizer, consul }));
         consul::start(&api);
         api
     }
@@ -183,6 +200,11 @@ impl Api {
     /// The settings.
     pub fn settings(&self) -> &Settings {
         &self.0.settings
+    }
+
+    /// The authorizer of the API's clients.
+    pub fn authorizer(&self) -> &Authorizer {
+        &self.0.authorizer
     }
 
     /// Returns Consul's routes and `/openapi.json`.

@@ -1,4 +1,4 @@
-//! Request extractors for handlers: [`Params`], the [`Name`] at the end of the path, and the [`Content`].
+//! Request extractors for handlers: [`Params`], the [`Principal`], the [`Name`] at the end of the path, and the [`Content`].
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -8,8 +8,9 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use thane::access::Principal;
 
-use super::ApiError;
+use super::{Api, ApiError};
 
 /// Maximum size of a request body. This is twice the maximum size of a value.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -65,6 +66,21 @@ impl<S: Sync> FromRequestParts<S> for Params {
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
         Ok(Self::parse(parts.uri.query().unwrap_or_default()))
+    }
+}
+
+/// The sender of a request, as the guard has authenticated it.
+impl FromRequestParts<Api> for Principal {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, ApiError> {
+        match parts.extensions.get::<Self>() {
+            Some(principal) => Ok(principal.clone()),
+            None if api.authorizer().is_enforcing() => {
+                Err(ApiError::internal("ACLs are enforced, but this route is not behind the guard"))
+            }
+            None => Ok(Self::internal()),
+        }
     }
 }
 

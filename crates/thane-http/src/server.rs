@@ -4,6 +4,7 @@
 //! hyper speaks HTTP/1.1. Between it and the socket, `connection` accepts what Go's server would accept, because Consul clients rely on that.
 
 mod connection;
+pub(crate) mod declarations;
 pub(crate) mod encoding;
 mod exchange;
 mod framing;
@@ -11,6 +12,7 @@ mod guard;
 mod observer;
 mod redirect;
 mod refusals;
+mod revocation;
 mod site;
 pub(crate) mod size;
 mod socket;
@@ -30,10 +32,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use thane::access::Client;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use self::connection::{Connection, Transport};
+pub use self::declarations::{Declaration, DeclaredRoute};
 use self::exchange::Exchange;
 pub use self::observer::{Observer, Responded};
 pub use self::refusals::Refusal;
@@ -205,7 +209,9 @@ impl Server {
             let responded =
                 self.site.observer().map(|observer| observer.begin(request.method(), request.uri()));
             async move {
-                let response = upload::respond(request, |request| self.site.respond(request)).await;
+                let response =
+                    upload::respond(request, |request| self.site.respond(request, Client::Address(client)))
+                        .await;
                 if response.status() == StatusCode::REQUEST_TIMEOUT {
                     self.report(Refusal::ReadTimeout, client);
                 }

@@ -8,6 +8,7 @@ mod expiry;
 mod external;
 mod failures;
 mod maintenance;
+mod needs;
 mod outputs;
 mod reload;
 mod stored;

@@ -23,10 +23,7 @@ const ABSENT: [(&str, &str); 4] = [
 ];
 
 pub(crate) fn routes() -> Router<Api> {
-    let no_acl = async || ApiError::new(StatusCode::UNAUTHORIZED, "ACL support disabled");
     let routes = Router::new()
-        .route("/v1/acl/{*rest}", any(no_acl))
-        .route("/v1/agent/token/{*rest}", any(no_acl))
         .route("/v1/agent/monitor", any(async || absent(NO_LOG)))
         .route("/v1/connect/intentions", get(empty).fallback(async || absent(NO_MESH)))
         .route("/v1/config", any(async || absent(NO_ENTRIES)))

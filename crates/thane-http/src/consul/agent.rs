@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, put};
 use serde_json::json;
+use thane::access::{Kind, Principal};
 use thane::{Member, Status};
 
 use super::blocking;
@@ -142,12 +143,13 @@ async fn version(State(api): State<Api>) -> Result<Response, ApiError> {
     )
 }
 
-async fn members(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+async fn members(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
     if params.has("wan") {
-        return blocking::json(&wan::members(&api).await?);
+        return blocking::json(&wan::members(&api, &principal).await?);
     }
     let members = api.node().members().await;
-    blocking::json(&members.iter().map(|it| member_entry(&api, it)).collect::<Vec<_>>())
+    let visible = members.iter().filter(|member| principal.sees(Kind::Node, &member.name));
+    blocking::json(&visible.map(|member| member_entry(&api, member)).collect::<Vec<_>>())
 }
 
 async fn metrics(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {

@@ -11,6 +11,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
+use thane::access::Principal;
 use thane_config::duration;
 use tokio::time::Instant;
 
@@ -70,6 +71,11 @@ impl Answer {
     /// Creates a 404 without a body. Clients can block on it until something exists.
     pub(crate) fn nothing(changed: u64) -> Self {
         Self { payload: Payload::nothing(), hash: 0, changed }
+    }
+
+    /// Like [`Payload::filtered_by`].
+    pub(crate) fn filtered_by(self, principal: &Principal) -> Self {
+        Self { payload: self.payload.filtered_by(principal), ..self }
     }
 
     /// The number in `X-Consul-Index`: at least 1, and below 2^53.

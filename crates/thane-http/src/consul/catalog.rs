@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use serde::Serialize;
+use thane::access::Kind;
 use thane::services::{Index, Instance, Subject, catalog};
 
 use super::blocking;
@@ -54,12 +55,12 @@ fn digest(instance: &Instance) -> u64 {
 }
 
 async fn services(State(api): State<Api>, read: Read) -> Result<Response, ApiError> {
-    let selection = Selection::read(&read.params);
+    let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CATALOG_SERVICE)?;
     let find = |index: &Index| {
         let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for instance in index.services().flat_map(|(_, instances)| instances) {
-            let is_wanted = selection.has_node(&instance.node)
+            let is_wanted = selection.has_with_any_tags(instance)
                 && (filter.is_none()
                     || reads::fits(
                         filter.as_ref(),
@@ -87,7 +88,7 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
     if name.is_empty() {
         return Err(ApiError::bad_request("Missing service name"));
     }
-    let selection = Selection::read(&read.params);
+    let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CATALOG_SERVICE)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
@@ -103,7 +104,7 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
 }
 
 async fn nodes(State(api): State<Api>, mut read: Read) -> Result<Response, ApiError> {
-    let selection = Selection::read(&read.params);
+    let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::NODE)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
@@ -139,7 +140,7 @@ async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response
     }
     let filter = reads::filter(&read.params, &fields::SERVICE)?;
     let find = |index: &Index| {
-        let Some(node) = index.node(&name) else {
+        let Some(node) = index.node(&name).filter(|node| read.principal.sees(Kind::Node, &node.name)) else {
             let nothing = NodeWithServices::<()> { node: None, services: None };
             return Found::one(&matches!(form, Form::List).then_some(nothing), 0);
         };
@@ -148,7 +149,7 @@ async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response
         // Clients expect the services that were registered on a node. In Consul, only servers have an additional one.
         for instance in index.on_node(node).filter(|instance| !instance.service.is_agent_api()) {
             let entry = ServiceEntry::listed(instance);
-            if reads::fits(filter.as_ref(), &entry)? {
+            if read.principal.sees_instance(instance) && reads::fits(filter.as_ref(), &entry)? {
                 hash = hash.number(instance.digest);
                 services.insert(&*instance.service.id, entry);
             }

@@ -8,6 +8,7 @@ use axum::response::Response;
 use axum::routing::get;
 use serde::Serialize;
 use thane::Coordinate;
+use thane::access::{Kind, Need, Principal};
 
 use super::blocking;
 use crate::params::Name;
@@ -49,20 +50,28 @@ struct Area<'a> {
     coordinates: Vec<Place>,
 }
 
-async fn places(api: &Api) -> Vec<Place> {
+async fn places(api: &Api, principal: &Principal) -> Vec<Place> {
     let place = |(node, at): (std::sync::Arc<str>, Coordinate)| {
         let Coordinate { vec, error, adjustment, height } = at;
         Place { node: node.to_string(), segment: "", coord: Coord { vec, error, adjustment, height } }
     };
-    api.node().coordinates().await.into_iter().map(place).collect()
+    let coordinates = api.node().coordinates().await.into_iter();
+    coordinates.filter(|(node, _)| principal.sees(Kind::Node, node)).map(place).collect()
 }
 
-async fn nodes(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
-    blocking::respond_after(&params, PERIOD, places(&api)).await
+async fn nodes(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
+    blocking::respond_after(&params, PERIOD, places(&api, &principal)).await
 }
 
-async fn node(State(api): State<Api>, Name(name): Name, params: Params) -> Result<Response, ApiError> {
-    let of_node = async || places(&api).await.into_iter().filter(|it| it.node == name).collect::<Vec<_>>();
+async fn node(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(name): Name,
+    params: Params,
+) -> Result<Response, ApiError> {
+    principal.require(Need::read(Kind::Node, &name))?;
+    let of_node =
+        async || places(&api, &principal).await.into_iter().filter(|it| it.node == name).collect::<Vec<_>>();
     if of_node().await.is_empty() {
         return Err(ApiError::not_found(format!(
             "{name} has no coordinate; see \"thane members\" for its name"
@@ -71,8 +80,8 @@ async fn node(State(api): State<Api>, Name(name): Name, params: Params) -> Resul
     blocking::respond_after(&params, PERIOD, of_node()).await
 }
 
-async fn datacenters(State(api): State<Api>) -> Result<Response, ApiError> {
-    let (datacenter, coordinates) = (api.settings().datacenter.as_str(), places(&api).await);
+async fn datacenters(State(api): State<Api>, principal: Principal) -> Result<Response, ApiError> {
+    let (datacenter, coordinates) = (api.settings().datacenter.as_str(), places(&api, &principal).await);
     blocking::json(&[Area { datacenter, id: "wan", coordinates }])
 }
 

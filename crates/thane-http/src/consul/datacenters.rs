@@ -2,18 +2,22 @@
 
 use std::time::Duration;
 
+use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use thane::access::{Attempt, ClientService, Principal};
 use thane::cells::{BODY_BYTES_MAX, CallError, Cells, RESPONSE_BYTES_MAX, Serving, service};
 use tower_service::Service as _;
 
+use super::access;
 use super::consistent::ensure_session_names_node;
+use crate::server::{Declaration, declarations};
 use crate::{Api, ApiError, Params};
 
 /// Longer than any blocking query. A cell that goes silent is noticed within seconds.
@@ -39,6 +43,9 @@ const FORWARDED: [&str; 10] = [
 struct RequestHead {
     method: String,
     uri: String,
+    /// Marks an [`Attempt::Fallback`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_fallback: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,8 +77,8 @@ pub(super) async fn get(
     uri: String,
     patience: Duration,
 ) -> Result<(u16, Body), thane::Error> {
-    let message =
-        encode(&RequestHead { method: "GET".to_owned(), uri }, &[]).map_err(thane::Error::internal)?;
+    let message = encode(&RequestHead { method: "GET".to_owned(), uri, is_fallback: true }, &[])
+        .map_err(thane::Error::internal)?;
     let response = cells.call_repeatable(cell, service::HTTP, message, patience).await?;
     let (ResponseHead { status, .. }, body) = decode(&response).map_err(thane::Error::internal)?;
     Ok((status, body))
@@ -119,10 +126,13 @@ impl Api {
 
     pub(crate) async fn forward(
         &self,
+        principal: &Principal,
         cell: &str,
         request: &Parts,
         body: Body,
     ) -> Result<Response, ApiError> {
+        // The other cell's anonymous policy must not open this agent to clients that it would refuse itself.
+        principal.require_policy()?;
         let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_too_long_or_broken| {
             ApiError::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
@@ -130,21 +140,29 @@ impl Api {
             )
         })?;
         ensure_session_names_node(request.uri.path(), &body)?;
-        // The token is this agent's secret.
+        // Other cells learn who the client is, but never its secret.
         let query = request.uri.query().unwrap_or_default().split('&').filter(|it| !it.starts_with("token="));
         let uri = format!("{}?{}", request.uri.path(), query.collect::<Vec<_>>().join("&"));
-        let message = encode(&RequestHead { method: request.method.to_string(), uri }, &body)
-            .map_err(ApiError::internal)?;
-        let cells = self.node().cells();
-        let answer = if request.method.is_safe() {
-            cells.call_repeatable(cell, service::HTTP, message, PATIENCE).await
-        } else {
-            cells.call(cell, service::HTTP, message, PATIENCE).await
+        let message = |attempt| {
+            let head = RequestHead {
+                method: request.method.to_string(),
+                uri: uri.clone(),
+                is_fallback: attempt == Attempt::Fallback,
+            };
+            // Strings always have a JSON form.
+            encode(&head, &body).unwrap_or_default()
         };
-        let answer = answer.map_err(|error| match error {
-            CallError::Unreached(reason) => ApiError::internal(format!("No path to datacenter: {reason}")),
-            other => ApiError::internal(format!("Datacenter {cell}: {other}")),
-        })?;
+        let cells = self.node().cells();
+        let service = ClientService::HTTP.repeatable(request.method.is_safe());
+        let answer =
+            cells.call_as(principal, cell, service, message, PATIENCE).await.map_err(
+                |error| match error {
+                    CallError::Unreached(reason) => {
+                        ApiError::internal(format!("No path to datacenter: {reason}"))
+                    }
+                    other => ApiError::internal(format!("Datacenter {cell}: {other}")),
+                },
+            )?;
         let (ResponseHead { status, headers }, body) = decode(&answer).map_err(ApiError::internal)?;
         let response =
             headers.into_iter().fold(Response::builder(), |it, (name, value)| it.header(name, value));
@@ -153,31 +171,55 @@ impl Api {
 
     /// Serves the requests that other cells forward, until the returned handle is dropped.
     pub fn answer_cells(&self) -> Serving {
-        let routes = self.router();
-        self.node().cells().serve_in_parts(service::HTTP, move |message| {
-            let mut routes = routes.clone();
-            async move {
-                let (RequestHead { method, uri }, body) = decode(&message)?;
-                let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| error.to_string())?;
-                // Earlier releases forward such a request unchecked.
-                ensure_session_names_node(uri.split('?').next().unwrap_or_default(), &body)
-                    .map_err(|refusal| refusal.text)?;
-                let request = Request::builder().method(&*method).uri(uri).body(Body::from(body)).ok();
-                let request = request
-                    .filter(|it| is_forwarded(it.uri().path()))
-                    .ok_or("this request cannot be forwarded between datacenters")?;
-                let Ok(response) = routes.call(request).await;
-                let (parts, body) = response.into_parts();
-                let body = to_bytes(body, RESPONSE_BYTES_MAX).await;
-                let body = body.map_err(|_too_long| CallError::too_large().to_string())?;
-                let headers = parts
-                    .headers
-                    .iter()
-                    .filter_map(|(name, it)| Some((name.to_string(), it.to_str().ok()?.to_owned())));
-                let head = ResponseHead { status: parts.status.as_u16(), headers: headers.collect() };
-                // Identical requests share one cached body, so it is not copied.
-                Ok(vec![encode(&head, &[])?, body])
-            }
-        })
+        let (api, routes) = (self.clone(), self.router());
+        self.node().cells().serve_clients(
+            self.authorizer(),
+            ClientService::HTTP,
+            move |principal, message| {
+                let (api, routes) = (api.clone(), routes.clone());
+                async move {
+                    let (RequestHead { method, uri, is_fallback }, body) = decode(&message)?;
+                    if is_fallback && api.authorizer().is_enforcing() {
+                        return Err(Attempt::FALLBACK_REFUSED.to_owned());
+                    }
+                    let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| error.to_string())?;
+                    // Earlier releases forward such a request unchecked.
+                    ensure_session_names_node(uri.split('?').next().unwrap_or_default(), &body)
+                        .map_err(|refusal| refusal.text)?;
+                    let request = Request::builder().method(&*method).uri(uri).body(Body::from(body)).ok();
+                    let request = request
+                        .filter(|it| is_forwarded(it.uri().path()))
+                        .ok_or("this request cannot be forwarded between datacenters")?;
+                    let response = api.respond_to_cell(routes, principal, request).await.into_response();
+                    let (parts, body) = response.into_parts();
+                    let body = to_bytes(body, RESPONSE_BYTES_MAX).await;
+                    let body = body.map_err(|_too_long| CallError::too_large().to_string())?;
+                    let headers = parts
+                        .headers
+                        .iter()
+                        .filter_map(|(name, it)| Some((name.to_string(), it.to_str().ok()?.to_owned())));
+                    let head = ResponseHead { status: parts.status.as_u16(), headers: headers.collect() };
+                    // Identical requests share one cached body, so it is not copied.
+                    Ok(vec![encode(&head, &[])?, body])
+                }
+            },
+        )
+    }
+
+    async fn respond_to_cell(
+        &self,
+        mut routes: Router,
+        principal: Result<Principal, thane::Error>,
+        mut request: Request,
+    ) -> Result<Response, ApiError> {
+        let (method, path) = (request.method(), request.uri().path());
+        let declaration = declarations::find(access::DECLARATIONS, method, path);
+        let principal =
+            if declaration == Some(Declaration::Open) { Principal::internal() } else { principal? };
+        self.authorize(&principal, declaration, method, path)?;
+        request.extensions_mut().insert(principal.clone());
+        let Ok(mut response) = routes.call(request).await;
+        access::report_filtering(&principal, &mut response);
+        Ok(response)
     }
 }

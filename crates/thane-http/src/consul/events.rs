@@ -14,6 +14,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, put};
 use serde::Serialize;
+use thane::access::{Kind, Need, Principal};
 use thane::{Coalesce, CommandError};
 use tokio::time::{Instant, timeout_at};
 
@@ -54,6 +55,7 @@ struct Fired {
 
 async fn fire(
     State(api): State<Api>,
+    principal: Principal,
     Name(name): Name,
     params: Params,
     Content(payload): Content,
@@ -61,6 +63,7 @@ async fn fire(
     if name.is_empty() {
         return Err(ApiError::bad_request("Missing name"));
     }
+    principal.require(Need::send_event(&name))?;
     let target = Target::read(&params)?;
     let (sent_name, sent) = target.enclose(&name, payload.clone())?;
     let sending = api.node().user_event(&sent_name, sent.clone(), Coalesce::No);
@@ -74,14 +77,15 @@ async fn fire(
 }
 
 /// Unlike other indexes, an event's index is fixed by its [ID](id), so this query does not use [`blocking::respond`].
-async fn list(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+async fn list(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
     let name = params.get("name").unwrap_or_default();
     let known = params.get("index").filter(|text| !text.is_empty()).map_or(Ok(0), str::parse);
     let known = known.map_err(|_malformed| ApiError::bad_request("Invalid index"))?;
     let (start, wait) = (Instant::now(), blocking::wait(&params)?);
+    let is_wanted = |event: &str| (name.is_empty() || event == name) && principal.sees(Kind::Event, event);
     let mut changes = api.events().watch();
     loop {
-        let listing = api.events().list(name, known);
+        let listing = api.events().list(is_wanted, known);
         let deadline = match listing.progress {
             Progress::Advanced => start,
             Progress::Unchanged => start + wait,

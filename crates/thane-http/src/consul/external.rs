@@ -13,8 +13,9 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::put;
 use bytes::Bytes;
+use thane::access::{Kind, Need, Principal};
 use thane::calls::{CATALOG_SERVICE, Call, CallError, FORMER_CATALOG_SERVICE};
-use thane::services::external::Registration;
+use thane::services::external::{Part, Registration};
 use thane::services::{Index, Service, Subject};
 use thane_services::definition::request::{self, CatalogChange};
 use thane_services::{Registry, RegistryError};
@@ -30,8 +31,8 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn routes() -> Router<Api> {
     let route = |action: Action| {
-        put(async move |State(api): State<Api>, head: Parts, Content(body): Content| {
-            handle(&api, action, &head, body).await
+        put(async move |State(api): State<Api>, principal: Principal, head: Parts, Content(body): Content| {
+            handle(&api, &principal, action, &head, body).await
         })
     };
     Router::new()
@@ -78,7 +79,13 @@ impl Targets {
     }
 }
 
-async fn handle(api: &Api, action: Action, head: &Parts, body: Bytes) -> Result<Response, ApiError> {
+async fn handle(
+    api: &Api,
+    principal: &Principal,
+    action: Action,
+    head: &Parts,
+    body: Bytes,
+) -> Result<Response, ApiError> {
     let change = request::catalog_change(&body)?;
     if !change.datacenter.is_empty() && change.datacenter != api.settings().datacenter {
         let cells = api.node().cells();
@@ -87,7 +94,7 @@ async fn handle(api: &Api, action: Action, head: &Parts, body: Bytes) -> Result<
         {
             return Err(ApiError::internal("No path to datacenter"));
         }
-        return Box::pin(api.forward(&change.datacenter, head, body.into())).await;
+        return Box::pin(api.forward(principal, &change.datacenter, head, body.into())).await;
     }
     if action == Action::Register {
         change.ensure_registrable()?;
@@ -95,6 +102,9 @@ async fn handle(api: &Api, action: Action, head: &Parts, body: Bytes) -> Result<
     let (node, name) = (api.node(), change.registration.node.name.as_str());
     let services = node.services();
     services.loaded().await.map_err(ApiError::internal)?;
+    if principal.is_checked() {
+        principal.require_all(&needs(&services.catalog().read(), action, &change))?;
+    }
     let Targets { member, is_external, mut announcers } = Targets::find(&services.catalog().read(), name);
     announcers.retain(|announcer| announcer != node.name());
 
@@ -122,6 +132,33 @@ async fn handle(api: &Api, action: Action, head: &Parts, body: Bytes) -> Result<
         _ = tokio::time::timeout(ARRIVAL_TIMEOUT, arrived).await;
     }
     blocking::json(&true)
+}
+
+/// A change needs `node` write. A registration also needs `service` write on every service that it adds, replaces or changes a check of.
+fn needs(index: &Index, action: Action, change: &CatalogChange) -> Vec<Need<'static>> {
+    let Registration { node, service, checks, .. } = &change.registration;
+    // The catalog ignores case, and rules do not.
+    let (registered, _) = index.as_registered(&node.name, &Part::Node);
+    let mut needs =
+        vec![Need::write(Kind::Node, node.name.clone()), Need::write(Kind::Node, registered.clone())];
+    if action == Action::Register {
+        let is_changed = |existing: &&Service| {
+            let has_check = |id: &str| existing.checks.iter().any(|check| check.id.eq_ignore_ascii_case(id));
+            service.iter().any(|service| service.id.eq_ignore_ascii_case(&existing.id))
+                || checks.iter().any(|wanted| {
+                    let check = &wanted.check;
+                    wanted.service_id.eq_ignore_ascii_case(&existing.id)
+                        || has_check(if check.id.is_empty() { &check.name } else { &check.id })
+                })
+        };
+        let existing = index.nodes_named(&registered).flat_map(|node| index.on_node(node));
+        let changed = existing.map(|instance| &*instance.service).filter(is_changed);
+        needs.extend(
+            service.iter().chain(changed).map(|service| Need::write(Kind::Service, service.name.clone())),
+        );
+    }
+    needs.dedup();
+    needs
 }
 
 /// Makes the part of a change that needs no other member.

@@ -4,6 +4,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
+use thane::access::Kind;
 use thane::services::{Health, Index, Instance, Service, Subject, catalog};
 
 use super::filter::fields;
@@ -40,7 +41,7 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
     if name.is_empty() {
         return Err(ApiError::bad_request("Missing service name"));
     }
-    let selection = Selection::read(&read.params);
+    let selection = Selection::read(&read.params, &read.principal);
     let only_passing = read.params.flag("passing")?.unwrap_or(false);
     let filter = reads::filter(&read.params, &fields::INSTANCE)?;
     let near = Near::read(&api, &mut read).await;
@@ -91,11 +92,12 @@ async fn checks(State(api): State<Api>, Name(name): Name, mut read: Read) -> Res
     if name.is_empty() {
         return Err(ApiError::bad_request("Missing service name"));
     }
-    let selection = Selection::read(&read.params);
+    let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
-        let mut found: Vec<_> = index.service(&name).filter(|it| selection.has_node(&it.node)).collect();
+        let mut found: Vec<_> =
+            index.service(&name).filter(|instance| selection.has_with_any_tags(instance)).collect();
         near.sort(&mut found, |it| &it.node);
         Found::list(found.into_iter().flat_map(|instance| of_service(index, instance)), filter.as_ref())
     };
@@ -108,10 +110,11 @@ async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Result<Re
     }
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let find = |index: &Index| {
-        let node = index.node(&name);
+        let node = index.node(&name).filter(|node| read.principal.sees(Kind::Node, &node.name));
         let of_services = node
             .into_iter()
             .flat_map(|it| index.on_node(it))
+            .filter(|instance| read.principal.sees_instance(instance))
             .flat_map(|instance| of_service(index, instance));
         Found::list(
             node.into_iter().flat_map(|node| of_node(index, node)).chain(of_services),
@@ -126,7 +129,7 @@ async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Res
         return Err(ApiError::bad_request("Missing check state"));
     }
     let health = Health::parse(&state);
-    let selection = Selection::read(&read.params);
+    let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
@@ -135,7 +138,8 @@ async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Res
         near.sort(&mut nodes, |it| it);
         let checks = nodes.into_iter().flat_map(|node| {
             let own = node.checks.iter().map(|it| it.health).zip(of_node(index, node));
-            let of_services = index.on_node(node).flat_map(|instance| {
+            let instances = index.on_node(node).filter(|instance| read.principal.sees_instance(instance));
+            let of_services = instances.flat_map(|instance| {
                 instance.service.checks.iter().map(|it| it.health).zip(of_service(index, instance))
             });
             own.chain(of_services)

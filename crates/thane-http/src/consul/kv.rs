@@ -21,6 +21,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
 use thane::CommandError;
+use thane::access::{self, Level, Need, Principal};
 use thane::kv::{Action, Edit, Entry, Kind, Kv, Value, WriteError, limits};
 
 use self::flags::Flags;
@@ -124,8 +125,17 @@ impl<'a> Wanted<'a> {
     }
 
     /// Returns a string that is equal for all reads with the same response.
-    pub(crate) fn identify(self, key: &str) -> String {
-        format!("{self:?} {key}")
+    pub(crate) fn identify(self, key: &str, principal: &Principal) -> String {
+        principal.cache_key(format!("{self:?} {key}"))
+    }
+
+    /// The permission for this read. Lists are filtered instead of refused.
+    pub(crate) fn need(self, key: &str) -> Need<'_> {
+        if self.is_one_key() {
+            Need::read(access::Kind::Key, key)
+        } else {
+            Need::list(access::Kind::Key, key)
+        }
     }
 
     pub(crate) const fn is_one_key(self) -> bool {
@@ -133,17 +143,37 @@ impl<'a> Wanted<'a> {
     }
 }
 
-async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result<Response, ApiError> {
+/// The permission to delete a key, or all keys with a prefix.
+pub(crate) fn need_to_delete(key: &str, is_tree: bool) -> Need<'_> {
+    if is_tree {
+        Need::prefix(access::Kind::Key, key, Level::Write)
+    } else {
+        Need::write(access::Kind::Key, key)
+    }
+}
+
+/// Whether a list of names without any visible key is an empty list instead of a 404, as in Consul.
+pub(crate) fn is_listed_when_empty(prefix: &str, principal: &Principal) -> bool {
+    prefix.is_empty() && principal.is_restricted()
+}
+
+async fn read(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(key): Name,
+    params: Params,
+) -> Result<Response, ApiError> {
     let wanted = Wanted::read(&params);
     if key.is_empty() && wanted.is_one_key() {
         return Err(ApiError::bad_request("Missing key name"));
     }
+    principal.require(wanted.need(&key))?;
     let keys = api.keys();
     let store = keys.store(&api).await?;
     // Subscribe before the first read, so that no change is missed.
     let waiting = if blocking::waits(&params)? { Some(keys.waiting.watch(&store, &key)?) } else { None };
     let known = params.get("index").and_then(|it| it.parse().ok());
-    let (request, waits) = (wanted.identify(&key), waiting.is_some());
+    let (request, waits) = (wanted.identify(&key, &principal), waiting.is_some());
     blocking::respond(&params, waiting, || {
         // A member that started alone is loading again when it meets other replicas.
         store.ensure_loaded().map_err(ApiError::internal)?;
@@ -151,7 +181,7 @@ async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result
         let version = if waits { keys.waiting.version(&key) } else { None };
         let mut answer = match version.and_then(|version| keys.answers.get(&request, version)) {
             Some(cached) => cached,
-            None => keys.answers.share(&request, version, find(&store, &key, wanted)?),
+            None => keys.answers.share(&request, version, find(&store, &principal, &key, wanted)?),
         };
         // Some clients block on the index of the pair rather than the index of the response.
         if !(wanted.is_one_key() && known == Some(answer.index())) {
@@ -163,17 +193,18 @@ async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result
 }
 
 /// Builds the response to a read. Its timestamp is the time of the latest write that it contains.
-fn find(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Answer, ApiError> {
+fn find(store: &Kv, principal: &Principal, key: &str, wanted: Wanted<'_>) -> Result<Answer, ApiError> {
     let Found { body, hash, written } = match wanted {
         Wanted::Pair | Wanted::Raw => one(store, key, wanted)?,
-        Wanted::Tree => tree(store, key)?,
-        Wanted::Names { separator } => listed(store, key, separator)?,
+        Wanted::Tree => tree(store, principal, key)?,
+        Wanted::Names { separator } => listed(store, principal, key, separator)?,
     };
     let content_type = if wanted == Wanted::Raw { TEXT } else { crate::JSON };
-    Ok(match body {
+    let answer = match body {
         Some(body) => Answer::new(StatusCode::OK, content_type, body, hash, written),
         None => Answer::nothing(written),
-    })
+    };
+    Ok(answer.filtered_by(principal))
 }
 
 /// The contents of a response.
@@ -278,15 +309,17 @@ pub(crate) fn names<'a>(keys: impl Iterator<Item = &'a str>, prefix: &str, separ
     names
 }
 
-/// Returns the entries with a prefix in order, excluding the keys that store flags.
-fn entries(store: &Kv, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
-    store.list(prefix).filter(|it| !flags::is_companion(&it.key))
+/// Returns the visible entries with a prefix in order, excluding the keys that store flags.
+fn entries(store: &Kv, principal: &Principal, prefix: &str) -> impl Iterator<Item = Entry> {
+    store
+        .list(prefix)
+        .filter(|entry| !flags::is_companion(&entry.key) && principal.sees(access::Kind::Key, &entry.key))
 }
 
-fn tree(store: &Kv, prefix: &str) -> Result<Found, ApiError> {
+fn tree(store: &Kv, principal: &Principal, prefix: &str) -> Result<Found, ApiError> {
     let flags = Flags::below(store, prefix);
     let (mut size, mut all, mut hash, mut written) = (Size::default(), Vec::new(), Fingerprint::new(), 0);
-    for entry in entries(store, prefix) {
+    for entry in entries(store, principal, prefix) {
         let value = shown(&entry.value)?;
         size.add(entry.key.len() + value.len())?;
         let flags = flags.get(&entry.key, &value);
@@ -305,15 +338,15 @@ fn tree(store: &Kv, prefix: &str) -> Result<Found, ApiError> {
     Ok(Found { body: Some(all.into()), hash: hash.finish(), written })
 }
 
-fn listed(store: &Kv, prefix: &str, separator: &str) -> Result<Found, ApiError> {
+fn listed(store: &Kv, principal: &Principal, prefix: &str, separator: &str) -> Result<Found, ApiError> {
     let (mut size, mut keys, mut written) = (Size::default(), Vec::new(), 0);
-    for entry in entries(store, prefix) {
+    for entry in entries(store, principal, prefix) {
         size.add(entry.key.len())?;
         written = written.max(entry.time);
         keys.push(entry.key);
     }
     let names = names(keys.iter().map(|it| &**it), prefix, separator);
-    if names.is_empty() {
+    if names.is_empty() && !is_listed_when_empty(prefix, principal) {
         return Ok(Found::default());
     }
     let hash = names.iter().fold(Fingerprint::new(), |hash, name| hash.text(name)).finish();
@@ -346,6 +379,7 @@ pub(crate) fn flags_of(params: &Params) -> Result<u64, ApiError> {
 
 async fn write(
     State(api): State<Api>,
+    principal: Principal,
     Name(key): Name,
     params: Params,
     Content(value): Content,
@@ -353,6 +387,7 @@ async fn write(
     if key.is_empty() {
         return Err(ApiError::bad_request("Missing key name"));
     }
+    principal.require(Need::write(access::Kind::Key, &key))?;
     refuse_locks(&params)?;
     if key.len() > limits::KEY_BYTES_MAX || key.chars().any(char::is_control) {
         let bytes = limits::KEY_BYTES_MAX;
@@ -377,11 +412,17 @@ async fn write(
     blocking::json(&true)
 }
 
-async fn delete(State(api): State<Api>, Name(key): Name, params: Params) -> Result<Response, ApiError> {
+async fn delete(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(key): Name,
+    params: Params,
+) -> Result<Response, ApiError> {
     let is_tree = params.has("recurse");
     if key.is_empty() && !is_tree {
         return Err(ApiError::bad_request("Missing key name"));
     }
+    principal.require(need_to_delete(&key, is_tree))?;
     refuse_locks(&params)?;
     let store = api.keys().store(&api).await?;
     if !is_tree {

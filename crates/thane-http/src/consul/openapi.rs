@@ -13,12 +13,12 @@ pub(crate) fn describe(api: &mut Document) {
          locks, so Consul clients work unmodified.",
     );
     api.introduce(
-        "Errors are plain text. Names and keys at the end of a path may contain slashes. If the agent has a token, every request \
-         must carry it. For `text/event-stream` responses, the schema describes the JSON in the `data` of each event.",
+        "Errors are plain text. Names and keys at the end of a path may contain slashes. If the agent has a token or \
+         enforces ACLs, requests must carry a token. For `text/event-stream` responses, the schema describes the JSON in the `data` of each event.",
     );
     api.introduce(
-        "`x-undescribed-paths` lists paths that are routed but are not part of the API: the web UI's files, and Consul features \
-         that Thane does not have, which respond with 501 (401 for ACLs).",
+        "`x-undescribed-paths` lists paths that are routed but are not part of the API: the web UI's files, Consul's ACL \
+         routes, which respond with 401 unless ACLs are enforced, and Consul features that Thane does not have, which respond with 501.",
     );
     parameters(api);
     errors(api);

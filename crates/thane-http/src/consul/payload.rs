@@ -4,7 +4,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
+use thane::access::Principal;
 
+use super::access::FILTERED;
 use crate::server::encoding::{COMPRESSED_BYTES_MIN, Encodings};
 use crate::server::size;
 use crate::{ApiError, JSON};
@@ -22,12 +24,19 @@ pub(crate) struct Payload {
     body: Bytes,
     /// `None` for a small body, which is cheaper to encode again.
     encodings: Option<Encodings>,
+    /// Whether access rules have hidden a part of the result.
+    is_filtered: bool,
 }
 
 impl Payload {
     pub(crate) fn new(status: StatusCode, content_type: &'static str, body: Bytes) -> Self {
         let encodings = (body.len() >= COMPRESSED_BYTES_MIN).then(Encodings::default);
-        Self { status, content_type, body, encodings }
+        Self { status, content_type, body, encodings, is_filtered: false }
+    }
+
+    /// Records whether the principal's rules have hidden anything while this payload was built.
+    pub(crate) fn filtered_by(self, principal: &Principal) -> Self {
+        Self { is_filtered: principal.take_hidden(), ..self }
     }
 
     pub(crate) fn json(value: &impl Serialize) -> Result<Self, ApiError> {
@@ -54,6 +63,9 @@ impl Payload {
         if !self.content_type.is_empty() {
             headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(self.content_type));
         }
+        if self.is_filtered {
+            headers.insert(FILTERED, HeaderValue::from_static("true"));
+        }
         add_index(headers, index);
         response
     }
@@ -61,7 +73,8 @@ impl Payload {
 
 impl PartialEq for Payload {
     fn eq(&self, other: &Self) -> bool {
-        (self.status, self.content_type, &self.body) == (other.status, other.content_type, &other.body)
+        (self.status, self.content_type, self.is_filtered, &self.body)
+            == (other.status, other.content_type, other.is_filtered, &other.body)
     }
 }
 

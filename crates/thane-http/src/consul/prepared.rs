@@ -13,6 +13,7 @@ use axum::{Extension, Router};
 use serde::Serialize;
 use serde_json::json;
 use thane::ErrorKind;
+use thane::access::{Kind, Level, Need, Principal};
 use thane::services::prepared::{Options, Origin, PreparedQueries, PreparedQuery};
 
 use self::document::{DnsDocument, QueryDocument};
@@ -51,32 +52,75 @@ fn lookup_error(error: thane::Error) -> ApiError {
     }
 }
 
-async fn create(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {
+async fn create(
+    State(api): State<Api>,
+    principal: Principal,
+    Content(body): Content,
+) -> Result<Response, ApiError> {
     let document = QueryDocument::parse(&body)?;
     if !document.id.is_empty() {
         return Err(ApiError::internal("ID must be empty when creating a new prepared query"));
     }
-    let id = queries(&api).create(document.into_definition(&api)?).await.map_err(ApiError::internal)?;
+    let definition = document.into_definition(&api)?;
+    principal.require(definition.need(Level::Write))?;
+    let id = queries(&api).create(definition).await.map_err(ApiError::internal)?;
     blocking::json(&json!({ "ID": id }))
 }
 
-async fn update(State(api): State<Api>, Name(id): Name, Content(body): Content) -> Result<(), ApiError> {
+async fn update(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(id): Name,
+    Content(body): Content,
+) -> Result<(), ApiError> {
     let definition = QueryDocument::parse(&body)?.into_definition(&api)?;
+    require_write(&api, &principal, &id, Some(definition.need(Level::Write))).await?;
     queries(&api).update(&id, definition).await.map_err(ApiError::internal)
 }
 
-async fn delete(State(api): State<Api>, Name(id): Name) -> Result<(), ApiError> {
+async fn delete(State(api): State<Api>, principal: Principal, Name(id): Name) -> Result<(), ApiError> {
+    require_write(&api, &principal, &id, None).await?;
     queries(&api).delete(&id).await.map_err(ApiError::internal)
 }
 
-async fn list(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
-    respond(&api, &params, Ok).await
+/// Checks that a client may replace or delete a query, in addition to `other`.
+async fn require_write(
+    api: &Api,
+    principal: &Principal,
+    id: &str,
+    other: Option<Need<'_>>,
+) -> Result<(), ApiError> {
+    if !principal.is_checked() {
+        return Ok(());
+    }
+    // A query that is unknown here may arrive before the write, under any name.
+    let Some(current) = queries(api).get(id).await.map_err(ApiError::internal)? else {
+        return Ok(principal.require(Need::prefix(Kind::Query, "", Level::Write))?);
+    };
+    let mut needs = vec![current.definition.need(Level::Write)];
+    needs.extend(other.filter(|other| *other != needs[0]));
+    Ok(principal.require_all(&needs)?)
 }
 
-async fn read(State(api): State<Api>, Name(id): Name, params: Params) -> Result<Response, ApiError> {
+async fn list(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
+    respond(&api, &params, |mut all| {
+        all.retain(|query| principal.sees(Kind::Query, &query.definition.name));
+        Ok(all)
+    })
+    .await
+}
+
+async fn read(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(id): Name,
+    params: Params,
+) -> Result<Response, ApiError> {
     respond(&api, &params, |mut all| {
         all.retain(|query| query.id.eq_ignore_ascii_case(&id));
-        if all.is_empty() { Err(ApiError::not_found("Query not found")) } else { Ok(all) }
+        let query = all.first().ok_or_else(|| ApiError::not_found("Query not found"))?;
+        principal.require(query.definition.need(Level::Read))?;
+        Ok(all)
     })
     .await
 }
@@ -113,8 +157,13 @@ impl Changes for QueryChanges {
     }
 }
 
-async fn explain(State(api): State<Api>, Name(name): Name) -> Result<Response, ApiError> {
+async fn explain(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(name): Name,
+) -> Result<Response, ApiError> {
     let query = queries(&api).resolve(&name).await.map_err(lookup_error)?;
+    principal.require(query.definition.need(Level::Read))?;
     unblockable(&api, &json!({ "Query": QueryDocument::of(query) }))
 }
 
@@ -131,6 +180,7 @@ struct Execution<'a> {
 
 async fn execute(
     State(api): State<Api>,
+    principal: Principal,
     Name(name): Name,
     client: Option<Extension<ClientIp>>,
     headers: HeaderMap,
@@ -147,7 +197,13 @@ async fn execute(
     let queries = queries(&api);
     let mut query = queries.resolve(&name).await.map_err(lookup_error)?;
     query.definition.service.connect |= params.flag("connect")?.unwrap_or(false);
-    let outcome = queries.execute_resolved(&query, &options, |_| true).await.map_err(ApiError::internal)?;
+    // As in Consul, anyone who knows the name may execute a query. The audit log still records it.
+    principal.require(Need::list(Kind::Service, &query.definition.service.name))?;
+    let reader = query.definition.principal_for(&principal)?;
+    let outcome = queries
+        .execute_resolved(&query, &options, |instance| reader.sees_instance(instance))
+        .await
+        .map_err(ApiError::internal)?;
     let datacenter = outcome.cell.as_deref().unwrap_or(&api.settings().datacenter);
     let execution = Execution {
         service: &query.definition.service.name,

@@ -1,6 +1,4 @@
-//! Reads of the catalog. Clients with the same request share one response until its subjects change.
-
-use std::convert::Infallible;
+//! Reads of the catalog. Clients with the same request and the same access rules share one response until its subjects change.
 
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
@@ -8,6 +6,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
 use thane::Freshness;
+use thane::access::Principal;
 use thane::services::{Catalog, Index, Subject};
 
 use super::blocking::{self, Answer, Changes};
@@ -22,20 +21,26 @@ use crate::{Api, ApiError, Params};
 const WITHOUT_EFFECT: [&str; 10] =
     ["index", "wait", "stale", "consistent", "cached", "pretty", "token", "dc", "ns", "partition"];
 
+/// Enough for most cache keys, including the digest of the rules.
+const KEY_CAPACITY: usize = 160;
+
 /// A request for something in the catalog.
 #[derive(Debug)]
 pub(crate) struct Read {
     pub(crate) params: Params,
+    pub(crate) principal: Principal,
     /// Equal for all requests with the same response, or `None` if the response cannot be shared.
     key: Option<String>,
 }
 
-impl<S: Sync> FromRequestParts<S> for Read {
-    type Rejection = Infallible;
+impl FromRequestParts<Api> for Read {
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, ApiError> {
+        let principal = Principal::from_request_parts(parts, api).await?;
         let query = parts.uri.query().unwrap_or_default();
-        let mut key = parts.uri.path().to_owned();
+        let mut key = String::with_capacity(KEY_CAPACITY);
+        key.push_str(parts.uri.path());
         for pair in query.split('&') {
             let name = pair.split('=').next().unwrap_or_default();
             if !WITHOUT_EFFECT.contains(&name) {
@@ -43,7 +48,7 @@ impl<S: Sync> FromRequestParts<S> for Read {
                 key.push_str(pair);
             }
         }
-        Ok(Self { params: Params::parse(query), key: Some(key) })
+        Ok(Self { params: Params::parse(query), key: Some(principal.cache_key(key)), principal })
     }
 }
 
@@ -111,7 +116,7 @@ impl Read {
 
     /// Responds with the result of `find`, immediately or after a change. That result must depend only on `subjects`.
     pub(crate) async fn respond(
-        self,
+        &self,
         api: &Api,
         subjects: &[Subject],
         find: impl Fn(&Index) -> Result<Found, ApiError>,
@@ -131,6 +136,7 @@ impl Read {
             let Found { body, hash } = find(&index)?;
             drop(index);
             let answer = Answer::new(axum::http::StatusCode::OK, crate::JSON, body, hash, changed);
+            let answer = answer.filtered_by(&self.principal);
             Ok(match &self.key {
                 Some(key) => api.answers().share(key, Some(version), answer),
                 None => answer,

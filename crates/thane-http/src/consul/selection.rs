@@ -4,40 +4,49 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane::access::{Kind, Level, Need, Principal};
 use thane::services::{Instance, catalog};
 
 use super::reads::Read;
 use crate::{Api, Params};
 
-/// The tags and metadata that the elements of a response must have.
+/// The tags and metadata that the elements of a response must have, and the principal that must be allowed to read them.
 #[derive(Debug)]
 pub(crate) struct Selection {
     /// In lowercase.
     tags: Vec<String>,
     node_meta: Vec<(String, String)>,
+    principal: Principal,
 }
 
 impl Selection {
-    pub(crate) fn read(params: &Params) -> Self {
+    pub(crate) fn read(params: &Params, principal: &Principal) -> Self {
         let node_meta = params.all("node-meta").map(|it| it.split_once(':').unwrap_or((it, "")));
         Self {
             tags: params.all("tag").filter(|it| !it.is_empty()).map(str::to_lowercase).collect(),
             node_meta: node_meta.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            principal: principal.clone(),
         }
     }
 
     pub(crate) fn has_node(&self, node: &catalog::Node) -> bool {
         self.node_meta.iter().all(|(name, value)| node.meta.get(name) == Some(value))
+            && self.principal.sees(Kind::Node, &node.name)
+    }
+
+    /// Like [`Self::has`], but ignores the tags.
+    pub(crate) fn has_with_any_tags(&self, instance: &Instance) -> bool {
+        self.has_node(&instance.node) && self.principal.sees(Kind::Service, &instance.service.name)
     }
 
     pub(crate) fn has(&self, instance: &Instance) -> bool {
         let has_tag = |wanted: &String| instance.service.tags.iter().any(|it| it.to_lowercase() == *wanted);
-        self.tags.iter().all(has_tag) && self.has_node(&instance.node)
+        self.tags.iter().all(has_tag) && self.has_with_any_tags(instance)
     }
 
     /// Whether nodes matter.
     pub(crate) fn is_about_nodes(&self) -> bool {
-        !self.node_meta.is_empty()
+        !self.node_meta.is_empty() || !self.principal.meets(&Need::prefix(Kind::Node, "", Level::Read))
     }
 }
 

@@ -6,6 +6,7 @@ use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
+use thane::access::{Level, Need, Principal};
 
 use super::blocking;
 use crate::{Api, ApiError, Params};
@@ -23,16 +24,23 @@ pub(crate) fn routes() -> Router<Api> {
     Router::new().route("/v1/snapshot", get(save).put(restore))
 }
 
-async fn save(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+async fn save(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
     require_own_datacenter(&api, &params)?;
+    principal.require_all(&Need::backup(Level::Read))?;
     let Snapshot { index, file } = api.control().save_snapshot(params.has("stale")).await?;
     let mut response = ([(CONTENT_TYPE, "application/x-gzip")], file).into_response();
     blocking::add_index(response.headers_mut(), index.max(1));
     Ok(response)
 }
 
-async fn restore(State(api): State<Api>, params: Params, file: Body) -> Result<(), ApiError> {
+async fn restore(
+    State(api): State<Api>,
+    principal: Principal,
+    params: Params,
+    file: Body,
+) -> Result<(), ApiError> {
     require_own_datacenter(&api, &params)?;
+    principal.require_all(&Need::backup(Level::Write))?;
     api.control().restore_snapshot(file).await
 }
 

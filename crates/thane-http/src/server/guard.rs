@@ -3,14 +3,17 @@
 //! Without a token, a web page could reach a loopback agent by DNS rebinding: its author points a public name at 127.0.0.1. So `Host` must
 //! be a name that such an author cannot control. With or without a token, pages of other origins may not write.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 
-use aws_lc_rs::constant_time::verify_slices_are_equal;
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use thane::ErrorKind;
+use thane::access::{Client, Interface, Origin, Principal};
 
-use crate::{Api, ApiError, Params};
+use super::Declaration;
+use crate::{Api, ApiError, params};
 
 /// The header in which Consul clients send the token.
 const TOKEN: &str = "x-consul-token";
@@ -32,8 +35,13 @@ const PRIVATE_DOMAINS: [&str; 12] = [
 ];
 
 impl Api {
-    /// Checks that a request may be served.
-    pub(super) fn admit(&self, request: &Parts) -> Result<(), ApiError> {
+    /// Checks that a request may be served, and identifies its sender.
+    pub(super) fn admit(
+        &self,
+        request: &Parts,
+        declaration: Option<Declaration>,
+        client: Client,
+    ) -> Result<Principal, ApiError> {
         let host = request.uri.authority().map(Authority::as_str);
         let host = host.or_else(|| text(&request.headers, header::HOST.as_str()));
         if !matches!(request.method, Method::GET | Method::HEAD | Method::OPTIONS)
@@ -41,18 +49,36 @@ impl Api {
         {
             return Err(forbidden("Cross-origin requests cannot make changes"));
         }
-        match (&self.settings().token, host) {
-            // A rebinding page does not know the token, so the host does not matter.
-            (Some(token), _) if !self.is_public_file(request.uri.path()) && !has_token(request, token) => {
-                Err(forbidden(
-                    "Permission denied: send this agent's token in X-Consul-Token, or as a Bearer token in Authorization",
-                ))
-            }
-            (None, Some(host)) if !self.is_trusted_host(host) => Err(forbidden(format!(
+        let authorizer = self.authorizer();
+        let has_tokens = authorizer.has_tokens();
+        let is_open = self.is_public_file(request.uri.path())
+            || authorizer.is_enforcing() && declaration == Some(Declaration::Open);
+        if has_tokens && is_open {
+            return Ok(Principal::internal());
+        }
+        // Consul clients send their token to every agent, whether or not it needs one.
+        let secret = if has_tokens { self.secret(request) } else { Cow::default() };
+        let principal = match authorizer.authenticate(&secret, &Origin { interface: Interface::Http, client })
+        {
+            Err(error) if error.kind() == ErrorKind::Denied && !authorizer.is_enforcing() => Err(forbidden(
+                "Permission denied: send this agent's token in X-Consul-Token, or as a Bearer token in Authorization",
+            )),
+            result => result.map_err(ApiError::from),
+        }?;
+        match host {
+            // A rebinding page does not know a token, so the host matters only without one.
+            Some(host) if principal.is_anonymous() && !self.is_trusted_host(host) => Err(forbidden(format!(
                 "{host:?} is not a name of this agent. To allow it, add it to http_hosts in the configuration"
             ))),
-            _ => Ok(()),
+            _ => Ok(principal),
         }
+    }
+
+    /// Returns the token of a request, or an empty string. Of several, the root token counts, or else the first in Consul's order.
+    pub(crate) fn secret<'a>(&self, request: &'a Parts) -> Cow<'a, str> {
+        let mut given = secrets(request);
+        let first = given.next().unwrap_or_default();
+        given.find(|other| self.authorizer().is_root_token(other)).unwrap_or(first)
     }
 
     /// Returns whether a path belongs to the web UI's static files, which reveal nothing about the cluster.
@@ -108,15 +134,15 @@ fn is_origin_of(origin: &HeaderValue, host: Option<&str>) -> bool {
     origin.is_some_and(|(_, origin)| host.is_some_and(|host| origin.eq_ignore_ascii_case(host)))
 }
 
-fn has_token(request: &Parts, token: &str) -> bool {
+fn secrets(request: &Parts) -> impl Iterator<Item = Cow<'_, str>> {
     let headers = &request.headers;
-    let params = Params::parse(request.uri.query().unwrap_or_default());
-    let param = params.get("token").map(str::as_bytes);
-    let bearer = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes).and_then(|it| {
-        let (scheme, token) = it.split_at_checked("Bearer ".len())?;
+    let query = request.uri.query().unwrap_or_default();
+    let param = query.split('&').find_map(|pair| pair.strip_prefix("token="));
+    let param = param.map(|value| Cow::Owned(params::decode(value, true)));
+    let bearer = headers.get(header::AUTHORIZATION).and_then(|value| {
+        let (scheme, token) = value.as_bytes().split_at_checked("Bearer ".len())?;
         scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token)
     });
-    let given = headers.get(TOKEN).map(HeaderValue::as_bytes).into_iter().chain(bearer).chain(param);
-    // The duration of the comparison must not reveal how much of the token was right.
-    given.into_iter().any(|given| verify_slices_are_equal(given, token.as_bytes()).is_ok())
+    let in_headers = headers.get(TOKEN).map(HeaderValue::as_bytes).into_iter().chain(bearer);
+    param.into_iter().chain(in_headers.map(String::from_utf8_lossy)).filter(|secret| !secret.is_empty())
 }

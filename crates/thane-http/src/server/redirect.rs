@@ -1,7 +1,7 @@
 //! Redirects from paths with `//`, `.` or `..`, which templates produce when they join a prefix and a name.
 //!
 //! Go's router always redirects such a path. Here, keys and IDs may contain these sequences, so the path is taken literally first, and the
-//! redirect replaces a 404.
+//! redirect replaces a 404, or a 403 from a rule that covers only the canonical path.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -45,13 +45,14 @@ impl Redirect {
     ) -> Response {
         let is_missing = request.method == Method::GET
             && (NEVER_NOT_FOUND.iter().any(|prefix| self.location.starts_with(prefix))
+                // A blocking query must not wait for a key that only exists under the canonical path.
                 || match without_blocking(&request) {
-                    Some(lookup) => route(lookup, Body::empty()).await.status() == StatusCode::NOT_FOUND,
+                    Some(lookup) => names_nothing(&route(lookup, Body::empty()).await),
                     None => false,
                 });
         if !is_missing {
             let response = route(request, body).await;
-            if response.status() != StatusCode::NOT_FOUND {
+            if !names_nothing(&response) {
                 return response;
             }
         }
@@ -59,13 +60,18 @@ impl Redirect {
     }
 }
 
-/// Turns a blocking query into a plain read, so that it does not wait for a key that only exists under the canonical path.
-fn without_blocking(request: &Parts) -> Option<Parts> {
+fn names_nothing(response: &Response) -> bool {
+    matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN)
+}
+
+/// Turns a blocking query into a plain read. Returns `None` for any other request.
+pub(super) fn without_blocking(request: &Parts) -> Option<Parts> {
     let blocks = |pair: &&str| pair.starts_with("index=") || pair.starts_with("hash=");
-    let (blocking, others): (Vec<_>, Vec<_>) = request.uri.query()?.split('&').partition(blocks);
-    if blocking.is_empty() {
+    let pairs = request.uri.query()?.split('&');
+    if request.method != Method::GET || !pairs.clone().any(|pair| blocks(&pair)) {
         return None;
     }
+    let others: Vec<_> = pairs.filter(|pair| !blocks(pair)).collect();
     let lookup = Request::get(format!("{}?{}", request.uri.path(), others.join("&"))).body(());
     Some(lookup.ok()?.into_parts().0)
 }

@@ -10,25 +10,30 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use thane::access::{Client, Principal};
 use tower_service::Service;
 
 use super::encoding::Encoding;
-use super::redirect::Redirect;
-use super::{Observer, size};
-use crate::consul::CommonParams;
-use crate::{Api, Params, openapi};
+use super::redirect::{Redirect, without_blocking};
+use super::{Declaration, DeclaredRoute, Observer, declarations, revocation, size};
+use crate::consul::{CommonParams, access};
+use crate::{Api, ApiError, Params, openapi};
 
 /// Methods in the order in which `Allow` lists them.
 const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "PATCH"];
 
 /// Routes behind the guard of an [`Api`]. Clones are cheap.
 #[derive(Debug, Clone)]
-pub struct Site(Arc<(Api, Router)>, Option<Arc<dyn Observer>>);
+pub struct Site {
+    served: Arc<(Api, Router)>,
+    declarations: &'static [DeclaredRoute],
+    observer: Option<Arc<dyn Observer>>,
+}
 
 impl Api {
     /// Puts routes behind the guard, typically [`Api::router`] merged with the application's routes.
     pub fn guard(&self, routes: Router) -> Site {
-        Site(Arc::new((self.clone(), routes)), None)
+        Site { served: Arc::new((self.clone(), routes)), declarations: &[], observer: None }
     }
 }
 
@@ -36,33 +41,88 @@ impl Site {
     /// Reports every request that [`serve`](super::serve) passes to this site, including those that the guard rejects.
     #[must_use]
     pub fn observed_by(self, observer: Arc<dyn Observer>) -> Self {
-        Self(self.0, Some(observer))
+        Self { observer: Some(observer), ..self }
+    }
+
+    /// Declares what the application's own routes need if ACLs are enforced. Without a declaration, a route is for root only. Handlers find
+    /// the [`Principal`] in the request's extensions.
+    #[must_use]
+    pub fn declaring(self, declarations: &'static [DeclaredRoute]) -> Self {
+        Self { declarations, ..self }
     }
 
     pub(super) fn observer(&self) -> Option<&dyn Observer> {
-        self.1.as_deref()
+        self.observer.as_deref()
     }
 
     /// Responds to a request. The local address of its connection does not affect the response.
     pub async fn answer(&self, request: Request, _local: SocketAddr) -> Response {
-        self.respond(request).await
+        self.respond(request, Client::Unknown).await
     }
 
-    pub(super) async fn respond(&self, request: Request) -> Response {
-        let (parts, body) = request.into_parts();
-        if let Err(refused) = self.0.0.admit(&parts) {
-            return refused.into_response();
+    pub(super) async fn respond(&self, request: Request, client: Client) -> Response {
+        let (api, (parts, body)) = (&self.served.0, request.into_parts());
+        let declaration = api.authorizer().checks_requests().then(|| self.declaration(&parts)).flatten();
+        let principal = match api.admit(&parts, declaration, client) {
+            Ok(principal) => principal,
+            Err(refused) => return refused.into_response(),
+        };
+        let response = if principal.is_restricted()
+            && let Some(plain_read) = without_blocking(&parts).map(Box::new)
+        {
+            Box::pin(self.block(&principal, declaration, parts, plain_read)).await
+        } else {
+            self.redirect_or_route(&principal, declaration, parts, body).await
+        };
+        revocation::limit_stream(&principal, response)
+    }
+
+    fn declaration(&self, request: &Parts) -> Option<Declaration> {
+        let find = |routes| declarations::find(routes, &request.method, request.uri.path());
+        find(access::DECLARATIONS).or_else(|| find(self.declarations))
+    }
+
+    /// Runs a blocking query. If its principal changes, responds immediately to `plain_read` under the new rules.
+    async fn block(
+        &self,
+        principal: &Principal,
+        declaration: Option<Declaration>,
+        query: Parts,
+        plain_read: Box<Parts>,
+    ) -> Response {
+        let blocked = self.redirect_or_route(principal, declaration, query, Body::empty());
+        if let Some(response) = revocation::unless_changed(principal, blocked).await {
+            return response;
         }
+        let mut principal = principal.clone();
+        match principal.refresh() {
+            Ok(()) => self.redirect_or_route(&principal, declaration, *plain_read, Body::empty()).await,
+            Err(refused) => ApiError::from(refused).into_response(),
+        }
+    }
+
+    async fn redirect_or_route(
+        &self,
+        principal: &Principal,
+        declaration: Option<Declaration>,
+        parts: Parts,
+        body: Body,
+    ) -> Response {
+        let route = |parts, body| self.route(principal, declaration, parts, body);
         match Redirect::of(&parts) {
-            None => self.route(parts, body).await,
-            Some(redirect) => {
-                Box::pin(redirect.unless_found(parts, body, |parts, body| self.route(parts, body))).await
-            }
+            None => route(parts, body).await,
+            Some(redirect) => Box::pin(redirect.unless_found(parts, body, route)).await,
         }
     }
 
-    async fn route(&self, mut parts: Parts, body: Body) -> Response {
-        let (api, routes) = &*self.0;
+    async fn route(
+        &self,
+        principal: &Principal,
+        declaration: Option<Declaration>,
+        mut parts: Parts,
+        body: Body,
+    ) -> Response {
+        let (api, routes) = &*self.served;
         let method = parts.method.clone();
         let is_api = parts.uri.path().starts_with("/v1/");
         let params = Params::parse(parts.uri.query().filter(|_| is_api).unwrap_or_default());
@@ -73,6 +133,14 @@ impl Site {
             Ok(common) => common,
             Err(refused) => return refused.into_response(),
         };
+        // The contact in another cell applies the declarations there.
+        if common.other_cell.is_none()
+            && principal.is_checked()
+            && let Err(refused) = api.authorize(principal, declaration, &method, parts.uri.path())
+        {
+            return refused.into_response();
+        }
+        parts.extensions.insert(principal.clone());
         let encoding = Encoding::read(&parts.headers, &params);
         // A blocking query can wait for minutes.
         drop(params);
@@ -84,7 +152,7 @@ impl Site {
             parts.extensions.insert(openapi::ServedRoutes(routes.clone()));
         }
         let answered = match &common.other_cell {
-            Some(cell) => Ok(Box::pin(api.forward(cell, &parts, body)).await.into_response()),
+            Some(cell) => Ok(Box::pin(api.forward(principal, cell, &parts, body)).await.into_response()),
             None => routes.clone().call(Request::from_parts(parts, body)).await,
         };
         let mut response = answered.unwrap_or_else(|never: Infallible| match never {});
@@ -92,6 +160,9 @@ impl Site {
             response = wrong_method(&method, &response);
         }
         common.add_headers(&mut response);
+        if principal.is_restricted() {
+            access::report_filtering(principal, &mut response);
+        }
         let length = response.body().size_hint().exact().unwrap_or_default();
         match size::check(usize::try_from(length).unwrap_or(usize::MAX)) {
             Ok(()) => encoding.apply(response).await,

@@ -20,6 +20,23 @@ pub struct ServiceSpec {
     pub checks: Vec<CheckSpec>,
 }
 
+impl ServiceSpec {
+    /// The ID under which the service is registered. It defaults to the name.
+    pub(crate) fn id(&self) -> &str {
+        if self.service.id.is_empty() { &self.service.name } else { &self.service.id }
+    }
+
+    /// The IDs under which its checks are registered.
+    pub(crate) fn check_ids(&self) -> Vec<String> {
+        let ids = self.checks.iter().zip(1..).map(|(check, number)| match &check.definition.id {
+            Some(id) if !id.is_empty() => id.clone(),
+            _ if self.checks.len() > 1 => format!("service:{}:{number}", self.id()),
+            _ => format!("service:{}", self.id()),
+        });
+        ids.collect()
+    }
+}
+
 /// A check with all its settings.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CheckSpec {
@@ -27,6 +44,13 @@ pub struct CheckSpec {
     pub definition: CheckDefinition,
     /// The additional settings.
     pub options: CheckOptions,
+}
+
+impl CheckSpec {
+    /// The ID under which the check is registered on its own. It defaults to the name.
+    pub(crate) fn id(&self) -> &str {
+        self.definition.id.as_deref().filter(|id| !id.is_empty()).unwrap_or(&self.definition.name)
+    }
 }
 
 /// Additional settings of a check. The default changes nothing.

@@ -82,24 +82,17 @@ impl<'a> Draft<'a> {
         existing: ExistingChecks,
         source: Source,
     ) -> Result<(), RegistryError> {
-        let ServiceSpec { mut service, checks } = spec.into();
+        let spec = spec.into();
+        let (id, ids) = (spec.id().to_owned(), spec.check_ids());
+        let ServiceSpec { mut service, checks } = spec;
         if service.name.is_empty() {
             return Err(RegistryError::Invalid("Missing service name".to_owned()));
         }
-        if service.id.is_empty() {
-            service.id.clone_from(&service.name);
-        }
+        service.id.clone_from(&id);
         check_id("service", &service.id)?;
         validate_addresses(&service)?;
-        let (id, name) = (service.id.clone(), service.name.clone());
+        let name = service.name.clone();
         let record = RecordId::service(&id);
-        let numbered = checks.len() > 1;
-        let ids = checks.iter().enumerate().map(|(at, check)| match &check.definition.id {
-            Some(id) if !id.is_empty() => id.clone(),
-            _ if numbered => format!("service:{id}:{}", at + 1),
-            _ => format!("service:{id}"),
-        });
-        let ids: Vec<_> = ids.collect();
         if existing == ExistingChecks::Replace {
             let former = self.entry(&record).map(Entry::checks).unwrap_or_default();
             let kept: BTreeSet<_> = ids.iter().collect();
@@ -171,8 +164,7 @@ impl<'a> Draft<'a> {
             }
             None => return Err(RegistryError::UnknownService(service)),
         };
-        let id = definition.id.clone().filter(|id| !id.is_empty());
-        let id = id.unwrap_or_else(|| definition.name.clone());
+        let id = spec.id().to_owned();
         if id.is_empty() {
             return Err(RegistryError::Invalid("Missing check name".to_owned()));
         }

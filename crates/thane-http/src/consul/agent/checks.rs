@@ -4,6 +4,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{get, put};
+use thane::access::{Kind, Level, Need, Principal};
 use thane::services::Health;
 use thane_services::definition::request;
 use thane_services::{RegistryError, Source};
@@ -16,10 +17,10 @@ use crate::params::{Content, Name};
 use crate::{Api, ApiError, Params};
 
 pub(super) fn routes() -> Router<Api> {
-    let report = |health: Health| {
-        put(async move |State(api): State<Api>, Name(id): Name, params: Params| {
+    let set = |health: Health| {
+        put(async move |State(api): State<Api>, principal: Principal, Name(id): Name, params: Params| {
             let note = params.get("note").unwrap_or_default().to_owned();
-            Ok::<_, ApiError>(api.registry().report(&id, health, note).await?)
+            report(&api, &principal, &id, health, note).await
         })
     };
     Router::new()
@@ -27,16 +28,19 @@ pub(super) fn routes() -> Router<Api> {
         .route("/v1/agent/check/register", put(register))
         .route("/v1/agent/check/deregister/", put(deregister))
         .route("/v1/agent/check/deregister/{*id}", put(deregister))
-        .route("/v1/agent/check/pass/{*id}", report(Health::Passing))
-        .route("/v1/agent/check/warn/{*id}", report(Health::Warning))
-        .route("/v1/agent/check/fail/{*id}", report(Health::Critical))
+        .route("/v1/agent/check/pass/{*id}", set(Health::Passing))
+        .route("/v1/agent/check/warn/{*id}", set(Health::Warning))
+        .route("/v1/agent/check/fail/{*id}", set(Health::Critical))
         .route("/v1/agent/check/update/{*id}", put(update))
 }
 
-async fn checks(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+async fn checks(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
     let filter = reads::filter(&params, &fields::CHECK)?;
-    let checks = api.registry().checks();
-    let node = api.node().name();
+    let (mut checks, node) = (api.registry().checks(), api.node().name());
+    checks.retain(|own| match &own.service {
+        Some(service) => principal.sees(Kind::Service, &service.name),
+        None => principal.sees(Kind::Node, node),
+    });
     let entries = checks.iter().map(|it| {
         let entry = CheckEntry::new(&it.check, node, it.service.as_deref(), 0, 0);
         (&*it.check.id, entry)
@@ -44,8 +48,16 @@ async fn checks(State(api): State<Api>, params: Params) -> Result<Response, ApiE
     by_id(&entries.collect(), filter.as_ref())
 }
 
-async fn register(State(api): State<Api>, Content(body): Content) -> Result<(), ApiError> {
-    let registered = api.registry().register_check(request::check_spec(&body)?, Source::Program).await;
+async fn register(
+    State(api): State<Api>,
+    principal: Principal,
+    Content(body): Content,
+) -> Result<(), ApiError> {
+    let definition = request::check_spec(&body)?;
+    if principal.is_checked() {
+        principal.require_all(&api.registry().needs_to_register(&[], std::slice::from_ref(&definition)))?;
+    }
+    let registered = api.registry().register_check(definition, Source::Program).await;
     registered.map_err(|error| match error {
         // The path is valid, so this is not a 404.
         RegistryError::UnknownService(id) => ApiError::internal(format!("ServiceID {id:?} does not exist")),
@@ -53,14 +65,44 @@ async fn register(State(api): State<Api>, Content(body): Content) -> Result<(), 
     })
 }
 
-async fn deregister(State(api): State<Api>, Name(id): Name) -> Result<(), ApiError> {
+async fn deregister(State(api): State<Api>, principal: Principal, Name(id): Name) -> Result<(), ApiError> {
     if id.is_empty() {
         return Err(ApiError::internal("CheckID missing"));
     }
+    principal.require(need_to_change(&api, &principal, &id))?;
     Ok(api.registry().deregister_check(&id).await?)
 }
 
-async fn update(State(api): State<Api>, Name(id): Name, Content(body): Content) -> Result<(), ApiError> {
+async fn update(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(id): Name,
+    Content(body): Content,
+) -> Result<(), ApiError> {
     let request::Report { health, output } = request::report(&body)?;
-    Ok(api.registry().report(&id, health, output).await?)
+    report(&api, &principal, &id, health, output).await
+}
+
+async fn report(
+    api: &Api,
+    principal: &Principal,
+    id: &str,
+    health: Health,
+    output: String,
+) -> Result<(), ApiError> {
+    if principal.is_checked() {
+        principal.require(need_to_change(api, principal, id).routine())?;
+    }
+    Ok(api.registry().report(id, health, output).await?)
+}
+
+/// Clients register a check again when they learn that it is gone, so every token that may write some service gets that response.
+fn need_to_change(api: &Api, principal: &Principal, id: &str) -> Need<'static> {
+    api.registry().need_to_change_check(id).unwrap_or_else(|| {
+        if principal.may_some(Kind::Service, Level::Write) {
+            Need::list(Kind::Service, id.to_owned())
+        } else {
+            api.registry().need_to_change_service("")
+        }
+    })
 }

@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use serde::Serialize;
+use thane::access::{Kind, Need, Principal};
 use thane::services::{Health, Service};
 use thane_services::definition::request;
 use thane_services::{ExistingChecks, OwnCheck, Source};
@@ -35,23 +36,37 @@ pub(super) fn routes() -> Router<Api> {
         .route("/v1/agent/health/service/name/{*name}", get(health_by_name))
 }
 
-async fn services(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+async fn services(
+    State(api): State<Api>,
+    principal: Principal,
+    params: Params,
+) -> Result<Response, ApiError> {
     let filter = reads::filter(&params, &fields::SERVICE)?;
-    let services = api.registry().services();
+    let mut services = api.registry().services();
+    services.retain(|service| principal.sees(Kind::Service, &service.name));
     by_id(&services.iter().map(|it| (&*it.id, ServiceEntry::own(it))).collect(), filter.as_ref())
 }
 
-async fn register(State(api): State<Api>, params: Params, Content(body): Content) -> Result<(), ApiError> {
+async fn register(
+    State(api): State<Api>,
+    principal: Principal,
+    params: Params,
+    Content(body): Content,
+) -> Result<(), ApiError> {
     let definition = request::service_spec(&body)?;
+    if principal.is_checked() {
+        principal.require_all(&api.registry().needs_to_register(std::slice::from_ref(&definition), &[]))?;
+    }
     let replaces = params.flag("replace-existing-checks")?.unwrap_or(false);
     let existing = if replaces { ExistingChecks::Replace } else { ExistingChecks::Keep };
     Ok(api.registry().register_service(definition, existing, Source::Program).await?)
 }
 
-async fn deregister(State(api): State<Api>, Name(id): Name) -> Result<(), ApiError> {
+async fn deregister(State(api): State<Api>, principal: Principal, Name(id): Name) -> Result<(), ApiError> {
     if id.is_empty() {
         return Err(ApiError::internal("ServiceID missing"));
     }
+    principal.require(api.registry().need_to_change_service(&id))?;
     Ok(api.registry().deregister_service(&id).await?)
 }
 
@@ -64,10 +79,16 @@ fn maintenance(params: &Params) -> Result<Option<String>, ApiError> {
     Ok(is_on.then(|| params.get("reason").unwrap_or_default().to_owned()))
 }
 
-async fn maintain_service(State(api): State<Api>, Name(id): Name, params: Params) -> Result<(), ApiError> {
+async fn maintain_service(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(id): Name,
+    params: Params,
+) -> Result<(), ApiError> {
     if id.is_empty() {
         return Err(ApiError::bad_request("Missing service ID"));
     }
+    principal.require(api.registry().need_to_change_service(&id))?;
     Ok(api.registry().maintain_service(&id, maintenance(&params)?).await?)
 }
 
@@ -84,7 +105,17 @@ struct Hashed<'a> {
     content_hash: &'a str,
 }
 
-async fn service(State(api): State<Api>, Name(id): Name, params: Params) -> Result<Response, ApiError> {
+/// An unknown ID stands for a service of that name, as in [`Registry::need_to_change_service`](thane_services::Registry).
+fn need_to_read<'a>(service: Option<&'a Service>, id: &'a str) -> Need<'a> {
+    Need::read(Kind::Service, service.map_or(id, |service| &service.name))
+}
+
+async fn service(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(id): Name,
+    params: Params,
+) -> Result<Response, ApiError> {
     let known = params.get("hash").filter(|it| !it.is_empty());
     let until = Instant::now() + blocking::wait(&params)?;
     // The catalog reports a change before the registry has it.
@@ -92,6 +123,7 @@ async fn service(State(api): State<Api>, Name(id): Name, params: Params) -> Resu
     let mut has_time = true;
     loop {
         let found = api.registry().service(&id);
+        principal.require(need_to_read(found.as_deref(), &id))?;
         let service = found.ok_or_else(|| ApiError::not_found(format!("unknown service ID: {id}")))?;
         let entry = ServiceEntry::own(&service);
         let text = serde_json::to_string(&entry).map_err(ApiError::internal)?;
@@ -172,11 +204,13 @@ fn health_response(
 
 async fn health_by_id(
     State(api): State<Api>,
+    principal: Principal,
     Name(id): Name,
     params: Params,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let (service, checks) = (api.registry().service(&id), api.registry().checks());
+    principal.require(need_to_read(service.as_deref(), &id))?;
     let checks = ChecksByService::new(&checks);
     let (health, json) =
         match service.as_ref().map(|service| HealthOfService::new(service, &checks, api.node().name())) {
@@ -188,10 +222,12 @@ async fn health_by_id(
 
 async fn health_by_name(
     State(api): State<Api>,
+    principal: Principal,
     Name(name): Name,
     params: Params,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
+    principal.require(Need::read(Kind::Service, &name))?;
     let (services, checks) = (api.registry().services(), api.registry().checks());
     let checks = ChecksByService::new(&checks);
     let services = services.iter().filter(|service| service.name == name);

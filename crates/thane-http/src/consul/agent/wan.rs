@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
+use thane::access::{Kind, Principal};
 use thane::{Member, Status};
 
 use super::member_entry;
@@ -13,7 +14,7 @@ use crate::{Api, ApiError};
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Lists contacts as `NAME.CELL`. Members of other cells are not monitored, so they have the status of their cell.
-pub(super) async fn members(api: &Api) -> Result<Vec<Value>, ApiError> {
+pub(super) async fn members(api: &Api, principal: &Principal) -> Result<Vec<Value>, ApiError> {
     let (node, cells) = (api.node(), api.node().cells());
     let Some(own) = cells.own() else { return Ok(Vec::new()) };
     let others = cells.all().await.map_err(ApiError::internal)?.into_iter().filter(|cell| *cell != own.name);
@@ -23,7 +24,9 @@ pub(super) async fn members(api: &Api) -> Result<Vec<Value>, ApiError> {
     }
     let (local, mut entries) = (node.local_member().await, Vec::new());
     for cell in cells.list() {
-        for contact in &cell.summary.contacts {
+        for contact in
+            cell.summary.contacts.iter().filter(|contact| principal.sees(Kind::Node, &contact.name))
+        {
             let status = if cell.name == own.name {
                 node.member(&contact.name).await.map_or(Status::Left, |member| member.status)
             } else if reachable.contains(&cell.name) {

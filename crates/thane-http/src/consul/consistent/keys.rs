@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
+use thane::access::{Kind, Need, Principal};
 use thane::consistent::{ConsistentStore, IdenticalCas, Pair, Scope, SessionId, Step, Why, limits};
 
 use super::{Payload, keys_of, respond, undecided};
@@ -51,31 +52,51 @@ impl<'a> PairDocument<'a> {
     }
 }
 
-async fn read(State(api): State<Api>, Name(key): Name, params: Params) -> Result<Response, ApiError> {
+async fn read(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(key): Name,
+    params: Params,
+) -> Result<Response, ApiError> {
     let wanted = Wanted::read(&params);
     if key.is_empty() && wanted.is_one_key() {
         return Err(ApiError::bad_request("Missing key name"));
     }
+    principal.require(wanted.need(&key))?;
     let scope = if wanted.is_one_key() { Scope::Key(key.clone()) } else { Scope::Prefix(key.clone()) };
-    respond(&api, &params, scope, Some(&wanted.identify(&key)), |store| match wanted {
-        Wanted::Pair => match store.get(&key) {
-            Some(pair) => Payload::json(&[PairDocument::of(pair)]),
-            None => Ok(Payload::nothing()),
-        },
-        Wanted::Raw => Ok(store
-            .get(&key)
-            .map_or_else(Payload::nothing, |pair| Payload::new(StatusCode::OK, TEXT, pair.value.clone()))),
-        Wanted::Tree => tree(store, &key),
-        Wanted::Names { separator } => {
-            let names = kv::names(store.list(&key, None).map(|it| &*it.key), &key, separator);
-            if names.is_empty() { Ok(Payload::nothing()) } else { Payload::json(&names) }
-        }
+    let request = wanted.identify(&key, &principal);
+    respond(&api, &params, scope, Some(&request), |store| {
+        Ok(find(store, &principal, &key, wanted)?.filtered_by(&principal))
     })
     .await
 }
 
-fn tree(store: &ConsistentStore, prefix: &str) -> Result<Payload, ApiError> {
-    let pairs = || store.list(prefix, None);
+fn find(
+    store: &ConsistentStore,
+    principal: &Principal,
+    key: &str,
+    wanted: Wanted<'_>,
+) -> Result<Payload, ApiError> {
+    match wanted {
+        Wanted::Pair => match store.get(key) {
+            Some(pair) => Payload::json(&[PairDocument::of(pair)]),
+            None => Ok(Payload::nothing()),
+        },
+        Wanted::Raw => Ok(store
+            .get(key)
+            .map_or_else(Payload::nothing, |pair| Payload::new(StatusCode::OK, TEXT, pair.value.clone()))),
+        Wanted::Tree => tree(store, principal, key),
+        Wanted::Names { separator } => {
+            let keys = store.list(key, None).map(|pair| &*pair.key);
+            let names = kv::names(keys.filter(|key| principal.sees(Kind::Key, key)), key, separator);
+            let is_missing = names.is_empty() && !kv::is_listed_when_empty(key, principal);
+            if is_missing { Ok(Payload::nothing()) } else { Payload::json(&names) }
+        }
+    }
+}
+
+fn tree(store: &ConsistentStore, principal: &Principal, prefix: &str) -> Result<Payload, ApiError> {
+    let pairs = || store.list(prefix, None).filter(|pair| principal.sees(Kind::Key, &pair.key));
     if pairs().map(|it| it.key.len() + it.value.len()).sum::<usize>() > ANSWER_BYTES_MAX {
         return Err(kv::too_many());
     }
@@ -117,6 +138,7 @@ impl Condition {
 
 async fn write(
     State(api): State<Api>,
+    principal: Principal,
     Name(key): Name,
     params: Params,
     Content(value): Content,
@@ -124,6 +146,7 @@ async fn write(
     if key.is_empty() {
         return Err(ApiError::bad_request("Missing key name"));
     }
+    principal.require(Need::write(Kind::Key, &key))?;
     let condition = Condition::read(&params)?;
     if key.len() > limits::KEY_BYTES_MAX {
         return Err(ApiError::bad_request(format!(
@@ -149,11 +172,17 @@ async fn write(
     .await
 }
 
-async fn delete(State(api): State<Api>, Name(key): Name, params: Params) -> Result<Response, ApiError> {
+async fn delete(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(key): Name,
+    params: Params,
+) -> Result<Response, ApiError> {
     let is_tree = params.has("recurse");
     if key.is_empty() && !is_tree {
         return Err(ApiError::bad_request("Missing key name"));
     }
+    principal.require(kv::need_to_delete(&key, is_tree))?;
     let expects = match Condition::read(&params)? {
         Condition::None => None,
         Condition::Cas(_) if is_tree => {

@@ -10,6 +10,7 @@ use axum::response::Response;
 use axum::routing::{get, put};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use thane::access::{Kind, Need, Principal};
 use thane::consistent::{OnEnd, Scope, Session, SessionId, Why};
 use thane_config::duration;
 
@@ -155,8 +156,12 @@ pub(in crate::consul) fn ensure_session_names_node(path: &str, body: &[u8]) -> R
     Ok(())
 }
 
-async fn create(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {
-    let session = requested(&api, &Fields::read(&body)?).await?;
+async fn create(
+    State(api): State<Api>,
+    principal: Principal,
+    Content(body): Content,
+) -> Result<Response, ApiError> {
+    let session = requested(&api, &principal, &Fields::read(&body)?).await?;
     let mark = *api.registry().failures().borrow();
     let verify = || match failed_check(&api, &session, mark) {
         Some(check) => Err(ApiError::internal(format!("Check '{check}' is missing, or in critical state"))),
@@ -174,7 +179,7 @@ async fn create(State(api): State<Api>, Content(body): Content) -> Result<Respon
     blocking::json(&json!({ "ID": id.to_string() }))
 }
 
-async fn requested(api: &Api, fields: &Fields) -> Result<Session, ApiError> {
+async fn requested(api: &Api, principal: &Principal, fields: &Fields) -> Result<Session, ApiError> {
     let behavior = fields.text("Behavior")?;
     let on_end = match behavior {
         "" | "release" => OnEnd::Release,
@@ -192,11 +197,11 @@ async fn requested(api: &Api, fields: &Fields) -> Result<Session, ApiError> {
         }
     };
     let own = api.node().name();
-    let member = match fields.text("Node")? {
-        "" => own,
-        name if name == own || api.node().member(name).await.is_some() => name,
-        _ => return Err(ApiError::internal("Missing node registration")),
-    };
+    let member = Some(fields.text("Node")?).filter(|name| !name.is_empty()).unwrap_or(own);
+    principal.require(Need::write(Kind::Session, member))?;
+    if member != own && api.node().member(member).await.is_none() {
+        return Err(ApiError::internal("Missing node registration"));
+    }
     let node_checks = match fields.ids("NodeChecks")? {
         Some(checks) => Some(checks),
         None => fields.ids("Checks")?,
@@ -214,18 +219,25 @@ async fn requested(api: &Api, fields: &Fields) -> Result<Session, ApiError> {
     })
 }
 
-async fn destroy(State(api): State<Api>, Name(id): Name) -> Result<Response, ApiError> {
+async fn destroy(State(api): State<Api>, principal: Principal, Name(id): Name) -> Result<Response, ApiError> {
     let Ok(id) = id.parse() else { return blocking::json(&true) };
-    match keys_of(&api).await?.end_session(id).await {
+    let kv = keys_of(&api).await?;
+    if principal.is_checked() {
+        principal.require_all(&Need::end_session(&kv, id, api.node().name()).await.map_err(undecided)?)?;
+    }
+    match kv.end_session(id).await {
         Err(error) if !matches!(error.refusal(), Some(Why::NoSession(_))) => Err(undecided(error)),
         _ => blocking::json(&true),
     }
 }
 
-async fn renew(State(api): State<Api>, Name(name): Name) -> Result<Response, ApiError> {
+async fn renew(State(api): State<Api>, principal: Principal, Name(name): Name) -> Result<Response, ApiError> {
     let not_found = || ApiError::not_found(format!("Session id '{name}' not found"));
     let id: SessionId = name.parse().map_err(|_malformed| not_found())?;
     let kv = keys_of(&api).await?;
+    if principal.is_checked() {
+        principal.require(Need::renew_session(&kv, id, api.node().name()).await.map_err(undecided)?)?;
+    }
     match kv.renew_session(id).await {
         Ok(()) => {
             let session = kv.read(|store| store.session(id).cloned());
@@ -236,26 +248,39 @@ async fn renew(State(api): State<Api>, Name(name): Name) -> Result<Response, Api
     }
 }
 
-async fn info(State(api): State<Api>, Name(id): Name, params: Params) -> Result<Response, ApiError> {
+async fn info(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(id): Name,
+    params: Params,
+) -> Result<Response, ApiError> {
     let id = id.parse().ok();
-    sessions(&api, &params, |it, _| Some(it) == id).await
+    sessions(&api, &principal, &params, |it, _| Some(it) == id).await
 }
 
-async fn list(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
-    sessions(&api, &params, |_, _| true).await
+async fn list(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
+    sessions(&api, &principal, &params, |_, _| true).await
 }
 
-async fn of_node(State(api): State<Api>, Name(name): Name, params: Params) -> Result<Response, ApiError> {
-    sessions(&api, &params, |_, session| session.member == name).await
+async fn of_node(
+    State(api): State<Api>,
+    principal: Principal,
+    Name(name): Name,
+    params: Params,
+) -> Result<Response, ApiError> {
+    sessions(&api, &principal, &params, |_, session| session.member == name).await
 }
 
 async fn sessions(
     api: &Api,
+    principal: &Principal,
     params: &Params,
     is_meant: impl Fn(SessionId, &Session) -> bool + Send + Sync,
 ) -> Result<Response, ApiError> {
     respond(api, params, Scope::Sessions, None, |store| {
-        let found = store.sessions().filter(|(id, session)| is_meant(*id, session));
+        let found = store
+            .sessions()
+            .filter(|(id, session)| is_meant(*id, session) && principal.sees(Kind::Session, &session.member));
         Payload::json(&found.map(SessionDocument::of).collect::<Vec<_>>())
     })
     .await

@@ -13,6 +13,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::put;
 use serde::{Serialize, Serializer};
+use thane::access::{Kind, Principal};
 use thane::consistent::{
     ConsistentError, ConsistentKv, ConsistentStore, IdenticalCas, Pair, Refusal, Step, Why, limits,
 };
@@ -40,6 +41,7 @@ type Outcome = Result<Vec<Pair>, Vec<Failure>>;
 
 async fn transact(
     State(api): State<Api>,
+    principal: Principal,
     params: Params,
     Content(body): Content,
 ) -> Result<Response, ApiError> {
@@ -52,12 +54,15 @@ async fn transact(
             Err(what) => failures.push(Failure { op_index, what }),
         }
     }
+    if failures.is_empty() && principal.is_checked() {
+        failures = denied(&principal, &operations);
+    }
     if !failures.is_empty() {
         return respond(&Err(failures), is_read.then(ReadMeta::default));
     }
     let kv = keys_of(&api).await?;
     if !is_read {
-        return respond(&write(&kv, &operations).await?, None);
+        return respond(&visible(&principal, write(&kv, &operations).await?), None);
     }
     let last_contact = Mode::read(&params)?.accepts(&kv);
     if last_contact.is_none() {
@@ -66,9 +71,30 @@ async fn transact(
     let outcome =
         kv.read(|store| ensure_fits(reads(&operations, store), 0).map(|()| read(store, &operations)))?;
     let meta = last_contact.map_or_else(ReadMeta::default, |age| ReadMeta::stale(&kv, age));
-    let mut response = respond(&outcome, Some(meta))?;
+    let mut response = respond(&visible(&principal, outcome), Some(meta))?;
     add_freshness(response.headers_mut(), &kv, last_contact, params.has("consistent"));
     Ok(response)
+}
+
+/// Checks every operation, and returns those that the principal may not perform.
+fn denied(principal: &Principal, operations: &[Operation]) -> Vec<Failure> {
+    let needs: Vec<_> = operations.iter().map(Operation::need).collect();
+    let Err(first) = principal.require_all(&needs) else { return Vec::new() };
+    let mut first = Some(first.to_string());
+    let unmet = needs.iter().enumerate().filter(|(_, need)| !principal.meets(need));
+    let failure = |(op_index, _)| Failure {
+        op_index,
+        what: first.take().unwrap_or_else(|| "Permission denied".to_owned()),
+    };
+    unmet.map(failure).collect()
+}
+
+/// Removes the keys of a `get-tree` that the principal may not read.
+fn visible(principal: &Principal, mut outcome: Outcome) -> Outcome {
+    if let Ok(pairs) = &mut outcome {
+        pairs.retain(|pair| principal.sees(Kind::Key, &pair.key));
+    }
+    outcome
 }
 
 fn parse(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {

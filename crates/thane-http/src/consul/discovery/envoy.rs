@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use axum::extract::State;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
+use thane::access::Principal;
 use thane::services::{Health, Index, Instance};
 
 use crate::consul::fingerprint::Fingerprint;
@@ -82,7 +83,11 @@ struct SocketAddress {
     port_value: u16,
 }
 
-pub(super) async fn endpoints(State(api): State<Api>, Content(body): Content) -> Result<Response, ApiError> {
+pub(super) async fn endpoints(
+    State(api): State<Api>,
+    principal: Principal,
+    Content(body): Content,
+) -> Result<Response, ApiError> {
     let request: Request = serde_json::from_slice(&body).map_err(|error| {
         ApiError::bad_request(format!("The body is not a valid JSON DiscoveryRequest: {error}"))
     })?;
@@ -95,7 +100,8 @@ pub(super) async fn endpoints(State(api): State<Api>, Content(body): Content) ->
     let services = api.node().services();
     services.loaded().await.map_err(ApiError::internal)?;
     let index = services.catalog().read_loaded().map_err(ApiError::internal)?;
-    let resources: Vec<_> = request.resource_names.into_iter().map(|name| assignment(&index, name)).collect();
+    let resources: Vec<_> =
+        request.resource_names.into_iter().map(|name| assignment(&index, &principal, name)).collect();
     drop(index);
     // Envoy applies a response only if its version has changed.
     let contents = serde_json::to_vec(&resources).map_err(ApiError::internal)?;
@@ -107,9 +113,9 @@ pub(super) async fn endpoints(State(api): State<Api>, Content(body): Content) ->
 /// Lists the instances that may receive traffic. An unknown service has none, because Envoy would wait for a cluster that is left out.
 ///
 /// Critical instances are omitted rather than marked as unhealthy. If they were the majority, Envoy would panic and send traffic to them.
-fn assignment(index: &Index, cluster_name: String) -> Assignment {
-    let mut usable: Vec<_> =
-        index.service(&cluster_name).filter(|instance| instance.health() != Health::Critical).collect();
+fn assignment(index: &Index, principal: &Principal, cluster_name: String) -> Assignment {
+    let visible = index.service(&cluster_name).filter(|instance| principal.sees_instance(instance));
+    let mut usable: Vec<_> = visible.filter(|instance| instance.health() != Health::Critical).collect();
     // Envoy keeps only one entry for an address, which must be the healthiest.
     usable.sort_by_key(|instance| instance.health());
     let mut addresses = BTreeSet::new();

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use axum::extract::State;
 use axum::response::Response;
 use serde::Serialize;
+use thane::access::Principal;
 use thane::services::{Health, Index, Instance};
 
 use crate::consul::filter::Filter;
@@ -23,8 +24,12 @@ struct Target {
 }
 
 /// `service` (several), `tag`, `node-meta`, `passing` and `filter` choose instances.
-pub(super) async fn targets(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
-    let selection = Selection::read(&params);
+pub(super) async fn targets(
+    State(api): State<Api>,
+    principal: Principal,
+    params: Params,
+) -> Result<Response, ApiError> {
+    let selection = Selection::read(&params, &principal);
     let is_passing = params.flag("passing")?.unwrap_or_default();
     let filter = reads::filter(&params, &INSTANCE)?;
     let datacenter = &api.settings().datacenter;

@@ -80,8 +80,8 @@ impl Log {
         self.last
     }
 
-    fn list(&self, name: &str, known: u64) -> Listing {
-        let named = || self.events.iter().filter(|logged| name.is_empty() || logged.event.name == name);
+    fn list(&self, is_wanted: impl Fn(&str) -> bool, known: u64) -> Listing {
+        let named = || self.events.iter().filter(|logged| is_wanted(&logged.event.name));
         let last = named().next_back().map_or(EMPTY, |logged| logged.index);
         let (progress, index) = if ltime_of(known) > ltime_of(self.last) {
             (Progress::Unknown, last)
@@ -128,9 +128,9 @@ impl Recent {
         self.0.changed.send_replace(index);
     }
 
-    /// Lists the events with this name, or all if it is empty, for a client that has the index `known`.
-    pub(super) fn list(&self, name: &str, known: u64) -> Listing {
-        self.log().list(name, known)
+    /// Lists the events whose names are wanted, for a client that has the index `known`.
+    pub(super) fn list(&self, is_wanted: impl Fn(&str) -> bool, known: u64) -> Listing {
+        self.log().list(is_wanted, known)
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<u64> {
@@ -150,7 +150,7 @@ mod tests {
 
     /// Polls as `consul watch` does, and returns the events that its handler gets.
     fn poll(log: &Log, known: &mut u64) -> Vec<Fired> {
-        let Listing { mut events, index, .. } = log.list("deploy", *known);
+        let Listing { mut events, index, .. } = log.list(|name| name == "deploy", *known);
         let folded = |event: &Fired| {
             let id = u128::from_str_radix(&event.id.to_string().replace('-', ""), 16).unwrap();
             (id >> 64) as u64 ^ id as u64
@@ -190,9 +190,9 @@ mod tests {
             b.add(event("deploy", at_b, 7));
         }
         let known = a.last.max(b.last);
-        assert_eq!([&a, &b].map(|log| log.list("", known).progress), [Progress::Unchanged; 2]);
+        assert_eq!([&a, &b].map(|log| log.list(|_| true, known).progress), [Progress::Unchanged; 2]);
         let ahead = event("deploy", "z", 8).id.index();
-        assert_eq!(a.list("", ahead).progress, Progress::Unknown);
+        assert_eq!(a.list(|_| true, ahead).progress, Progress::Unknown);
     }
 
     #[test]
@@ -202,13 +202,13 @@ mod tests {
         for ltime in 2..EVENTS_MAX as u64 + 2 {
             log.add(event("other", "x", ltime));
         }
-        let after = log.list("deploy", known);
+        let after = log.list(|name| name == "deploy", known);
         assert_eq!((after.events.len(), after.index, after.progress), (0, known, Progress::Unchanged));
-        let all = log.list("", 0).events;
+        let all = log.list(|_| true, 0).events;
         assert_eq!((all.len(), all[0].ltime), (EVENTS_MAX, 2));
         for ltime in 1000..1004 {
             log.add(event("large", vec![0; BYTES_MAX / 4], ltime));
         }
-        assert!((1..4).contains(&log.list("large", 0).events.len()) && log.bytes <= BYTES_MAX);
+        assert!((1..4).contains(&log.list(|name| name == "large", 0).events.len()) && log.bytes <= BYTES_MAX);
     }
 }

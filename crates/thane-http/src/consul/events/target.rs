@@ -8,15 +8,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use thane::access::ENVELOPE_EVENT;
 use thane::services::Catalog;
 use thane::{Pattern, UserEvent};
 
 use super::Fired;
 use super::id::EventId;
 use crate::{ApiError, Params};
-
-/// The name under which targeted events are sent.
-const ENCLOSED: &str = "consul-event-for-some";
 
 /// The target of an event: patterns for node names, services and tags. An empty pattern matches everything.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -63,12 +61,12 @@ impl Target {
         let mut enclosed = serde_json::to_vec(&envelope).map_err(ApiError::internal)?;
         enclosed.push(b'\n');
         enclosed.extend_from_slice(&payload);
-        Ok((ENCLOSED.to_owned(), enclosed.into()))
+        Ok((ENVELOPE_EVENT.to_owned(), enclosed.into()))
     }
 
     /// Unwraps an event if it has an envelope. Returns `None` if the envelope is malformed.
     fn open(name: &str, payload: &Bytes) -> Option<(Self, String, Bytes)> {
-        if name != ENCLOSED {
+        if name != ENVELOPE_EVENT {
             return Some((Self::default(), name.to_owned(), payload.clone()));
         }
         let end = payload.iter().position(|it| *it == b'\n')?;
@@ -97,7 +95,7 @@ impl Target {
 /// Returns the event as the member with this name should see it. Most events are unchanged. A targeted event that was fired
 /// over HTTP gets its original name and payload back, or is dropped if this member is not a target.
 pub fn event_for(member: &str, catalog: &Catalog, event: UserEvent) -> Option<UserEvent> {
-    if &*event.name != ENCLOSED {
+    if &*event.name != ENVELOPE_EVENT {
         return Some(event);
     }
     let (target, name, payload) = Target::open(&event.name, &event.payload)?;

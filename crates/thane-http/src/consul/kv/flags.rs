@@ -7,13 +7,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use thane::access::FLAGS_PREFIX;
 use thane::kv::{Action, Edit, Entry, Kv, limits};
 
 use super::ApiError;
 use crate::consul::fingerprint::Fingerprint;
-
-/// The prefix of the keys in which the store keeps the flags of other keys.
-pub const FLAGS_PREFIX: &str = ".consul-flags/";
 
 /// Returns the key that stores the flags of `key`.
 pub(super) fn companion(key: &str) -> String {

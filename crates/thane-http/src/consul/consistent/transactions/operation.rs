@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use thane::access::{Kind, Level, Need};
 use thane::consistent::{Check, ConsistentStore, Pair, SessionId, Step, Why, limits};
 
 use crate::ApiError;
@@ -125,6 +126,22 @@ impl KeyRequest {
 }
 
 impl Operation {
+    pub(super) fn need(&self) -> Need<'_> {
+        match self {
+            Self::GetOrEmpty(key) | Self::Step(Step::Get(key) | Step::Check { key, .. }) => {
+                Need::read(Kind::Key, &**key)
+            }
+            Self::Step(Step::GetTree(prefix)) => Need::list(Kind::Key, &**prefix),
+            Self::Step(Step::DeleteTree(prefix)) => Need::prefix(Kind::Key, &**prefix, Level::Write),
+            Self::Step(
+                Step::Put { key, .. }
+                | Step::Acquire { key, .. }
+                | Step::Release { key, .. }
+                | Step::Delete { key, .. },
+            ) => Need::write(Kind::Key, &**key),
+        }
+    }
+
     /// The pairs of a store that this operation reads.
     pub(super) fn reads<'a>(&'a self, store: &'a ConsistentStore) -> impl Iterator<Item = &'a Pair> {
         let (pair, tree) = match self {

@@ -1,0 +1,56 @@
+//! What each route needs. A route without a declaration is for root only.
+
+use axum::http::Method;
+use thane::access::{Kind, Level, Need, Principal};
+
+use crate::{Api, ApiError};
+
+/// The access rule of a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Declaration {
+    /// It needs no token if ACLs are enforced, and an invalid one is ignored.
+    Open,
+    /// It needs this permission. A named rule applies to this member's name.
+    Needs(Kind, Level),
+    /// It returns a list of this kind, which the handler filters.
+    Lists(Kind),
+    /// The permission depends on the request, so the handler checks it with its [`Principal`].
+    Checked,
+    /// The response is constant, as for a feature that Thane does not have.
+    Constant,
+}
+
+/// A method, a path and their declaration. The method `*` matches every method, and a final `*` in the path matches any remainder.
+pub type DeclaredRoute = (&'static str, &'static str, Declaration);
+
+/// Returns the first declaration that matches a request.
+pub(crate) fn find(routes: &[DeclaredRoute], method: &Method, path: &str) -> Option<Declaration> {
+    let matches = |(declared_method, pattern, _): &&DeclaredRoute| {
+        let has_path = pattern.strip_suffix('*').map_or(path == *pattern, |prefix| path.starts_with(prefix));
+        has_path && (*declared_method == "*" || *declared_method == method.as_str())
+    };
+    routes.iter().find(matches).map(|(.., declaration)| *declaration)
+}
+
+impl Api {
+    /// Checks a request against the declaration of its route.
+    pub(crate) fn authorize(
+        &self,
+        principal: &Principal,
+        declaration: Option<Declaration>,
+        method: &Method,
+        path: &str,
+    ) -> Result<(), ApiError> {
+        let need = match declaration {
+            Some(Declaration::Open | Declaration::Checked | Declaration::Constant) => return Ok(()),
+            Some(Declaration::Needs(kind, level)) => {
+                Need::new(kind, if kind.is_named() { self.node().name() } else { "" }, level)
+            }
+            Some(Declaration::Lists(kind)) => Need::list(kind, path),
+            None if method.is_safe() => Need::root(path).routine(),
+            None => Need::root(path),
+        };
+        Ok(principal.require(need)?)
+    }
+}

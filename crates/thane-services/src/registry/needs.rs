@@ -1,0 +1,56 @@
+//! The permissions that a client needs to change this member's services and checks.
+
+use thane::access::{Kind, Need};
+
+use super::Registry;
+use crate::definition::{CheckSpec, Probe, ServiceSpec};
+
+impl Registry {
+    /// The permission to change a service or its checks: `service` write on its name. An empty ID means the node, and needs `node` write.
+    /// An unknown ID stands for a service of that name.
+    pub fn need_to_change_service(&self, id: &str) -> Need<'static> {
+        if id.is_empty() {
+            return Need::write(Kind::Node, self.0.shared.node.name().to_owned());
+        }
+        Need::write(Kind::Service, self.name_of_service(id))
+    }
+
+    /// The permission to change or remove a check, or `None` if it does not exist.
+    pub fn need_to_change_check(&self, id: &str) -> Option<Need<'static>> {
+        let service_id = self.0.shared.state().checks.get(id).cloned()?;
+        Some(self.need_to_change_service(&service_id))
+    }
+
+    /// The permissions to register these services and checks, including those for everything that they would replace.
+    pub fn needs_to_register(&self, services: &[ServiceSpec], checks: &[CheckSpec]) -> Vec<Need<'static>> {
+        let mut needs = Vec::new();
+        for spec in services {
+            needs.push(Need::write(Kind::Service, spec.service.name.clone()));
+            if self.service(spec.id()).is_some() {
+                needs.push(self.need_to_change_service(spec.id()));
+            }
+            needs.extend(spec.check_ids().iter().filter_map(|id| self.need_to_change_check(id)));
+        }
+        for spec in checks {
+            let service_id = spec.definition.service_id.as_deref().unwrap_or_default();
+            if services.iter().all(|service| service.id() != service_id) {
+                needs.push(self.need_to_change_service(service_id));
+            }
+            needs.extend(self.need_to_change_check(spec.id()));
+        }
+        for spec in services.iter().flat_map(|service| &service.checks).chain(checks) {
+            // An alias reveals the health of another service.
+            if let Probe::Alias { service_id } = &spec.definition.probe
+                && services.iter().all(|service| service.id() != service_id)
+            {
+                needs.push(Need::read(Kind::Service, self.name_of_service(service_id)));
+            }
+        }
+        needs.dedup();
+        needs
+    }
+
+    fn name_of_service(&self, id: &str) -> String {
+        self.service(id).map_or_else(|| id.to_owned(), |service| service.name.clone())
+    }
+}
