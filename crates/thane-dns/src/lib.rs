@@ -33,11 +33,12 @@ mod reply;
 mod server;
 mod zone;
 
+use thane::access::Principal;
 use thane::services::Index;
 
 use self::query::Query;
 pub use self::query::Transport;
-pub use self::server::{RequestCount, RequestCounts, Server, StartError, answer_cells};
+pub use self::server::{RequestCount, RequestCounts, Server, StartError, answer_cells, answer_cells_with};
 pub use self::zone::{Settings, SettingsError, Zone};
 
 /// An owned domain name.
@@ -54,7 +55,9 @@ pub fn answer(
     turn: usize,
 ) -> Option<Vec<u8>> {
     match Query::parse(question, transport) {
-        Ok(query) => Some(lookup::reply(&query, index, zone, turn).encode(&query, zone)),
+        Ok(query) => {
+            Some(lookup::reply(&query, index, zone, &Principal::internal(), turn).encode(&query, zone))
+        }
         Err(refusal) => refusal,
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use domain::base::iana::{Class, Rcode, Rtype};
 use domain::base::{Serial, Ttl};
 use domain::rdata::{A, Aaaa, Cname, Ns, Ptr, Soa, Srv, Txt};
+use thane::access::{Kind, Need, Principal};
 use thane::services::catalog::Node;
 use thane::services::prepared::Match;
 use thane::services::{Health, Index, Instance, Subject};
@@ -32,16 +33,22 @@ const RECORD_BYTES_MIN: usize = 16;
 /// name another large service would take quadratic time. Clients look up the remaining names themselves.
 const VISITS_MAX: usize = 20_000;
 
-/// Returns the reply to a query. `turn` rotates the addresses.
-pub(crate) fn reply(query: &Query, index: &Index, zone: &Zone, turn: usize) -> Reply {
+/// Returns the reply to a query. `turn` rotates the addresses. Whatever `principal` may not read does not exist.
+pub(crate) fn reply(query: &Query, index: &Index, zone: &Zone, principal: &Principal, turn: usize) -> Reply {
     let records_max = query.answer_bytes_max / RECORD_BYTES_MIN + 1;
-    Lookup { index, zone, turn, records_max, visits: Cell::new(0) }.reply(query)
+    Lookup { index, zone, principal, turn, records_max, visits: Cell::new(0) }.reply(query)
 }
 
 /// Returns the reply to a query whose name stands for these instances, in this order.
-pub(crate) fn reply_with(matches: &[Match], query: &Query, index: &Index, zone: &Zone) -> Reply {
+pub(crate) fn reply_with(
+    matches: &[Match],
+    query: &Query,
+    index: &Index,
+    zone: &Zone,
+    principal: &Principal,
+) -> Reply {
     let records_max = query.answer_bytes_max / RECORD_BYTES_MIN + 1;
-    let lookup = Lookup { index, zone, turn: 0, records_max, visits: Cell::new(0) };
+    let lookup = Lookup { index, zone, principal, turn: 0, records_max, visits: Cell::new(0) };
     let instances = matches.iter().map(|found| (&found.instance, found.instance.health()));
     lookup.reply_of(lookup.instances(instances, query.rtype, 0))
 }
@@ -51,6 +58,7 @@ pub(crate) fn reply_with(matches: &[Match], query: &Query, index: &Index, zone: 
 struct Lookup<'a> {
     index: &'a Index,
     zone: &'a Zone,
+    principal: &'a Principal,
     turn: usize,
     /// More records than fit into the response, so that it is still marked as truncated.
     records_max: usize,
@@ -139,7 +147,7 @@ impl Lookup<'_> {
         let is_short_form = queried == QueryName::Nothing;
         match if is_short_form { QueryName::read(name, Rtype::SRV, self.zone) } else { queried } {
             QueryName::Branch => true,
-            QueryName::Node(name) => self.index.nodes().any(|node| is_below(&node.name, &name)),
+            QueryName::Node(name) => self.nodes().any(|node| is_below(&node.name, &name)),
             QueryName::Service { name, tag } if tag.is_empty() && name.starts_with('_') => {
                 let tag = &name[1..];
                 tag.eq_ignore_ascii_case("tcp") || self.healthy(self.index.instances(), tag).next().is_some()
@@ -162,7 +170,18 @@ impl Lookup<'_> {
                 self.visit();
             }
         });
-        self.instances(self.healthy(instances, tag), rtype, aliases)
+        let found = self.instances(self.healthy(instances, tag), rtype, aliases);
+        if self.principal.is_restricted()
+            && matches!(found, Found::Nothing)
+            && let Some(Instance { service, node, .. }) = self.index.service(name).next()
+        {
+            // This only records a refusal, so that an operator can find out why the name does not resolve.
+            _ = self.principal.require_all(&[
+                Need::read(Kind::Service, &service.name),
+                Need::read(Kind::Node, &*node.name),
+            ]);
+        }
+        found
     }
 
     fn instances<'i>(
@@ -194,7 +213,8 @@ impl Lookup<'_> {
         };
         // Instances are ordered by node. A node with many checks and many instances is judged only once.
         let mut judged: Option<(&'i Arc<Node>, Health)> = None;
-        instances.filter(has_tag).filter_map(move |instance| {
+        let visible = instances.filter(|instance| self.principal.sees_instance(instance));
+        visible.filter(has_tag).filter_map(move |instance| {
             let node = &instance.node;
             let known = judged.filter(|(last, _)| Arc::ptr_eq(last, node));
             let (_, of_node) = *judged.insert(known.unwrap_or_else(|| (node, Health::worst(&node.checks))));
@@ -301,7 +321,12 @@ impl Lookup<'_> {
         let exactly = self.index.node(name).or_else(|| self.index.node(&name.to_lowercase()));
         let in_any_case =
             || self.index.nodes().inspect(|_| self.visit()).find(|node| node.name.eq_ignore_ascii_case(name));
-        exactly.or_else(in_any_case).map(|node| &**node)
+        let node = exactly.or_else(in_any_case)?;
+        self.principal.require(Need::read(Kind::Node, &*node.name)).is_ok().then_some(&**node)
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.index.nodes().filter(|node| self.principal.sees(Kind::Node, &node.name))
     }
 
     /// Returns the name of the node with this address, or else of the service with it.
@@ -311,10 +336,12 @@ impl Lookup<'_> {
         let is_it = |address: &str| {
             address == text || ip.is_ipv6() && address.contains(':') && address.parse() == Ok(ip)
         };
-        let node = self.index.nodes().find(|node| is_it(&node.address));
+        let node = self.nodes().find(|node| is_it(&node.address));
         let node = node.and_then(|node| under(&node.name, &self.zone.nodes));
         node.or_else(|| {
-            let instance = self.index.instances().find(|it| is_it(&it.service.address))?;
+            let instance = self.index.instances().find(|instance| {
+                is_it(&instance.service.address) && self.principal.sees_instance(instance)
+            })?;
             under(&instance.service.name, &self.zone.services)
         })
     }

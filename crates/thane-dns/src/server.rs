@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::Node;
+use thane::access::{self, Authorizer, Client, Interface};
 use thane::services::Catalog;
 use thane::services::prepared::Origin;
 use tokio::net::{TcpListener, TcpStream};
@@ -24,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 pub use self::counts::{RequestCount, RequestCounts};
-pub use self::datacenters::answer_cells;
+pub use self::datacenters::{answer_cells, answer_cells_with};
 use self::packets::{PacketSocket, Route};
 use self::responder::{Next, Responder, Unfinished};
 use crate::query::Transport;
@@ -80,7 +81,7 @@ impl Server {
     /// # Errors
     /// If the settings are invalid, or the address cannot be bound.
     pub async fn start(addr: SocketAddr, settings: Settings, catalog: Catalog) -> Result<Self, StartError> {
-        Self::start_with(addr, settings, catalog, None).await
+        Self::start_with(addr, settings, catalog, None, Authorizer::default()).await
     }
 
     /// Like [`Server::start`], but uses a node's catalog. It executes prepared queries, and forwards queries for other
@@ -89,7 +90,20 @@ impl Server {
     /// # Errors
     /// If the settings are invalid, or the address cannot be bound.
     pub async fn start_on(addr: SocketAddr, settings: Settings, node: &Node) -> Result<Self, StartError> {
-        Self::start_with(addr, settings, node.services().catalog().clone(), Some(node)).await
+        Self::start_authorized(addr, settings, node, Authorizer::default()).await
+    }
+
+    /// Like [`Server::start_on`], but serves only the services and nodes that the DNS policy of `authorizer` may read.
+    ///
+    /// # Errors
+    /// If the settings are invalid, or the address cannot be bound.
+    pub async fn start_authorized(
+        addr: SocketAddr,
+        settings: Settings,
+        node: &Node,
+        authorizer: Authorizer,
+    ) -> Result<Self, StartError> {
+        Self::start_with(addr, settings, node.services().catalog().clone(), Some(node), authorizer).await
     }
 
     async fn start_with(
@@ -97,6 +111,7 @@ impl Server {
         settings: Settings,
         catalog: Catalog,
         node: Option<&Node>,
+        authorizer: Authorizer,
     ) -> Result<Self, StartError> {
         let zone = Zone::new(settings)?;
         let (packets, streams, addr) =
@@ -104,8 +119,9 @@ impl Server {
         if let Some(own) = zone.settings.recursors.iter().find(|it| **it == addr) {
             return Err(StartError::OwnRecursor(*own));
         }
-        let responder =
-            Arc::new(Responder::new(catalog, zone, node.map(Node::cells)).with_prepared_queries(node));
+        let responder = Arc::new(
+            Responder::new(catalog, zone, node.map(Node::cells), authorizer).with_prepared_queries(node),
+        );
         let counts = responder.counts.clone();
         let mut tasks = JoinSet::new();
         tasks.spawn(serve_packets(Arc::new(packets), Arc::clone(&responder)));
@@ -144,6 +160,10 @@ async fn listen(addr: SocketAddr) -> io::Result<(PacketSocket, TcpListener, Sock
     }
 }
 
+fn origin(client: SocketAddr) -> access::Origin {
+    access::Origin { interface: Interface::Dns, client: Client::Address(client.ip()) }
+}
+
 async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
     let mut buffer = vec![0; QUESTION_BYTES_MAX];
     let mut waiting = JoinSet::new();
@@ -160,7 +180,7 @@ async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
                 continue;
             }
         };
-        match responder.begin(&buffer[..length], Transport::Udp) {
+        match responder.begin(&buffer[..length], Transport::Udp, &origin(route.client)) {
             Next::Nothing => responder.counts.dropped(Transport::Udp),
             Next::Answer(answer) => send(&socket, &answer, route, &responder.counts).await,
             Next::Ask(unfinished) => match *unfinished {
@@ -199,7 +219,7 @@ async fn serve_streams(listener: TcpListener, responder: Arc<Responder>) {
                 let responder = Arc::clone(&responder);
                 connections.spawn(async move {
                     let _permit = permit;
-                    if let Err(error) = serve_stream(stream, &responder).await {
+                    if let Err(error) = serve_stream(stream, &origin(from), &responder).await {
                         tracing::debug!(target: "agent.dns", "closed the connection from {from}: {error}");
                     }
                 });
@@ -213,7 +233,11 @@ async fn serve_streams(listener: TcpListener, responder: Arc<Responder>) {
 }
 
 /// Serves queries one at a time, until the client closes the connection or goes idle.
-async fn serve_stream(mut stream: TcpStream, responder: &Responder) -> io::Result<()> {
+async fn serve_stream(
+    mut stream: TcpStream,
+    origin: &access::Origin,
+    responder: &Responder,
+) -> io::Result<()> {
     stream.set_nodelay(true)?;
     loop {
         let question = match timeout(IDLE_MAX, read_message(&mut stream, QUESTION_BYTES_MAX)).await {
@@ -221,7 +245,7 @@ async fn serve_stream(mut stream: TcpStream, responder: &Responder) -> io::Resul
             Ok(Ok(question)) => question,
             Ok(Err(_)) | Err(_) => return Ok(()),
         };
-        let answer = match responder.begin(&question, Transport::Tcp) {
+        let answer = match responder.begin(&question, Transport::Tcp, origin) {
             // The client is not speaking DNS, so close the connection.
             Next::Nothing => {
                 responder.counts.dropped(Transport::Tcp);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::Node;
+use thane::access::{self, Authorizer, Client, Interface};
 use thane::cells::{Cells, Serving, service};
 use thane::services::prepared::Origin;
 
@@ -28,13 +29,27 @@ pub(super) async fn ask(cells: &Cells, cell: &str, question: &[u8], transport: T
 /// # Errors
 /// If the settings are invalid.
 pub fn answer_cells(node: &Node, settings: Settings) -> Result<Serving, SettingsError> {
-    let responder = Responder::new(node.services().catalog().clone(), Zone::new(settings)?, None);
+    answer_cells_with(node, settings, Authorizer::default())
+}
+
+/// Like [`answer_cells`], but applies the DNS policy of `authorizer`.
+///
+/// # Errors
+/// If the settings are invalid.
+pub fn answer_cells_with(
+    node: &Node,
+    settings: Settings,
+    authorizer: Authorizer,
+) -> Result<Serving, SettingsError> {
+    let responder = Responder::new(node.services().catalog().clone(), Zone::new(settings)?, None, authorizer);
     let responder = Arc::new(responder.with_prepared_queries(Some(node)));
     Ok(node.cells().serve(service::DNS, move |request| {
         let responder = Arc::clone(&responder);
         async move {
             let (transport, question) = request.split_first().ok_or("the question is empty")?;
-            match responder.begin(question, if *transport == 0 { Transport::Udp } else { Transport::Tcp }) {
+            let transport = if *transport == 0 { Transport::Udp } else { Transport::Tcp };
+            let client = access::Origin { interface: Interface::Cell, client: Client::Unknown };
+            match responder.begin(question, transport, &client) {
                 Next::Nothing => Err("the request is not a valid DNS query".to_owned()),
                 Next::Answer(answer) => Ok(answer.into()),
                 Next::Ask(unfinished) => Ok(responder.finish(*unfinished, Origin::OtherCell).await.into()),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use domain::base::Message;
 use domain::base::iana::Rcode;
+use thane::access::Principal;
 use thane::services::prepared::{Options, Origin, PreparedQueries};
 use thane::services::{Catalog, Index};
 use thane::{Error, ErrorKind};
@@ -28,7 +29,7 @@ pub(super) fn client_subnet(question: &[u8]) -> Option<IpAddr> {
 pub(super) async fn reply(
     queries: &PreparedQueries,
     name: &str,
-    origin: Origin,
+    (origin, principal): (Origin, &Principal),
     query: &Query,
     (catalog, zone): (&Catalog, &Zone),
 ) -> (Reply, Zone) {
@@ -36,7 +37,9 @@ pub(super) async fn reply(
     (options.origin, options.patience) = (origin, PATIENCE);
     let executed = async {
         let prepared = queries.resolve(name).await?;
-        let outcome = queries.execute_resolved(&prepared, &options, |_| true).await?;
+        let reader = prepared.definition.principal_for(principal)?;
+        let outcome =
+            queries.execute_resolved(&prepared, &options, |instance| reader.sees_instance(instance)).await?;
         if outcome.matches.is_empty() {
             return Err(Error::not_found("no instance matches"));
         }
@@ -50,11 +53,13 @@ pub(super) async fn reply(
     match executed.await {
         // The local catalog says nothing about the names of another cell.
         Ok((outcome, zone)) if outcome.cell.is_some() => {
-            (lookup::reply_with(&outcome.matches, query, &Index::default(), &zone), zone)
+            (lookup::reply_with(&outcome.matches, query, &Index::default(), &zone, principal), zone)
         }
-        Ok((outcome, zone)) => (lookup::reply_with(&outcome.matches, query, &catalog.read(), &zone), zone),
+        Ok((outcome, zone)) => {
+            (lookup::reply_with(&outcome.matches, query, &catalog.read(), &zone, principal), zone)
+        }
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            (lookup::reply_with(&[], query, &catalog.read(), zone), zone.clone())
+            (lookup::reply_with(&[], query, &catalog.read(), zone, principal), zone.clone())
         }
         Err(error) => {
             tracing::debug!(target: "agent.dns", "the prepared query {name} has failed: {error}");

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use domain::base::iana::Rcode;
 use thane::Node;
+use thane::access::{self, Authorizer, Principal};
 use thane::cells::Cells;
 use thane::services::prepared::{Origin, PreparedQueries};
 use thane::services::{Catalog, Index};
@@ -34,6 +35,7 @@ pub(super) struct Responder {
     zone: Zone,
     cells: Option<Cells>,
     queries: Option<PreparedQueries>,
+    authorizer: Authorizer,
     recursors: Recursors,
     turns: Turns,
     pub(super) counts: RequestCounts,
@@ -53,12 +55,18 @@ pub(super) enum Next {
 /// A query whose response has to wait.
 #[derive(Debug)]
 pub(super) enum Unfinished {
-    /// The catalog or the directory of cells is loading.
-    Loading { query: Query, question: Vec<u8> },
+    /// The catalog, the directory of cells or the DNS policy is loading.
+    Loading { query: Query, question: Vec<u8>, client: access::Origin },
     /// The question is for another cell.
     Cell { query: Query, question: Vec<u8>, cells: Cells, cell: String },
     /// The name stands for a prepared query.
-    Prepared { query: Query, queries: PreparedQueries, name: String, subnet: Option<IpAddr> },
+    Prepared {
+        query: Query,
+        queries: PreparedQueries,
+        name: String,
+        subnet: Option<IpAddr>,
+        principal: Principal,
+    },
     /// The query is for another domain, so a recursor provides the whole response.
     Whole { query: Query, question: Vec<u8> },
     /// The response needs the addresses of its host names.
@@ -66,13 +74,14 @@ pub(super) enum Unfinished {
 }
 
 impl Responder {
-    pub(super) fn new(catalog: Catalog, zone: Zone, cells: Option<Cells>) -> Self {
+    pub(super) fn new(catalog: Catalog, zone: Zone, cells: Option<Cells>, authorizer: Authorizer) -> Self {
         let recursors = Recursors::new(zone.settings.recursors.clone());
         Self {
             catalog,
             zone,
             cells,
             queries: None,
+            authorizer,
             recursors,
             turns: Turns::default(),
             counts: RequestCounts::default(),
@@ -83,7 +92,7 @@ impl Responder {
         Self { queries: node.map(|node| node.services().prepared_queries()), ..self }
     }
 
-    pub(super) fn begin(&self, question: &[u8], transport: Transport) -> Next {
+    pub(super) fn begin(&self, question: &[u8], transport: Transport, client: &access::Origin) -> Next {
         let query = match Query::parse(question, transport) {
             Ok(query) => query,
             Err(refusal) => return refusal.map_or(Next::Nothing, Next::Answer),
@@ -98,21 +107,29 @@ impl Responder {
                 return Next::Ask(Box::new(Unfinished::Cell { query, question, cells, cell }));
             }
             if !is_loaded {
-                return Next::Ask(Box::new(Unfinished::Loading { query, question: question.to_vec() }));
+                let (question, client) = (question.to_vec(), client.clone());
+                return Next::Ask(Box::new(Unfinished::Loading { query, question, client }));
             }
         }
-        let reply = match self.catalog.read_loaded() {
-            Ok(index) => lookup::reply(&query, &index, &self.zone, self.turns.next(&query)),
-            // The agent may be the machine's only resolver, and other domains do not depend on the catalog.
-            Err(_) if QueryName::read(&query.name, query.rtype, &self.zone) == QueryName::Elsewhere => {
-                lookup::reply(&query, &Index::default(), &self.zone, 0)
+        let principal = self.authorizer.dns(client);
+        let reply = match (&principal, self.catalog.read_loaded()) {
+            (Ok(principal), Ok(index)) => {
+                lookup::reply(&query, &index, &self.zone, principal, self.turns.next(&query))
             }
-            Err(_) => return Next::Ask(Box::new(Unfinished::Loading { query, question: question.to_vec() })),
+            // The agent may be the machine's only resolver, and other domains do not depend on the catalog.
+            _ if QueryName::read(&query.name, query.rtype, &self.zone) == QueryName::Elsewhere => {
+                lookup::reply(&query, &Index::default(), &self.zone, &Principal::internal(), 0)
+            }
+            _ => {
+                let (question, client) = (question.to_vec(), client.clone());
+                return Next::Ask(Box::new(Unfinished::Loading { query, question, client }));
+            }
         };
         // The catalog has no such name, so other lookups never pay for this check.
         if reply.rcode == Rcode::NXDOMAIN
             && let Some(queries) = &self.queries
             && let QueryName::Prepared(name) = QueryName::read(&query.name, query.rtype, &self.zone)
+            && let Ok(principal) = principal
         {
             let subnet = prepared::client_subnet(question);
             return Next::Ask(Box::new(Unfinished::Prepared {
@@ -120,6 +137,7 @@ impl Responder {
                 queries: queries.clone(),
                 name,
                 subnet,
+                principal,
             }));
         }
         if !self.recursors.is_empty() {
@@ -155,10 +173,10 @@ impl Responder {
     }
 
     pub(super) async fn finish(&self, mut unfinished: Unfinished, origin: Origin) -> Vec<u8> {
-        if let Unfinished::Loading { query, question } = &unfinished
+        if let Unfinished::Loading { query, question, client } = &unfinished
             && self.load(query).await
         {
-            match self.begin(question, query.transport()) {
+            match self.begin(question, query.transport(), client) {
                 Next::Answer(answer) => return answer,
                 Next::Ask(next) => unfinished = *next,
                 Next::Nothing => {}
@@ -174,10 +192,16 @@ impl Responder {
                 let answer = self.recursors.ask(&question, query.transport(), query.answer_bytes_max).await;
                 answer.unwrap_or_else(|| self.failure(&query))
             }
-            Unfinished::Prepared { query, queries, name, subnet } => {
+            Unfinished::Prepared { query, queries, name, subnet, principal } => {
                 let origin = subnet.map_or(origin, Origin::Client);
-                let (reply, zone) =
-                    prepared::reply(&queries, &name, origin, &query, (&self.catalog, &self.zone)).await;
+                let (reply, zone) = prepared::reply(
+                    &queries,
+                    &name,
+                    (origin, &principal),
+                    &query,
+                    (&self.catalog, &self.zone),
+                )
+                .await;
                 self.with_hosts(reply).await.encode(&query, &zone)
             }
             Unfinished::Hosts { query, reply } => self.with_hosts(reply).await.encode(&query, &self.zone),
