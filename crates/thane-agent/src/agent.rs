@@ -8,6 +8,7 @@
 //! main thread. Other threads do the blocking work: file I/O, name resolution and writes to standard output
 //! ([`crate::logging::Console`]).
 
+mod access;
 mod address;
 mod banner;
 mod config;

@@ -13,6 +13,9 @@ pub(crate) static HANDLER_EVENTS: Loss = Loss(AtomicU64::new(0));
 /// Stream and monitor records that an RPC client did not read in time.
 pub(crate) static RPC_RECORDS: Loss = Loss(AtomicU64::new(0));
 
+/// Lines of the audit log that did not fit into its queue, or could not be written.
+pub(crate) static AUDIT_LINES: Loss = Loss(AtomicU64::new(0));
+
 /// A monotonic counter.
 #[derive(Debug)]
 pub(crate) struct Loss(AtomicU64);

@@ -5,6 +5,7 @@
 
 mod agent;
 mod api;
+mod audit_log;
 mod backup;
 mod base64_key;
 mod browser;

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::thread;
 
 use thane::Node;
+use thane::access::Authorizer;
 use thane_dns::{RequestCounts, Server, Settings};
 use tokio::runtime;
 use tokio::sync::oneshot;
@@ -20,12 +21,17 @@ pub(super) struct DnsThread {
 
 impl DnsThread {
     /// Starts the server, and returns once it is listening.
-    pub(super) async fn start(addr: SocketAddr, settings: Settings, node: Node) -> Result<Self, String> {
+    pub(super) async fn start(
+        addr: SocketAddr,
+        settings: Settings,
+        node: Node,
+        authorizer: Authorizer,
+    ) -> Result<Self, String> {
         let (report, started) = oneshot::channel();
         // If the caller has given up, the handle is dropped with the report, which stops the server.
         let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(async {
-                match Server::start_on(addr, settings, &node).await {
+                match Server::start_authorized(addr, settings, &node, authorizer).await {
                     Ok(server) => {
                         let (stop, stopped) = oneshot::channel();
                         let (addr, counts) = (server.addr(), server.request_counts());

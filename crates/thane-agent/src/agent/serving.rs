@@ -194,7 +194,6 @@ impl Serving {
             domain: serving.domain.clone(),
             dns_addr: dns.as_ref().map(DnsThread::addr),
             hosts: serving.http_hosts.clone(),
-            token: token.filter(|token| !token.is_empty()).map(str::to_owned),
             page: Some("/ui/"),
             keys: serving.keys,
             ..thane_http::Settings::default()
@@ -202,11 +201,12 @@ impl Serving {
         if let Some(metrics) = &agent.metrics {
             metrics.report_services(&registry, dns.as_ref().map(DnsThread::request_counts));
         }
+        let (control, authorizer) = (Arc::new(ConsulControl::new(backend)), &agent.authorizer);
         let api = serves_http
-            .then(|| Api::new(agent.node.clone(), registry, Arc::new(ConsulControl::new(backend)), http));
+            .then(|| Api::with_authorizer(agent.node.clone(), registry, control, http, authorizer.clone()));
         let mut for_cells = Vec::new();
         if let Some(api) = api.as_ref().filter(|_| has_cell) {
-            let dns = thane_dns::answer_cells(&agent.node, serving.dns(agent));
+            let dns = thane_dns::answer_cells_with(&agent.node, serving.dns(agent), authorizer.clone());
             for_cells =
                 vec![api.answer_cells(), dns.map_err(|reason| format!("Error starting DNS: {reason}"))?];
         }
@@ -227,7 +227,9 @@ impl Serving {
             servers.spawn(follows);
             let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
             let routes = http::routes(backend).merge(page.routes());
-            let mut site = api.guard(api.router_with(http::openapi::describe).merge(routes));
+            let mut site = api
+                .guard(api.router_with(http::openapi::describe).merge(routes))
+                .declaring(http::DECLARATIONS);
             if let Some(metrics) = &agent.metrics {
                 site = site.observed_by(metrics.http_observer());
             }
@@ -245,7 +247,9 @@ async fn start_dns(address: &str, serving: &ServingSettings, agent: &Agent) -> R
     let found = thane::look_up(host, port).await.map_err(failed)?;
     let ipv4 = found.iter().find(|addr| addr.is_ipv4());
     let addr = ipv4.or(found.first()).ok_or_else(|| failed(format!("'{host}' has no address")))?;
-    DnsThread::start(*addr, serving.dns(agent), agent.node.clone()).await.map_err(failed)
+    DnsThread::start(*addr, serving.dns(agent), agent.node.clone(), agent.authorizer.clone())
+        .await
+        .map_err(failed)
 }
 
 /// Announces the HTTP API as the service `consul`, or withdraws the announcement of a previous run.

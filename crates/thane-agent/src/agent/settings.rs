@@ -12,6 +12,7 @@ use thane::access::{OperatorPublicKey, limits::KEYS_MAX};
 use thane::{Detector, NAME_BYTES_MAX, NETWORKS_MAX, Network, Profile, Tags, USER_EVENT_BYTES_MAX};
 use thane_services::definition::Specs;
 
+use super::access::AccessSettings;
 use super::config::{self, Layer};
 use super::own_files::OwnFiles;
 use super::serving::ServingSettings;
@@ -73,6 +74,7 @@ pub(super) struct Settings {
     pub(super) rpc_auth: Option<String>,
     /// The keys whose policies and tokens this agent accepts. Without any, it does not replicate them.
     pub(super) operator_keys: Vec<OperatorPublicKey>,
+    pub(super) access: AccessSettings,
     pub(super) compression: bool,
     pub(super) broadcast_timeout: Duration,
     pub(super) leave_on_terminate: bool,
@@ -227,6 +229,7 @@ impl Settings {
             rpc_addr: config.text("rpc_addr").unwrap_or_default().to_owned(),
             rpc_auth: owned(config.text("rpc_auth")),
             operator_keys: operator_keys(&config)?,
+            access: AccessSettings::read(&config)?,
             compression: config.bool("enable_compression"),
             broadcast_timeout,
             leave_on_terminate: config.bool("leave_on_terminate"),

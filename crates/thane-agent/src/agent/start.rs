@@ -12,13 +12,13 @@ use thane_storage::{DataDir, OpenError};
 use tokio::task::{JoinSet, spawn_blocking};
 use tracing::{info, warn};
 
+use super::access::AccessControl;
 use super::banner::{self, Row};
 use super::file_limit::FileLimit;
 use super::serving::Serving;
 use super::settings::{Place, Settings};
 use super::{host, keyring_file};
 use crate::api::Backend;
-use crate::api::access::AuthKey;
 use crate::api::agent::{Agent, KeepTags, PROTOCOL_MAX, check_tags};
 use crate::events::deliver_events;
 use crate::events::hub::Timing;
@@ -41,6 +41,7 @@ const DISCOVERY_PATIENCE: Duration = Duration::from_secs(1);
 /// A running agent and its background tasks.
 pub(super) struct Running {
     pub(super) agent: Arc<Agent>,
+    pub(super) access: AccessControl,
     /// Maximum time that a leave can legitimately take.
     pub(super) leave_limit: Duration,
     /// The RPC server and its connections. Stops when dropped.
@@ -87,6 +88,13 @@ pub(super) async fn start(
     let (node, events) = start_node(settings, place, tags)
         .await
         .map_err(|reason| format!("Failed to start the Serf agent: {reason}"))?;
+    let access = match AccessControl::start(&settings.access, settings.rpc_auth.as_deref(), &node).await {
+        Ok(access) => access,
+        Err(reason) => {
+            node.shutdown().await;
+            return Err(reason);
+        }
+    };
     let order = match start_order(settings, &node) {
         Ok(order) => order,
         Err(reason) => {
@@ -98,11 +106,10 @@ pub(super) async fn start(
     let keep_tags = settings.tags_file.clone().map(|file| KeepTags::new(move |tags| file.save(tags)));
     let agent = Agent::new(node, log.clone(), HandlerSpec::list(&settings.handlers));
     let agent = agent.with_tags_kept(keep_tags, protocol).with_metrics(metrics.clone());
-    let agent = Arc::new(agent);
+    let agent = Arc::new(agent.with_authorizer(access.authorizer.clone()));
     let listening = match discover(settings, &agent) {
         Ok(discovery) => {
-            let auth = AuthKey::required(settings.rpc_auth.as_deref().unwrap_or_default());
-            let server = RpcServer::bind(&settings.rpc_addr, auth).await;
+            let server = RpcServer::bind(&settings.rpc_addr).await;
             server
                 .map(|server| (discovery, server))
                 .map_err(|reason| format!("Error starting RPC listener: {reason}"))
@@ -149,6 +156,7 @@ pub(super) async fn start(
     let leave_limit = leave_limit(settings, place);
     Ok(Running {
         agent,
+        access,
         leave_limit,
         server: clients,
         discovery,

@@ -357,6 +357,9 @@ impl Supervisor<'_> {
             Ok(level) => self.log.set_level(level),
             Err(unknown) => self.console.output(&invalid_level(&unknown)),
         }
+        for warning in self.running.access.reload(&new.access, new.rpc_auth.as_deref()).await {
+            self.console.output(&warning);
+        }
         self.replace_handlers(&new);
         self.replace_tags(&new).await;
         let mut later = self.settings.changed_for_later(&new);
@@ -473,6 +476,7 @@ impl Supervisor<'_> {
     async fn stop(self) {
         let Running {
             agent,
+            access,
             mut server,
             mut events,
             discovery,
@@ -494,6 +498,7 @@ impl Supervisor<'_> {
             order.stop().await;
         }
         server.shutdown().await;
+        access.stop().await;
         // These tasks finish promptly, and the log should include the node's last events.
         while events.join_next().await.is_some() {}
         // If the leave was cut short, exit immediately.

@@ -154,12 +154,12 @@ fn what_a_hangup_cannot_change_stays_and_is_named() {
     let output =
         agent.wait_for("[INFO] agent: configuration reloaded; restart the agent to apply changes to ");
     let line = output.lines().find(|line| line.contains("configuration reloaded")).unwrap();
-    for key in ["rpc_auth", "advertise_networks", "retry_join"] {
+    for key in ["advertise_networks", "retry_join"] {
         assert!(line.contains(key), "{key} is not named: {line}");
     }
     assert!(!line.contains("leave_on_terminate"), "{line}");
     let mut client = agent.client();
-    for (seq, key, expected) in [(2, "new", "Invalid authentication token"), (3, "old", "")] {
+    for (seq, key, expected) in [(2, "old", "Invalid authentication token"), (3, "new", "")] {
         let answer = client.ask(seq, &Request::Auth { key: key.to_owned() }, 1);
         assert_eq!(answer, [json!({"Error": expected, "Seq": seq})]);
     }

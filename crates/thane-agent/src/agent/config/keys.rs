@@ -172,8 +172,25 @@ pub(super) const KEYS: &[Key] = &[
         .flag(Topic::Apis, "rpc-addr")
         .also(&["rpc_address", "client_addr"])
         .default("127.0.0.1:7373"),
-    Key::new("rpc_auth", Kind::Secret, "Token that RPC clients must present.")
-        .also(&["rpc_auth_key", "rpc_auth_token", "rpc_token"]),
+    Key::new("rpc_auth", Kind::Secret, "Token that RPC and HTTP clients must present. With acl, it is the root token.")
+        .also(&["rpc_auth_key", "rpc_auth_token", "rpc_token"])
+        .reloads(),
+    Key::new(
+        "acl",
+        Kind::Bool,
+        "Enforce the policies of clients' tokens. Requires operator public keys, -data-dir and rpc_auth. Thane only.",
+    )
+    .flag(Topic::Apis, "acl"),
+    Key::new("acl_anonymous_policy", Kind::Text, "Policy for requests without a token. By default, they are refused. Thane only.")
+        .flag(Topic::Apis, "acl-anonymous-policy")
+        .reloads(),
+    Key::new("acl_dns_policy", Kind::Text, "Policy that decides which services and nodes DNS serves. Thane only.")
+        .flag(Topic::Apis, "acl-dns-policy")
+        .default("discovery")
+        .reloads(),
+    Key::new("audit_log", Kind::Text, "File that records refused requests, changes and anonymous requests. Thane only.")
+        .flag(Topic::Apis, "audit-log")
+        .reloads(),
     Key::new(
         "operator_public_keys",
         Kind::List,
