@@ -1,6 +1,7 @@
 //! Diagnoses operational problems in an agent or its cluster, based on what agents report. The caller (a command or
 //! HTTP) builds [`View`]s from the agents' responses, and a [`Report`] from the views.
 
+mod acl;
 mod cells;
 mod checks;
 mod exposure;
@@ -18,6 +19,7 @@ mod view;
 use serde::Serialize;
 use thane_wire::rpc::{Explanation, Member, OrderVoter};
 
+pub(crate) use self::checks::KEY_CHARS;
 pub(crate) use self::finding::FindingEntry;
 pub(crate) use self::finding::Severity;
 pub(crate) use self::view::View;

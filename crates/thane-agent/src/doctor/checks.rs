@@ -27,7 +27,7 @@ pub(super) const ONE_CAUSE: &str =
     "Simultaneous failures usually share a cause. Check the network, switches, power and recent deployments.";
 
 /// The number of characters of a key that are shown.
-const KEY_CHARS: usize = 4;
+pub(crate) const KEY_CHARS: usize = 4;
 
 /// Maximum clock skew. More than this makes it hard to correlate logs.
 const CLOCKS_APART_MS: i64 = 2000;
@@ -48,6 +48,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(replicas::incomplete_restore(own));
     findings.extend(replicas::http_kv(own, peers));
     findings.extend(replicas::freshness(own));
+    findings.extend(super::acl::checks(own));
     findings.extend(own::checks(own));
     findings.extend([own].into_iter().chain(peers).flat_map(operator::checks));
     findings.extend([own].into_iter().chain(peers).flat_map(exposure::checks));

@@ -33,6 +33,14 @@ struct Watched {
 
 const WATCHED: &[Watched] = &[
     Watched {
+        counter: "agent_audit_lines_dropped",
+        severity: Severity::Warning,
+        kind: "audit-lines-dropped",
+        what: "lines are missing from the audit log",
+        remedy: "Check that the disk of audit_log has free space and keeps up. The agent's log has the error of a \
+            failed write.",
+    },
+    Watched {
         counter: "packets_undecryptable",
         severity: Severity::Error,
         kind: "undecryptable",

@@ -6,6 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use thane::Node;
+use thane::access::Authorizer;
 use thane::cells::Links;
 use thane::services::Health;
 use thane_dns::RequestCounts;
@@ -16,12 +17,14 @@ use super::raft::Raft;
 use super::requests::{self, HttpRequests};
 use super::text::Text;
 use super::{Metrics, operator, prepared_queries, replicas};
+use crate::drop_counters::AUDIT_LINES;
 use crate::replicas::Replicas;
 
 /// The parts of the agent that a scrape reads. Each is set when it starts, and a part that is turned off has no metrics.
 #[derive(Debug, Default)]
 pub(super) struct Sources {
     node: OnceLock<Node>,
+    authorizer: OnceLock<Authorizer>,
     registry: OnceLock<Registry>,
     dns: OnceLock<RequestCounts>,
     http: OnceLock<HttpRequests>,
@@ -30,6 +33,11 @@ pub(super) struct Sources {
 impl Metrics {
     pub(super) fn report_node(&self, node: &Node) {
         self.shared.sources.node.get_or_init(|| node.clone());
+    }
+
+    /// Includes the refused requests in every later scrape.
+    pub(crate) fn report_access(&self, authorizer: &Authorizer) {
+        self.shared.sources.authorizer.get_or_init(|| authorizer.clone());
     }
 
     /// Includes the states of health checks, and the DNS server's requests, in every later scrape.
@@ -47,7 +55,7 @@ impl Metrics {
 
     /// Returns all metrics in Prometheus' format.
     pub(super) async fn scrape(&self) -> String {
-        let Sources { node, registry, dns, http } = &self.shared.sources;
+        let Sources { node, authorizer, registry, dns, http } = &self.shared.sources;
         let mut text = Text::default();
         if let Some(node) = node.get() {
             let (raft, replicas) = tokio::join!(Raft::read(node), Replicas::read(node));
@@ -61,6 +69,9 @@ impl Metrics {
             if node.cells().own().is_some() {
                 write_links(&mut text, &node.cells().links().await);
             }
+        }
+        if let Some(authorizer) = authorizer.get() {
+            write_access(&mut text, authorizer);
         }
         if let Some(registry) = registry.get() {
             let states: Vec<Health> = registry.checks().iter().map(|own| own.check.health).collect();
@@ -94,6 +105,15 @@ pub(super) fn write_links(text: &mut Text, links: &Links) {
     let help =
         "Longest smoothed round-trip time to a cell that this agent has called, or 0 if there is none.";
     text.gauge("thane_cell_round_trip_max_seconds", help, longest.as_secs_f64());
+}
+
+pub(super) fn write_access(text: &mut Text, authorizer: &Authorizer) {
+    let refusals = authorizer.refusals();
+    let counts = [("unauthenticated", refusals.unauthenticated), ("denied", refusals.denied)];
+    let help = "Requests that were refused, by reason: the token was missing or invalid, or its rules denied the request.";
+    text.labelled("thane_access_refusals_total", help, "reason", &counts);
+    let help = "Lines that are missing from the audit log, because its disk was too slow or failed.";
+    text.counter("thane_audit_lines_dropped_total", help, AUDIT_LINES.total());
 }
 
 /// Clients choose the names of checks and services, so they are not labels.

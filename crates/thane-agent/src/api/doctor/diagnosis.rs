@@ -20,6 +20,8 @@
 //! | `exposure.N` | a setting or file permission that exposes the agent |
 //! | `http_kv` | the `-http-kv` setting of this agent and of the members that were surveyed |
 //! | `survey` | `skipped`: the number of live members whose setting is unknown |
+//! | `acl`, `acl_missing_policies` | if ACLs are enforced: the policies that the settings name, and those of them that do not exist |
+//! | `members_without_acl` | the surveyed members that do not enforce ACLs |
 //! | `checks_failing` | failing health checks of the agent's machine, and why they fail |
 //! | `service_failing.N` | a service that has unhealthy instances anywhere in the cluster |
 //! | `silent_place.N`, `silent_members` | a location whose members failed together, and the names of all such members |
@@ -50,8 +52,8 @@ use thane_wire::rpc::Stats;
 
 use super::history::{History, Readings};
 use super::operator;
-use super::replicas;
 use super::survey::Surveys;
+use super::{access, replicas};
 use crate::api::cells::PING_MAX;
 use crate::api::explain::Clock;
 use crate::api::{Agent, Backend, store};
@@ -85,6 +87,7 @@ impl Backend {
             unreachable_cells(node, ask)
         );
         sections.extend(unreachable);
+        sections.extend(access::sections(&self.agent, &survey.without_acl));
         sections.extend(replicas::sections(&self.agent, survey).await);
         operator::add_sections(node, &mut sections);
         add_exposures(&self.agent, &mut sections).await;
@@ -365,6 +368,7 @@ async fn readings(node: &Node) -> Readings {
         ("io_inputs_unrecorded", io.inputs_unrecorded),
         ("agent_handler_events_dropped", drop_counters::HANDLER_EVENTS.total()),
         ("agent_rpc_records_dropped", drop_counters::RPC_RECORDS.total()),
+        ("agent_audit_lines_dropped", drop_counters::AUDIT_LINES.total()),
     ]);
     readings
 }

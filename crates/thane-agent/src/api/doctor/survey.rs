@@ -1,4 +1,4 @@
-//! Queries other agents for facts that only they know: their `-http-kv` setting, and the usage of the consistent keys.
+//! Queries other agents for facts that only they know: their `-http-kv` and `-acl` settings, and the usage of the consistent keys.
 //!
 //! A tag would spread the setting to every member, but tags belong to the user. A survey is sent only for a diagnosis, so it costs an idle
 //! agent nothing. Earlier releases reject the request without logging it, and Serf members never receive it.
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use thane::calls::CallError;
 use thane::{Freshness, Node, State};
 use thane_http::KeysFrom;
 
@@ -34,6 +35,7 @@ struct Response {
     http_kv: Option<String>,
     /// `None` unless the agent has a current replica.
     consistent: Option<ConsistentUsage>,
+    enforces_acl: bool,
 }
 
 /// The combined responses of other agents.
@@ -45,6 +47,8 @@ pub(super) struct Survey {
     pub(super) consistent: Option<ConsistentUsage>,
     /// The number of live members that were not queried or did not respond.
     pub(super) skipped: usize,
+    /// The members that are known not to enforce ACLs.
+    pub(super) without_acl: Vec<String>,
 }
 
 /// The latest survey, and when it was started.
@@ -57,7 +61,7 @@ impl Surveys {
         let node = &agent.node;
         // Without voters, every working agent serves the store.
         let has_voters = matches!(node.authority().await, Ok(Some(_)));
-        if !has_voters && agent.http_kv.get() != Some(&KeysFrom::Order) {
+        if !has_voters && agent.http_kv.get() != Some(&KeysFrom::Order) && !agent.authorizer.is_enforcing() {
             return Survey::default();
         }
         if ask == AskForKeys::Now {
@@ -92,14 +96,18 @@ impl Survey {
         let responses =
             join_all(asked.iter().map(|name| node.call(name, SERVICE, Vec::new(), TIMEOUT))).await;
         for (name, response) in asked.into_iter().zip(responses) {
-            if let Some(response) = response.ok().and_then(|body| serde_json::from_slice(&body).ok()) {
-                survey.add(name, response);
+            match response.map(|body| serde_json::from_slice(&body)) {
+                Ok(Ok(response)) => survey.add(name, response),
+                // An agent with ACLs has a data directory, and so responds to surveys.
+                Err(CallError::NoService(_)) => survey.without_acl.push(name.to_owned()),
+                _ => {}
             }
         }
         survey
     }
 
-    fn add(&mut self, name: &str, Response { http_kv, consistent }: Response) {
+    fn add(&mut self, name: &str, Response { http_kv, consistent, enforces_acl }: Response) {
+        self.without_acl.extend((!enforces_acl).then(|| name.to_owned()));
         self.skipped -= 1;
         self.http_kv.extend(http_kv.map(|setting| (name.to_owned(), setting)));
         self.consistent = self.consistent.into_iter().chain(consistent).max_by_key(|usage| usage.revision);
@@ -130,7 +138,9 @@ pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
     while let Some(call) = calls.next().await {
         let is_current = node.consistent_freshness() == Some(Freshness::Current);
         let consistent = ConsistentUsage::read(node).filter(|_| is_current);
-        if let Ok(body) = serde_json::to_vec(&Response { http_kv: http_kv(&agent), consistent }) {
+        let enforces_acl = agent.authorizer.is_enforcing();
+        if let Ok(body) = serde_json::to_vec(&Response { http_kv: http_kv(&agent), consistent, enforces_acl })
+        {
             call.answer(body);
         }
     }

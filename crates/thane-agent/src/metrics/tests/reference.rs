@@ -28,7 +28,7 @@ const SECTIONS: [(&str, &[&str]); 12] = [
     ("Consistent keys, sessions and locks", &["consistent_", "lock"]),
     ("Store", &["kv_"]),
     ("Services and health checks", &["services_", "health_checks", "prepared_"]),
-    ("HTTP, DNS and RPC", &["http_", "dns_", "rpc_"]),
+    ("HTTP, DNS and RPC", &["http_", "dns_", "rpc_", "access_", "audit_"]),
     ("Policies and tokens", &["operator_"]),
     ("Topics", &["topic_"]),
     ("Cells", &["cell_"]),
@@ -75,6 +75,7 @@ async fn every_metric() -> String {
         thane::services::prepared::Counters::default(),
     );
     scrape::write_links(&mut text, &thane::cells::Links::default());
+    scrape::write_access(&mut text, &thane::access::Authorizer::default());
     let http = HttpRequests::default();
     thane_http::Observer::begin(&http, &Method::GET, &Uri::from_static("/v1/kv/a"))(StatusCode::OK);
     http.write(&mut text);
