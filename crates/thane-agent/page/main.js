@@ -10,7 +10,7 @@ import { members } from './members.js';
 import { overview } from './overview.js';
 import { services } from './services.js';
 import { store } from './store.js';
-import { follow } from './stream.js';
+import { follow, hasToken, useToken } from './stream.js';
 import { topics } from './topics.js';
 import { verdict } from './verdict.js';
 import { why } from './why.js';
@@ -54,8 +54,9 @@ const theme = h('button.quiet', {
     draw();
   },
 });
+const signOut = h('button.quiet', { type: 'button', onclick: () => useToken('') }, 'Sign out');
 const [main, side] = ['main', 'side'].map((id) => /** @type {HTMLElement} */ (document.getElementById(id)));
-document.getElementById('top')?.append(h('b.brand', {}, 'thane'), nav, find, theme);
+document.getElementById('top')?.append(h('b.brand', {}, 'thane'), nav, find, theme, ...(hasToken() ? [signOut] : []));
 if (localStorage.theme) root.dataset.theme = localStorage.theme;
 
 /** Stacks two views vertically. */
@@ -138,7 +139,7 @@ side.addEventListener('pointerleave', () => {
   drawSoon();
 });
 addEventListener('keydown', (event) => {
-  if (event.key === '/' && document.activeElement !== find) {
+  if (event.key === '/' && !document.activeElement?.matches('input')) {
     event.preventDefault();
     find.focus();
   }

@@ -15,6 +15,15 @@ if (brought) {
   history.replaceState(null, '', location.pathname);
 }
 
+/** Uses another token in this tab. The page reloads, because it may show keys that only the previous token can read. @param {string} token */
+export function useToken(token) {
+  sessionStorage.setItem(TOKEN, token);
+  location.reload();
+}
+
+/** Whether this tab has a token. */
+export const hasToken = () => Boolean(sessionStorage.getItem(TOKEN));
+
 /** Sends a request to the agent. @param {string} path @param {RequestInit} [init] */
 export function ask(path, init = {}) {
   const token = sessionStorage.getItem(TOKEN);

@@ -2,6 +2,8 @@
 
 import { each, h, say } from './dom.js';
 import { mark } from './marks.js';
+import { signIn } from './sign_in.js';
+import { hasToken } from './stream.js';
 import { ago, clock, count, many } from './words.js';
 
 const COLOURS = { ok: '#16807f', warn: '#d98a00', bad: '#d1432c', gone: '#7d8796' };
@@ -12,7 +14,7 @@ export function verdict(app) {
   const words = h('span', { role: 'status' });
   const detail = h('p');
   const element = document.getElementById('verdict');
-  element?.replaceChildren(h('h1', {}, sign, words), detail);
+  element?.replaceChildren(h('h1', {}, sign, words), detail, signIn());
 
   function draw() {
     const [level, headline, more] = sentence(app);
@@ -31,7 +33,13 @@ export function verdict(app) {
 function sentence({ model, link, heard, at }) {
   if (link === 'loading') return ['gone', 'Connecting to the agent …', ''];
   if (link === 'refused')
-    return ['bad', 'Authentication required', 'Run "thane ui" and open the URL that it prints, which includes the token.'];
+    return [
+      'bad',
+      'Authentication required',
+      hasToken()
+        ? 'The agent refused the token. It must be valid, and its policy must allow operator read.'
+        : 'Enter a token, or run "thane ui" and open the URL that it prints.',
+    ];
   if (link === 'gone') {
     return [
       'bad',

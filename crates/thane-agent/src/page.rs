@@ -20,12 +20,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::IntoResponse;
 use axum::routing::get;
+use axum::{Extension, Router};
 use thane::Error;
+use thane::access::Principal;
 use thane_http::{BoxFuture, Params};
 use thane_wire::rpc::Explanation;
 use tokio::sync::Semaphore;
@@ -68,22 +69,30 @@ pub(crate) trait Source: fmt::Debug + Send + Sync {
     fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>>;
 
     /// Lists the store's keys with this prefix.
-    fn keys(&self, _prefix: String) -> BoxFuture<'_, Result<KeyList, Error>> {
+    fn keys(&self, _viewer: Principal, _prefix: String) -> BoxFuture<'_, Result<KeyList, Error>> {
         Box::pin(async { Ok(KeyList::default()) })
     }
 
     /// Reads a key and its value.
-    fn key(&self, _key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
+    fn key(&self, _viewer: Principal, _key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
         Box::pin(async { Ok(None) })
     }
 
     /// Lists the locks, and the consistent keys with this prefix.
-    fn consistent(&self, _prefix: String) -> BoxFuture<'_, Result<ConsistentView, Error>> {
+    fn consistent(
+        &self,
+        _viewer: Principal,
+        _prefix: String,
+    ) -> BoxFuture<'_, Result<ConsistentView, Error>> {
         Box::pin(async { Err(Error::disabled("Simulations and recordings have no consistent keys.")) })
     }
 
     /// Reads a consistent key and its value.
-    fn consistent_key(&self, _key: String) -> BoxFuture<'_, Result<Option<ConsistentValue>, Error>> {
+    fn consistent_key(
+        &self,
+        _viewer: Principal,
+        _key: String,
+    ) -> BoxFuture<'_, Result<Option<ConsistentValue>, Error>> {
         Box::pin(async { Ok(None) })
     }
 }
@@ -116,7 +125,7 @@ impl Page {
         self.0.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the routes for the static files and for the API that they call.
+    /// Returns the routes for the static files and for the API that they call. Each request must carry its viewer's [`Principal`].
     pub(crate) fn routes(&self) -> Router {
         Router::new()
             .merge(files::routes())
@@ -141,20 +150,32 @@ async fn explain(State(page): State<Page>, Path(name): Path<String>) -> Reply {
     document(&ExplanationDocument::of(&page.source().explain(name).await?))
 }
 
-async fn keys(State(page): State<Page>, params: Params) -> Reply {
-    document(&page.source().keys(params.get("prefix").unwrap_or_default().to_owned()).await?)
+async fn keys(State(page): State<Page>, Extension(viewer): Extension<Principal>, params: Params) -> Reply {
+    document(&page.source().keys(viewer, params.get("prefix").unwrap_or_default().to_owned()).await?)
 }
 
-async fn key(State(page): State<Page>, Path(key): Path<String>) -> Reply {
-    document(&page.source().key(key).await?.ok_or_else(|| Error::not_found("Key not found."))?)
+async fn key(
+    State(page): State<Page>,
+    Extension(viewer): Extension<Principal>,
+    Path(key): Path<String>,
+) -> Reply {
+    document(&page.source().key(viewer, key).await?.ok_or_else(|| Error::not_found("Key not found."))?)
 }
 
-async fn consistent(State(page): State<Page>, params: Params) -> Reply {
-    document(&page.source().consistent(params.get("prefix").unwrap_or_default().to_owned()).await?)
+async fn consistent(
+    State(page): State<Page>,
+    Extension(viewer): Extension<Principal>,
+    params: Params,
+) -> Reply {
+    document(&page.source().consistent(viewer, params.get("prefix").unwrap_or_default().to_owned()).await?)
 }
 
-async fn consistent_key(State(page): State<Page>, Path(key): Path<String>) -> Reply {
-    let found = page.source().consistent_key(key).await?;
+async fn consistent_key(
+    State(page): State<Page>,
+    Extension(viewer): Extension<Principal>,
+    Path(key): Path<String>,
+) -> Reply {
+    let found = page.source().consistent_key(viewer, key).await?;
     document(&found.ok_or_else(|| Error::not_found("Key not found."))?)
 }
 

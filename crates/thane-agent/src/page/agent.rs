@@ -3,6 +3,7 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use thane::access::{self, Need, Principal};
 use thane::consistent::ConsistentStore;
 use thane::kv::{Kv, Update};
 use thane::services::InstanceEvent;
@@ -18,7 +19,6 @@ use super::members::{Follower, member_change, millis};
 use super::services::{self, ServiceEntry};
 use super::summary::{Compared, Summary};
 use super::{About, ConsistentValue, ConsistentView, KeyList, Snapshot, Source, StoredKey};
-use crate::api::access::Principal;
 use crate::api::consistent::InspectConsistentKeys;
 use crate::api::doctor::AskForKeys;
 use crate::api::explain::Clock;
@@ -36,7 +36,7 @@ const PAYLOAD_MAX: usize = 200;
 
 /// An agent's view of the cluster.
 ///
-/// A viewer's own requests go through the API layer. The snapshot and the log of changes are computed once for all
+/// Every viewer has `operator` read. Its requests for keys go through the API layer with its own principal. The snapshot and the log of changes are computed once for all
 /// viewers, so they observe the node directly.
 #[derive(Debug)]
 pub(crate) struct AgentSource {
@@ -65,9 +65,8 @@ impl AgentSource {
         (Self { backend: Arc::clone(backend), node: node.clone(), log }, follows)
     }
 
-    async fn call<O: Operation>(&self, operation: O) -> Result<O::Output, Error> {
-        // The server's guard has already checked the token.
-        Caller::new(&self.backend, Principal::Root).call(operation).await
+    async fn call<O: Operation>(&self, viewer: Principal, operation: O) -> Result<O::Output, Error> {
+        Caller::new(&self.backend, viewer).call(operation).await
     }
 }
 
@@ -112,7 +111,7 @@ impl Source for AgentSource {
             });
             Summary {
                 findings: examination.report().entries(),
-                topics: self.call(ListTopics).await.ok(),
+                topics: self.call(Principal::internal(), ListTopics).await.ok(),
                 store: node.kv().status().await.ok().map(|status| (status, node.kv().freshness())),
                 catalog: catalog_freshness(node).await,
                 voters: examination.voters,
@@ -123,30 +122,41 @@ impl Source for AgentSource {
     }
 
     fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>> {
-        Box::pin(self.call(Explain { node: name }))
+        Box::pin(self.call(Principal::internal(), Explain { node: name }))
     }
 
-    fn keys(&self, prefix: String) -> BoxFuture<'_, Result<KeyList, Error>> {
-        Box::pin(self.call(InspectStore(move |store: &Kv| KeyList::of(store, &prefix))))
+    fn keys(&self, viewer: Principal, prefix: String) -> BoxFuture<'_, Result<KeyList, Error>> {
+        Box::pin(
+            self.call(viewer.clone(), InspectStore(move |store: &Kv| KeyList::of(store, &viewer, &prefix))),
+        )
     }
 
-    fn key(&self, key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
-        Box::pin(self.call(InspectStore(move |store: &Kv| store.get(&key).as_ref().map(StoredKey::of))))
+    fn key(&self, viewer: Principal, key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
+        Box::pin(async move {
+            viewer.require(Need::read(access::Kind::Key, &key))?;
+            self.call(viewer, InspectStore(|store: &Kv| store.get(&key).as_ref().map(StoredKey::of))).await
+        })
     }
 
-    fn consistent(&self, prefix: String) -> BoxFuture<'_, Result<ConsistentView, Error>> {
-        let inspect = InspectConsistentKeys(move |store: &ConsistentStore| Contents::of(store, &prefix));
-        Box::pin(async move { Ok(self.call(inspect).await?.into()) })
+    fn consistent(&self, viewer: Principal, prefix: String) -> BoxFuture<'_, Result<ConsistentView, Error>> {
+        let inspect = InspectConsistentKeys(move |store: &ConsistentStore, viewer: &Principal| {
+            Contents::of(store, viewer, &prefix)
+        });
+        Box::pin(async move { Ok(self.call(viewer, inspect).await?.into()) })
     }
 
-    fn consistent_key(&self, key: String) -> BoxFuture<'_, Result<Option<ConsistentValue>, Error>> {
+    fn consistent_key(
+        &self,
+        viewer: Principal,
+        key: String,
+    ) -> BoxFuture<'_, Result<Option<ConsistentValue>, Error>> {
         let read = ReadConsistentKeys {
             prefix: key,
             is_whole: true,
             is_stale: true,
             ..ReadConsistentKeys::default()
         };
-        Box::pin(async move { Ok(self.call(read).await?.pop().map(ConsistentValue::from)) })
+        Box::pin(async move { Ok(self.call(viewer, read).await?.pop().map(ConsistentValue::from)) })
     }
 }
 

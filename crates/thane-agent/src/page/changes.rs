@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
 use thane::Tags;
+use thane::access::{self, Principal};
 use tokio::sync::watch;
 
 use crate::places::{Place, Spot};
@@ -51,6 +52,13 @@ pub(crate) enum Kind {
     Leader,
     Event,
     Key,
+}
+
+impl Change {
+    /// Whether a viewer may learn of this change. Only the names of keys are restricted.
+    pub(super) fn is_visible_to(&self, viewer: &Principal) -> bool {
+        !matches!(&self.what, What::Key { key, .. } if !viewer.sees(access::Kind::Key, key))
+    }
 }
 
 /// The subject and details of a change.

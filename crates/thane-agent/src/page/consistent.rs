@@ -1,6 +1,7 @@
 //! The data of the Locks view: locks with their holders and waiters, and one directory of the consistent keys.
 
 use serde::Serialize;
+use thane::access::{Kind, Principal};
 use thane::consistent::limits::BYTES_MAX;
 use thane::consistent::{ConsistentStore, SessionId};
 use thane_wire::rpc::ConsistentKey;
@@ -80,8 +81,9 @@ impl From<Inspected<Contents>> for ConsistentView {
 }
 
 impl Contents {
-    pub(super) fn of(store: &ConsistentStore, prefix: &str) -> Self {
-        let locks = thane::consistent::locks(store);
+    pub(super) fn of(store: &ConsistentStore, viewer: &Principal, prefix: &str) -> Self {
+        let mut locks = thane::consistent::locks(store);
+        locks.retain(|lock| viewer.sees(Kind::Key, &lock.key));
         let entries = locks.iter().take(LOCKS_MAX).map(|lock| LockEntry {
             key: lock.key.to_string(),
             holder: lock.holder.map(|holder| HolderEntry {
@@ -102,7 +104,7 @@ impl Contents {
             bytes_max: BYTES_MAX,
             locks: entries.collect(),
             more_locks: locks.len().saturating_sub(LOCKS_MAX),
-            list: KeyList::of_consistent(store, prefix),
+            list: KeyList::of_consistent(store, viewer, prefix),
         }
     }
 }
@@ -145,7 +147,7 @@ mod tests {
             Step::Put { key: "db/members/pg1".into(), value: "secret".into(), flags: 0, expects: None },
         ];
         store.apply(2, 20, &Command::Transact(steps));
-        let contents = serde_json::to_value(Contents::of(&store, "db/")).unwrap();
+        let contents = serde_json::to_value(Contents::of(&store, &Principal::internal(), "db/")).unwrap();
         let holder =
             json!({"session": id.to_string(), "name": "patroni", "member": "pg1", "since": 20, "fence": "2"});
         assert_eq!(

@@ -41,7 +41,7 @@ macro_rules! file {
     };
 }
 
-static FILES: [File; 33] = [
+static FILES: [File; 34] = [
     file!("index.html"),
     file!("about_key.js"),
     file!("about_member.js"),
@@ -65,6 +65,7 @@ static FILES: [File; 33] = [
     file!("pen.js"),
     file!("queries.js"),
     file!("services.js"),
+    file!("sign_in.js"),
     file!("store.js"),
     file!("story.js"),
     file!("stream.js"),

@@ -4,10 +4,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::thread;
 
+use axum::Extension;
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use thane::access::Principal;
 
 use super::Page;
 
@@ -20,7 +22,7 @@ pub(crate) fn serve(page: &Page) -> io::Result<String> {
     listener.set_nonblocking(true)?;
     let address = format!("http://{}/ui/", listener.local_addr()?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let routes = page.routes().layer(middleware::from_fn(guard));
+    let routes = page.routes().layer(Extension(Principal::internal())).layer(middleware::from_fn(guard));
     thread::Builder::new().name("page".to_owned()).spawn(move || {
         runtime.block_on(async move {
             let Ok(listener) = tokio::net::TcpListener::from_std(listener) else { return };

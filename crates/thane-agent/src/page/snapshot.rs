@@ -1,6 +1,7 @@
 //! The initial state that a page receives.
 
 use serde::Serialize;
+use thane::access::Principal;
 use thane::{Member, Tags};
 
 use super::changes::{Change, Cursor, Kind, Located, MemberEntry, What};
@@ -54,11 +55,12 @@ pub(super) struct Everything {
 
 impl Page {
     /// Returns the full state, and the log position up to which it includes changes.
-    pub(super) async fn everything(&self) -> (Everything, Cursor) {
+    pub(super) async fn everything(&self, viewer: &Principal) -> (Everything, Cursor) {
         // Changes after this point may also be in the snapshot. Sending them again is harmless.
         let end = self.source().log().end();
         let Snapshot { about, clock, members, .. } = self.source().snapshot().await;
-        let (history, known_since) = self.source().log().history(HISTORY_MAX);
+        let (mut history, known_since) = self.source().log().history(HISTORY_MAX);
+        history.retain(|change| change.is_visible_to(viewer));
         let services = self.source().services();
         let places = self.places();
         let mut tags = SharedTags::default();

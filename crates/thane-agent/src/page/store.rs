@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use serde::Serialize;
+use thane::access::{Kind, Principal};
 use thane::consistent::{ConsistentStore, Pair};
 use thane::kv::{Entry, Kv};
 use thane_wire::rpc::KeyValue;
@@ -62,26 +63,32 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl KeyList {
-    pub(super) fn of(store: &Kv, prefix: &str) -> Self {
+    pub(super) fn of(store: &Kv, viewer: &Principal, prefix: &str) -> Self {
         let listed = |entry: &Entry| ListedKey {
             key: Arc::clone(&entry.key),
             bytes: kv::size(&kv::entry(entry)) - entry.key.len(),
             at: Some(entry.time),
         };
-        Self::collect(prefix, |after, count| {
+        Self::collect(viewer, prefix, |after, count| {
             store.list_after(prefix, after, count).iter().map(listed).collect()
         })
     }
 
-    pub(super) fn of_consistent(store: &ConsistentStore, prefix: &str) -> Self {
+    pub(super) fn of_consistent(store: &ConsistentStore, viewer: &Principal, prefix: &str) -> Self {
         let listed =
             |pair: &Pair| ListedKey { key: Arc::clone(&pair.key), bytes: pair.value.len(), at: None };
-        Self::collect(prefix, |after, count| store.list(prefix, after).take(count).map(listed).collect())
+        Self::collect(viewer, prefix, |after, count| {
+            store.list(prefix, after).take(count).map(listed).collect()
+        })
     }
 
     /// Builds a listing. `page` returns up to the given number of keys that have the prefix and sort after the given
     /// key.
-    fn collect(prefix: &str, page: impl Fn(Option<&str>, usize) -> Vec<ListedKey>) -> Self {
+    fn collect(
+        viewer: &Principal,
+        prefix: &str,
+        page: impl Fn(Option<&str>, usize) -> Vec<ListedKey>,
+    ) -> Self {
         let mut list = Self::default();
         let mut counted = 0;
         let mut after: Option<String> = None;
@@ -90,7 +97,7 @@ impl KeyList {
             let entries = page(after.as_deref(), if counted < COUNTED_MAX { 256 } else { 1 });
             let Some(last) = entries.last() else { return list };
             after = Some(last.key.to_string());
-            for entry in entries {
+            for entry in entries.into_iter().filter(|entry| viewer.sees(Kind::Key, &entry.key)) {
                 if let Some(folder) = list.add(prefix, entry, counted < COUNTED_MAX)
                     && counted >= COUNTED_MAX
                 {

@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
@@ -15,6 +16,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures_util::stream::unfold;
 use serde::Serialize;
+use thane::access::Principal;
 use thane_http::{ApiError, Params};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -35,6 +37,7 @@ const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 /// `wait=0` is given.
 pub(super) async fn events(
     State(page): State<Page>,
+    Extension(viewer): Extension<Principal>,
     headers: HeaderMap,
     params: Params,
 ) -> Result<Response, ApiError> {
@@ -57,6 +60,7 @@ pub(super) async fn events(
         rests_until: Instant::now(),
         encoder: is_compressed.then(|| GzEncoder::new(Vec::new(), Compression::default())),
         page,
+        viewer,
         _permit: permit,
     };
     let body = unfold(stream, |mut stream| async {
@@ -83,6 +87,7 @@ enum Phase {
 
 struct Stream {
     page: Page,
+    viewer: Principal,
     changes: watch::Receiver<u64>,
     summaries: watch::Receiver<Option<Arc<Parts>>>,
     /// The last change sent to the client.
@@ -150,7 +155,8 @@ impl Stream {
         let mut text = String::new();
         let missed = self.cursor.and_then(|cursor| self.page.source().log().after(cursor));
         let summary = self.summaries.borrow_and_update().clone().unwrap_or_default();
-        if let Some((changes, end)) = missed {
+        if let Some((mut changes, end)) = missed {
+            changes.retain(|change| change.is_visible_to(&self.viewer));
             if self.cursor != Some(end) {
                 write_changes(&mut text, &changes, end);
             }
@@ -161,7 +167,7 @@ impl Stream {
             }
             self.cursor = Some(end);
         } else {
-            let (everything, end) = self.page.everything().await;
+            let (everything, end) = self.page.everything(&self.viewer).await;
             let mut all = json(&everything);
             summary.add_to(&mut all, &Parts::default());
             event(&mut text, "all", Some(end), &all);
